@@ -51,7 +51,7 @@ WITHOUT: Final = {
     ),
     "cluster/features/audit_reports/routes.py::checkpoint_routes": "signed here",
     "cluster/backup/export_copies.py::_Peer.list_exports": MANAGER,
-    "cluster/features/audit_reports/command.py::_prove": "what `context` took",
+    "cluster/features/audit_reports/command.py::_verify_signature": "what `context` took",
     "cluster/features/image_signing/programs.py::resolve_image": "the signer's own `docker`",
     "cluster/cli/secrets/config.py::_content": MANAGER,
     "cluster/client/connection.py::Connection._tls": "what `context` took",

@@ -44,7 +44,7 @@ def _read() -> Iterable[tuple[str, frozenset[str]]]:
     for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)):
         texts = [one.value if isinstance(one, ast.Constant) else None for one in call.args]
         if isinstance(call.func, ast.Name) and texts and isinstance(texts[0], str):
-            if call.func.id == "_one":
+            if call.func.id == "_make_gauge":
                 yield f"strongroom_{texts[0]}", frozenset()
             elif call.func.id == "Gauge":
                 label = texts[3] if len(texts) > 3 else ""

@@ -8,7 +8,7 @@ each service gets them. The plan (`moves`) has no values: `storing` creates its 
 `override` writes it as a compose file, which is also the record for later runs. `removal` takes the
 originals from the disk once `evidence` has shown that they are no longer needed, and leaves a
 `guard` against a start without the override. `repair` corrects what earlier runs left unsafe,
-`renewal` follows an image update or an edit, `merging` joins secrets that `naming` kept apart, and
+`renewal` follows an image update or an edit, `merging` joins secrets that `naming` separated, and
 `restarts` lets wrappers follow rotations. `harmless` decides which text beside a value may be
 copied, and `readers` names the scripts that lose a value.
 

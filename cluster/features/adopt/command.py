@@ -157,7 +157,7 @@ class _Run:
         )
         self._notes = [*renewal.notes, *notes]
         self._updated = merging.merge_secrets(connected, merges)
-        """What earlier runs moved, after the repair, the renewal and the merges."""
+        """The record of earlier runs, with repairs, image updates and merges applied."""
         self._has_updates = bool(self._repair.findings) or self._updated != self._before
         corrected = replace(self._updated, corrections=corrections)
         self._plan = make_plan(
@@ -223,7 +223,7 @@ class _Run:
         return complain(repair.obstacles[0]) if repair.obstacles else code
 
     def remove_originals(self) -> int:
-        """Remove the originals of the services whose containers and backup have the values."""
+        """Delete the values from the user's files, once containers and backup have them."""
         if not self._override or self._connection is None:
             raise InvalidRequest("nothing was moved yet; run this command with --apply first")
         if self._repair.wrapped or self._repair.obstacles:
@@ -260,7 +260,7 @@ class _Run:
         return self._report("removed", changed, steps)
 
     def warn_of_findings(self) -> None:
-        """Say which credentials to change, in a run that prints no notes."""
+        """Warn about credentials that the user should change, when no report is printed."""
         copies = list_doubtful_copies(self._resolved, self._before.moves, self._args.harmless)
         for finding in (*self._repair.findings, *copies):
             warn(finding)
@@ -284,7 +284,10 @@ class _Run:
         return adoption
 
     def _note_additions(self, objects: storing.Objects | None) -> bool:
-        """Note what the objects of earlier runs lack; return whether there is anything."""
+        """Add a note for each label or script that earlier runs did not create.
+
+        Returns whether `--apply` has any of them to add.
+        """
         if objects is None:
             return False
         if secrets := ", ".join(objects.find_unlabelled()):
@@ -300,7 +303,11 @@ class _Run:
         return bool(secrets or services)
 
     def _render_new_override(self) -> str:
-        """Return the override's next text. Without new credentials it is patched, so edits stay."""
+        """Return the new text of the override file.
+
+        If there are no new credentials, the existing text is patched, which preserves the user's
+        edits.
+        """
         if self._plan.new:
             return render_override(self._plan.adoption)
         text = self._renewal.override
@@ -318,9 +325,9 @@ class _Run:
         path.chmod(mode)
 
     def _refuse_stray_guards(self) -> None:
-        """Raise InvalidRequest if a service has lost its originals, but the override lacks it.
+        """Raise InvalidRequest if the override lacks a service whose values were removed.
 
-        A new move would replace its guard, and deliver none of the removed values.
+        Adopting that service again would disable its guard, and deliver none of the removed values.
         """
         if stray := self._resolved.guarded - {move.service for move in self._before.moves}:
             raise InvalidRequest(
@@ -443,16 +450,17 @@ class _Run:
         return objects
 
     def _plan_without_new(self) -> Plan:
-        """Return the plan with its new credentials listed as left, instead of moved."""
+        """Return a plan that reports the newly found credentials, but does not move them."""
         plan = self._plan
         waiting = dict.fromkeys((credential.service, credential.key) for credential in plan.new)
         left = [Left(service, (key,), "--apply would move it") for service, key in waiting]
         return Plan(self._updated, [], [*plan.unmoved, *plan.new], [*plan.left, *left])
 
     def _verify_copies(self, connection: Connection) -> list[Move]:
-        """Return the moves whose containers have the same bytes as the backup and the originals.
+        """Check that containers, backup and the user's files have the same values.
 
-        A service without a container is left out. Raises ClusterError if any bytes differ.
+        Returns the moves that were verified, which excludes services without a container. Raises
+        ClusterError if any value differs.
         """
         from strongroom.cluster.cli.backups.backup import opening_key
         from strongroom.cluster.features.adopt import evidence
@@ -529,7 +537,7 @@ class _Run:
                 )
 
     def _list_splits(self) -> list[str]:
-        """Return where one value is several secrets, with the flags that merge them."""
+        """Return notes on values stored as several secrets, with the flags that merge them."""
         adoption = self._plan.adoption
         originals = [original for of_service in self._originals.values() for original in of_service]
         return [

@@ -59,7 +59,7 @@ _DOWN: Final = (_SERVICE, _NODE, _LABELS)
 
 
 def add_commands(parser: Parser) -> None:
-    """Add `adopt`, and the calls of compose."""
+    """Add `adopt`, and the verbs that docker compose calls."""
     from strongroom.cluster.features.adopt.flags import add_adopt
 
     parser.add_argument(
@@ -80,11 +80,11 @@ def add_commands(parser: Parser) -> None:
         verb.add_argument(
             "compose_service", metavar="SERVICE", help="the service's name in the compose file"
         )
-        verb.set_defaults(run=_told, act=act)
+        verb.set_defaults(run=_run_with_compose_messages, act=act)
 
 
 def _print_metadata(_args: Namespace) -> None:
-    def described(options: Sequence[tuple[str, str]]) -> dict[str, object]:
+    def describe_options(options: Sequence[tuple[str, str]]) -> dict[str, object]:
         parameters = [
             {"name": name, "description": text, "required": name == "service", "type": "string"}
             for name, text in options
@@ -92,12 +92,16 @@ def _print_metadata(_args: Namespace) -> None:
         return {"parameters": parameters}
 
     description = "Gives containers the secrets of a Strongroom service"
-    content = {"description": description, "up": described(_UP), "down": described(_DOWN)}
+    content = {
+        "description": description,
+        "up": describe_options(_UP),
+        "down": describe_options(_DOWN),
+    }
     sys.stdout.write(f"{json.dumps(content)}\n")
 
 
 class _Messages(io.TextIOBase):
-    """Turns lines of output into compose's messages. An error is the last one that it reads."""
+    """Converts output lines to compose's JSON messages. Compose stops reading at an error."""
 
     def __init__(self, out: TextIO) -> None:
         self._out = out
@@ -114,8 +118,8 @@ class _Messages(io.TextIOBase):
         return len(text)
 
 
-def _told(args: Namespace) -> int:
-    """Run the verb's `act`; what it prints, and its error, become messages."""
+def _run_with_compose_messages(args: Namespace) -> int:
+    """Run the verb, and convert its output and errors to compose's JSON messages."""
     act: Callable[[Namespace], int] = args.act
     messages = _Messages(sys.stdout)
     with redirect_stdout(messages), redirect_stderr(messages):
@@ -130,7 +134,7 @@ def _told(args: Namespace) -> int:
 
 
 def _up(args: Namespace) -> int:
-    name, node, owner = _named(args)
+    name, node, owner = _read_names(args)
     timeout_s = duration(args.timeout[-1]) if args.timeout else DEFAULT_TIMEOUT_S
     # Compose passes lists in random order, and another order would be another spec.
     references = [*map(reference, sorted(args.secret)), *map(config_reference, sorted(args.config))]
@@ -144,20 +148,20 @@ def _up(args: Namespace) -> int:
     try:
         connection = connect(args)
     except errors.NotFound as error:
-        flags = " ".join(f"--secret {one}" for one in sorted(args.secret))
+        flags = " ".join(f"--secret {secret}" for secret in sorted(args.secret))
         raise errors.NotFound(
             f"{error.message}; or leave the provider out, and have an operator run `strongroom "
             f"service create {name} {flags} --constraint node.name=={node} --volume`"
         ) from None
-    found = _find(connection, name)
+    found = _find_service(connection, name)
     if found is None:
         _require_node(connection, node)
         require_sources(connection, references)
         spec_number = connection.send(api.create_service(body=wanted))["spec_number"]
         say(f"service {name} created")
-    elif references or _owner(found) == owner:
-        if _owner(found) != owner:
-            raise errors.AlreadyExists(_whose(found, owner))
+    elif references or _get_owner(found) == owner:
+        if _get_owner(found) != owner:
+            raise errors.AlreadyExists(_explain_other_owner(found, owner))
         _refuse_foreign(name, _explain_foreign(connection, found, labels))
         require_sources(connection, references)
         if refusal := ownership.explain_commands(name, found["spec"], references):
@@ -170,16 +174,16 @@ def _up(args: Namespace) -> int:
 
 
 def _down(args: Namespace) -> None:
-    name, node, owner = _named(args)
+    name, node, owner = _read_names(args)
     connection = connect(args)
-    found = _find(connection, name)
+    found = _find_service(connection, name)
     if found is not None and (other := _other_node(found, owner)):
         say(
             f"service {name} was created by this project on {other}, and stays as it is; "
             f"`strongroom service rm {name}` removes it"
         )
         return
-    if found is None or _owner(found) != owner:
+    if found is None or _get_owner(found) != owner:
         say(f"service {name} was not created by this project on {node}, and stays as it is")
         return
     if reason := _explain_foreign(connection, found, dict(map(label, args.label))):
@@ -214,32 +218,34 @@ def _refuse_foreign(name: str, reason: str) -> None:
         )
 
 
-def _named(args: Namespace) -> tuple[str, str, str]:
+def _read_names(args: Namespace) -> tuple[str, str, str]:
     """Return the names of service and node, and the value of `LABEL`."""
     name = check_service_name(args.service[-1] if args.service else "")
     node = args.node[-1] if args.node else socket.gethostname()
     return name, node, f"{args.project_name}@{node}"
 
 
-def _find(connection: Connection, name: str) -> api.Service | None:
-    """Return the service if it is in the operator's reach."""
-    found = [one for page in connection.pages(api.list_services()) for one in page["services"]]
-    return next((one for one in found if one.get("name") == name), None)
+def _find_service(connection: Connection, name: str) -> api.Service | None:
+    """Return the service with this name, or None if the operator sees no such service."""
+    found = [
+        service for page in connection.pages(api.list_services()) for service in page["services"]
+    ]
+    return next((service for service in found if service.get("name") == name), None)
 
 
-def _owner(service: api.Service) -> str | None:
+def _get_owner(service: api.Service) -> str | None:
     return service["spec"]["labels"].get(LABEL)
 
 
 def _other_node(service: api.Service, owner: str) -> str:
-    """Return the node for which the same project created the service, if it is another; else ""."""
+    """Return the node's name if this project created the service on another node, or ""."""
     project, at, node = owner.partition("@")
-    found_project, found_at, found_node = str(_owner(service)).partition("@")
+    found_project, found_at, found_node = str(_get_owner(service)).partition("@")
     same = (found_project, found_at) == (project, at)
     return found_node if same and found_node != node else ""
 
 
-def _whose(service: api.Service, owner: str) -> str:
+def _explain_other_owner(service: api.Service, owner: str) -> str:
     """Return why `owner` may not change a service, and what to do."""
     name, other = service.get("name"), _other_node(service, owner)
     if other:
@@ -254,7 +260,10 @@ def _whose(service: api.Service, owner: str) -> str:
 
 
 def _require_node(connection: Connection, node: str) -> None:
-    """Raise NodeNotFound if the cluster has no such node. Deployers may not know, and go on."""
+    """Raise NodeNotFound if the cluster has no such node.
+
+    The check is skipped for deployers, who may not inspect nodes.
+    """
     try:
         connection.send(inspect_node(node))
     except errors.NotFound:
@@ -269,7 +278,7 @@ def _require_node(connection: Connection, node: str) -> None:
 def _update(
     connection: Connection, service: api.Service, wanted: ServiceDraft
 ) -> api.ServiceChanged:
-    """Set what the compose file says; everything else stays as operators set it."""
+    """Apply the compose file's settings to a service, leaving its other settings unchanged."""
     response = connection.send(update_request(service, wanted))
     if not response.get("unchanged"):
         say(f"service {wanted.name} updated")

@@ -1,6 +1,6 @@
 """Finds the credentials in a compose project, and every place where one is repeated.
 
-A password seldom stands in one place. It is `POSTGRES_PASSWORD` of the database, a part of the
+A password is seldom in only one place. It is `POSTGRES_PASSWORD` of the database, a part of the
 application's `DATABASE_URL`, and an argument of a healthcheck. A place that is missed keeps the
 value on disk, and breaks at the first rotation. So the search has two passes:
 
@@ -50,11 +50,11 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 _PROBE: Final = "strongroom-probe"
 _DISTINCT_LENGTH: Final = 6
-"""A shorter value appears by chance in other text."""
+"""The minimum length at which a value is unlikely to occur in other text by chance."""
 _OWN_WORDS: Final = "/run/secrets strongroom password export"
-"""Words that adoption itself writes; a value that occurs in them counts as a name."""
+"""Words that this command writes itself. A password equal to a part of them is ambiguous."""
 _NAMING: Final = re.compile(r"(?i)(user|username|name|db|database|host|hostname|type|engine)$")
-"""A key whose value is a name, and no credential."""
+"""Matches keys whose value is a name, such as a user or host, and not a credential."""
 _STAND_IN: Final = re.compile(
     r"(?i)<.*>|x+|\*+|(?:please|my|super|top|an?)?[_ -]?(?:(?:change|replace|your|insert)[a-z_ -]*"
     r"|invalid|example|secret|password|default|dummy|placeholder|todo|unset|not[_ -]?set|unused"
@@ -62,7 +62,7 @@ _STAND_IN: Final = re.compile(
 )
 """The usual placeholders, such as `changeme`, `<password>` and `xxx`."""
 _DEFAULT: Final = re.compile(r"\$\{(\w+):?-([^${}]+)\}")
-"""`${NAME:-default}`."""
+"""Matches a variable with a default: `${NAME:-default}`."""
 _ASSIGNMENT: Final = re.compile(
     r"""(?<![\w.-])(?P<name>[\w.-]++)["']?[ \t]*[:=][ \t]*(?:"([^"\\\n\0]+)"|'([^'\n\0]+)'(?!'))
       | ^[ \t-]*+(?P<line>[\w.-]++)[ \t]*(?::[ \t]|=)[ \t]*+
@@ -76,25 +76,29 @@ _WHOLE_REFERENCE: Final = re.compile(r"\$(\w+)|\$\{(\w+)(?::?[-?][^}]*)?\}")
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Resolved:
-    """What compose makes of the project, without the override and its guards."""
+    """The project's configuration as compose resolves it, without the override and guards."""
 
     configuration: Tree
     """The services, volumes and secrets, with all variables inserted."""
     written: Tree
-    """The same before compose inserts variables."""
+    """The configuration as written, before compose substitutes variables."""
     inputs: Mapping[str, str]
-    """The variables that it inserts, from `.env` or the shell."""
+    """The variables that compose substitutes, from `.env` or the shell."""
     refilled: frozenset[tuple[str, str]]
-    """Service and name of the variables that an override cannot remove with `null`."""
+    """The (service, variable) pairs that compose fills in again if they are set to `null`."""
     names: str
     """The names of services, images, users and the like, in one text."""
     guarded: frozenset[str]
-    """The services that have a guard."""
+    """The services with a guard, which prevents a start without the override file."""
     shared_defaults: frozenset[str]
     """The defaults, as in `${NAME:-default}`, that several variables have."""
 
     def needle(self, value: str) -> patterns.Needle:
-        """Return the search for a value; a short one or a name is found only by its context."""
+        """Return the search pattern for a value.
+
+        A value that is short, or is also a name in the project, matches only where a password is
+        expected.
+        """
         return patterns.Needle(value, len(value) < _DISTINCT_LENGTH or value in self.names)
 
     def is_stand_in(self, value: str) -> bool:
@@ -103,7 +107,10 @@ class Resolved:
         return is_default or bool(_STAND_IN.fullmatch(value))
 
     def narrow_needle(self, value: str) -> patterns.Needle:
-        """Return the search that also finds a placeholder only where a password stands."""
+        """Return a pattern like `needle`, but one that is also strict about placeholders.
+
+        A value such as `changeme` then matches only where a password is expected.
+        """
         return patterns.Needle(value, self.needle(value).is_word or self.is_stand_in(value))
 
     def is_assembled(self, service: str, name: str) -> bool:
@@ -163,18 +170,21 @@ class Credential:
 
     service: str
     key: str
-    """The variable, the entry of `secrets:`, or one of `WORD_FIELDS`."""
+    """Where the value occurs: a variable, an entry of `secrets:`, or one of `WORD_FIELDS`."""
     stem: str
-    """What its secret is named after."""
+    """The text from which the secret's name is derived."""
     value: str
     url: bool = False
     """Whether the value is percent-encoded in this place."""
     is_repetition: bool = False
-    """Whether it was found by the value of another credential."""
+    """Whether this occurrence was found because it equals another credential."""
     is_beside: bool = False
-    """Whether it was found only because its variable is moved for another value."""
+    """Whether this credential was found only by sharing a variable with a moved value."""
     recorded: str | None = None
-    """In a text that an earlier run moved: its secret there, or "" if it is new."""
+    """The secret that an earlier run used at this position.
+
+    It is "" for a new credential in a text that was moved earlier, and None in any other text.
+    """
     secret: str = ""
     """The name of its secret, which `naming` fills in."""
 
@@ -189,16 +199,15 @@ class Findings:
     variables: dict[str, Pieces] = field(default_factory=dict)
     """The variables that are or contain a credential, by name."""
     sources: dict[str, str] = field(default_factory=dict)
-    """For a variable that is a credential: the variable of `.env` that is its whole value, or "".
-    """
+    """For each credential variable, the `.env` variable that supplies its value, or ""."""
     words: dict[str, list[Pieces]] = field(default_factory=dict)
     """The words of each of `WORD_FIELDS`."""
     files: list[tuple[Tree, Credential]] = field(default_factory=list)
     """The entries of `secrets:`, each with its value."""
     unmovable: dict[str, str] = field(default_factory=dict)
-    """The reason for each entry of `secrets:` that has no value to store."""
+    """The entries of `secrets:` that cannot be moved, each with the reason."""
     added: list[Credential] = field(default_factory=list)
-    """Those that are new in the texts that an earlier run moved."""
+    """New credentials inside texts that an earlier run has already moved."""
 
     def credentials(self) -> list[Credential]:
         """Return all occurrences."""
@@ -256,7 +265,7 @@ def _cut(text: str, spans: Iterable[tuple[int, int, Credential]]) -> Pieces:
 
 
 def selects(selectors: Sequence[str], service: str, *names: str) -> bool:
-    """Return whether a correction names one of `names` in this service."""
+    """Return whether a `NAME` or `SERVICE.NAME` selector matches one of `names`."""
     return any(name in selectors or f"{service}.{name}" in selectors for name in names)
 
 
@@ -304,10 +313,10 @@ def read_compose_secret(resolved: Resolved, key: str) -> str:
 
 
 class _Search:
-    """One pass over one service.
+    """One pass of the credential search over one service.
 
-    `known`: the values whose repetitions count, each with the stems under which it was found; empty
-    in the first pass. `needles`: the search for those values.
+    `known` maps each value from the first pass to the names under which it was found, and is empty
+    in the first pass. `needles` searches for those values.
     """
 
     def __init__(
@@ -348,7 +357,7 @@ class _Search:
         return selects(self._corrections.exclude, self._name, *names)
 
     def _search_variable(self, name: str, value: str, written: str | None) -> None:
-        """Record a variable as a credential, or else the credentials inside it, if it has any."""
+        """Record a variable that is a credential, or any credentials embedded in it."""
         reference = _WHOLE_REFERENCE.fullmatch(written or "")
         source = name if written is None else (reference[1] or reference[2]) if reference else ""
         if self._is_excluded(name, source):
@@ -397,7 +406,7 @@ class _Search:
     def _find_repetitions(
         self, key: str, text: str, before: str, needle: patterns.Needle
     ) -> Iterator[tuple[int, int, Credential]]:
-        """Yield the places in a text where a known value stands, plain or percent-encoded."""
+        """Yield the places in a text where a known value occurs, plain or percent-encoded."""
         value, stems = needle.value, self._known[needle.value]
         credential = Credential(self._name, key, stems[-1], value, is_repetition=True)
         if not needle.is_word and needle.is_in(text) and self._resolved.is_stand_in(value):

@@ -23,11 +23,11 @@ _BOM: Final = "\ufeff"
 _PROPERTIES: Final = re.compile(r"(?:[&!]\S*\s+)*")
 """The anchor and tag before a scalar."""
 _NODES_LIMIT: Final = 200_000
-"""Aliases can multiply a small file."""
+"""The maximum number of YAML scalars to visit. Aliases can make a small file huge."""
 
 
 def is_moved(moves: Mapping[str, Move], keys: Keys) -> bool:
-    """Return whether the override replaces what stands at these keys of the configuration."""
+    """Return whether the override replaces the configuration value at this key path."""
     match keys:
         case ("services", service, "environment", name) if service in moves:
             return any(variable.name == name for variable in moves[service].variables)
@@ -40,7 +40,10 @@ def is_moved(moves: Mapping[str, Move], keys: Keys) -> bool:
 
 
 def _has_original(moves: Mapping[str, Move], keys: Keys) -> bool:
-    """Return False for a command that was copied without a secret: its words are only names."""
+    """Return whether the overridden value at this key path contains a credential.
+
+    A command may have been copied into the override without containing any.
+    """
     return keys[2] not in WORD_FIELDS or has_secret(moves[keys[1]].words(keys[2]))
 
 
@@ -127,24 +130,33 @@ def edit_variables_file(
     sources: Collection[str],
     required: Collection[str],
 ) -> str:
-    """Return a `.env` file without the values.
+    """Return the text of a `.env` file with the moved values removed.
 
-    `sources`: variables that are a credential, whatever their name. `required`: those that
-    `${NAME:?}` or a default keep from being empty.
+    `sources`: variables that are credentials, whatever their name. `required`: variables that must
+    not become empty, because they are used with `${NAME:?}` or a default.
     """
     body = text.removeprefix(_BOM)
     edits: list[Edit] = []
-    for one in read_assignments(body):
-        if not is_editable(one.name):
+    for assignment in read_assignments(body):
+        if not is_editable(assignment.name):
             continue
-        value = one.value if one.is_literal else one.value.replace("$$", "$")
+        value = assignment.value if assignment.is_literal else assignment.value.replace("$$", "$")
         equal = [needle for needle in needles.select(value) if needle.value == value]
-        is_credential = one.name in sources or is_credential_name(one.name)
+        is_credential = assignment.name in sources or is_credential_name(assignment.name)
         if equal and (is_credential or not equal[0].is_word):
-            edits.append((one.start, one.end, PLACEHOLDER if one.name in required else '""'))
+            edits.append(
+                (
+                    assignment.start,
+                    assignment.end,
+                    PLACEHOLDER if assignment.name in required else '""',
+                )
+            )
         else:
-            found = _find_edits(body[one.start : one.end], "", needles)
-            edits += [(one.start + first, one.start + last, new) for first, last, new in found]
+            found = _find_edits(body[assignment.start : assignment.end], "", needles)
+            edits += [
+                (assignment.start + first, assignment.start + last, new)
+                for first, last, new in found
+            ]
     return text[: len(text) - len(body)] + apply_edits(body, edits)
 
 

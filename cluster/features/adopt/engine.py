@@ -1,4 +1,4 @@
-"""What the user's `docker` says of images and containers. Its errors are never shown."""
+"""Inspects images and containers with the user's `docker`, whose errors are never shown."""
 
 import io
 import tarfile
@@ -74,4 +74,4 @@ def run_in_container(container: Tree, script: str) -> bytes | None:
 
 def _inspect(kind: str, names: list[str]) -> list[Tree] | None:
     output = run_program(["docker", kind, "inspect", "--", *names])
-    return None if output is None else [mapping(one) for one in sequence(parse_json(output))]
+    return None if output is None else [mapping(item) for item in sequence(parse_json(output))]

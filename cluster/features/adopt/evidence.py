@@ -1,4 +1,4 @@
-"""Shows that the originals are no longer needed: by the bytes in a backup and in the containers."""
+"""Verifies that a backup and the containers have the values before the originals are deleted."""
 
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
@@ -45,29 +45,32 @@ def read_backup(
 def require_originals_stored(
     originals: Sequence[Original], values: Mapping[str, bytes], secrets: Mapping[str, Secret]
 ) -> None:
-    """Raise InvalidRequest if a file has another value than a secret that was never rotated."""
-    for one in originals:
-        is_same = values[one.secret] == one.value.encode(errors="surrogateescape")
-        if not is_same and _primary_version(secrets[one.secret]) == 1:
+    """Raise InvalidRequest if a value in the user's files differs from its secret.
+
+    Secrets that have been rotated are expected to differ, and are skipped.
+    """
+    for original in originals:
+        is_same = values[original.secret] == original.value.encode(errors="surrogateescape")
+        if not is_same and _primary_version(secrets[original.secret]) == 1:
             raise InvalidRequest(
-                f"the value of {one.secret} was changed in the project's files after it was "
+                f"the value of {original.secret} was changed in the project's files after it was "
                 "stored; undo that or, if the application already accepts the new value, store it "
-                f"with `strongroom secret rotate {one.secret}`"
+                f"with `strongroom secret rotate {original.secret}`"
             )
 
 
 def _primary_version(secret: Secret) -> int:
     versions = secret["versions"]
-    return next(one["number"] for one in versions if one.get("state") == "primary")
+    return next(version["number"] for version in versions if version.get("state") == "primary")
 
 
 def containers_of(move: Move, containers: Sequence[Tree]) -> list[Tree]:
     """Return a service's containers, without those of `compose run`."""
     return [
-        one
-        for one in containers
-        if engine.compose_label(one, "service") == move.service
-        and engine.compose_label(one, "oneoff") != "True"
+        container
+        for container in containers
+        if engine.compose_label(container, "service") == move.service
+        and engine.compose_label(container, "oneoff") != "True"
     ]
 
 
@@ -83,7 +86,11 @@ def require_same_bytes(move: Move, container: Tree, values: Mapping[str, bytes],
         shown = health if is_running else state.get("Status")
         raise InvalidRequest(f"container {name} is {shown}; wait, or see `docker logs {name}`")
     expected = {target: values[secret] for target, secret in move.secret_files().items()}
-    expected |= {one.file: fill(one.text, values) for one in move.variables if one.setting}
+    expected |= {
+        variable.file: fill(variable.text, values)
+        for variable in move.variables
+        if variable.setting
+    }
     for target, value in expected.items():
         if engine.read_container_file(container, f"{move.directory}/{target}") != value:
             raise InvalidRequest(
@@ -101,13 +108,13 @@ def _has_override(move: Move, container: Tree) -> bool:
     config = mapping(container, "Config")
     pairs = (str(entry).partition("=") for entry in sequence(config.get("Env")))
     environment = {name: value for name, _, value in pairs}
-    mounts = [mapping(one) for one in sequence(container.get("Mounts"))]
+    mounts = [mapping(mount) for mount in sequence(container.get("Mounts"))]
     inside = [
-        one for one in mounts if f"{one.get('Destination')}/".startswith(f"{move.directory}/")
+        mount for mount in mounts if f"{mount.get('Destination')}/".startswith(f"{move.directory}/")
     ]
     entrypoint = config.get("Entrypoint")
     return (
-        [one.get("Driver") for one in inside] == ["strongroom"]
+        [mount.get("Driver") for mount in inside] == ["strongroom"]
         and overridden_words(move).get("entrypoint", entrypoint) == entrypoint
         and all(
             environment.get(name, "") == (value or "")
@@ -120,4 +127,4 @@ def _wrapper_reads(move: Move, container: Tree, values: Mapping[str, bytes]) -> 
     texts = [(insert,) for insert in move.inserts()]
     words = " ".join(map(move.shell_word, texts))
     printed = engine.run_in_container(container, f"{move.shell_start()}; printf '%s\\n' {words}")
-    return printed == b"".join(fill(one, values) + b"\n" for one in texts)
+    return printed == b"".join(fill(text, values) + b"\n" for text in texts)

@@ -14,7 +14,10 @@ _LITERAL: Final = r"""((?:'[^']*'|"[^"$`\\]*"|[\w@%+=:,./?-])*)"""
 
 
 def read_export(move: Move, variable: Variable, running: Tree) -> Text | None:
-    """Return a variable's text in the wrapper; None unless it is plain text around its secrets."""
+    """Parse the value that the wrapper script exports for a variable.
+
+    Returns None unless the value consists of literal text and the expected secrets.
+    """
     inserts = list(inserts_of(variable.text))
     rest = "".join(re.escape(move.shell_word((insert,))) + _LITERAL for insert in inserts)
     script = " ".join(words_of(running, "entrypoint") or ())
@@ -29,7 +32,7 @@ def read_export(move: Move, variable: Variable, running: Tree) -> Text | None:
 
 
 def follow_edits(move: Move, service: Tree, running: Tree) -> Move:
-    """Return the move with the texts on which the compose file and the wrapper agree."""
+    """Update a move with the edits that the user made in both compose file and wrapper."""
 
     def follow(variable: Variable) -> Variable:
         text = None if variable.setting else read_export(move, variable, running)

@@ -6,7 +6,7 @@ from strongroom.cluster.cli.shared import arguments
 
 
 def add_adopt(verbs: arguments.Verbs) -> None:
-    """Add the verb."""
+    """Add `compose adopt` and its flags."""
     verb = verbs.add_parser(
         "adopt",
         help="move the passwords of a compose project into Strongroom",

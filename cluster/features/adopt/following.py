@@ -1,8 +1,9 @@
-"""Finds the places of an earlier run's secrets in the text that the project has now. Pure.
+"""Locates already moved secrets in a variable or command that the user has since edited. Pure.
 
-The copy and the present text are compared by words and signs. In the present text, a secret's place
-has a value, `PLACEHOLDER`, or nothing if its variable was emptied. Where the comparison is in doubt
-there is no result: the copy stays, and `originals.find_hidden_edits` reports the edit.
+The override's copy of the text is compared with the project's current text, token by token. Where
+the copy has a secret, the current text has a value, `PLACEHOLDER`, or nothing if the variable was
+emptied. If the match is uncertain, the copy stays unchanged, and `originals.find_hidden_edits`
+reports the edit.
 """
 
 import re
@@ -17,24 +18,33 @@ from strongroom.cluster.features.imports.patterns import PLACEHOLDER
 
 Lexeme = str | Insert | credentials.Credential
 Aligned = list[list[Lexeme]]
-"""The present words, with the copy's secrets in their places and any further credentials."""
+"""The current words of a text, with known secrets and new credentials marked in them."""
 
 _LONGEST: Final = 128 * 1024
-"""Linux starts no program with a longer variable, and the comparison takes much memory."""
+"""The maximum length of a text to compare.
+
+Linux starts no program with a longer variable, and the comparison takes much memory.
+"""
 _CONTEXT: Final = 200
-"""How many equal words and signs around the edits are compared with them."""
+"""How many unchanged tokens before and after the edits are included in the comparison."""
 _NEXT_WORD: Final = "\0"
 _VALUE: Final = "\1"
 _LEXEME: Final = re.compile(rf"{PLACEHOLDER}|(?:(?!{PLACEHOLDER})\w)+|\n[ \t]*|.", re.DOTALL)
 _EMPTIED: Final = re.compile(r"\0?\x01|\x01\0")
-"""What a text loses with an emptied variable; a word of its own is gone altogether."""
+"""Matches the part of a text that disappears when a variable is emptied.
+
+If the value was a whole word, the word separator disappears too.
+"""
 _SETTING: Final = re.compile(r"\0?\w[\w.-]*\0?")
 
 
 def align_copies(
     resolved: credentials.Resolved, move: Move, found: credentials.Findings
 ) -> dict[str, Aligned]:
-    """Return the present text of each copy that differs; set `recorded` of the credentials."""
+    """Return the current text of each variable or field that differs from the override.
+
+    Also sets `Credential.recorded` for the credentials in those texts.
+    """
     changed = {}
     for key, copy in move.copies().items():
         present = _read_present(resolved, move, key, found)
@@ -45,14 +55,14 @@ def align_copies(
 
 
 def list_added(words: Aligned) -> list[credentials.Credential]:
-    """Return the credentials that the copy has no secret for."""
+    """Return the credentials in these words that have no secret yet."""
     return [part for word in words for part in word if isinstance(part, credentials.Credential)]
 
 
 def is_copied(
     resolved: credentials.Resolved, move: Move | None, credential: credentials.Credential
 ) -> bool:
-    """Return whether the copy of a credential's variable or field has its value as plain text."""
+    """Return whether an earlier run copied this credential into the override as plain text."""
     words = move.copies().get(credential.key, ()) if move else ()
     needle = resolved.needle(credential.value)
     return any(needle.is_in(part) for word in words for part in word if isinstance(part, str))
@@ -121,7 +131,10 @@ def _align(
 
 
 def _compare(old: Sequence[str], new: Sequence[str]) -> Iterator[tuple[str, int, int, int, int]]:
-    """Yield the opcodes of `SequenceMatcher`, which alone takes quadratic time for a long text."""
+    """Yield the opcodes of `SequenceMatcher`, without searching the common start and end.
+
+    On the whole of a long text, it would take quadratic time.
+    """
     start = max(0, _count_equal(old, new) - _CONTEXT)
     rest = max(0, _count_equal(old[start:][::-1], new[start:][::-1]) - _CONTEXT)
     end, new_end = len(old) - rest, len(new) - rest
@@ -149,7 +162,7 @@ def _is_plain_in_copy(resolved: credentials.Resolved, move: Move, lexeme: Lexeme
 
 
 def _merge(before: list[Lexeme], after: list[Lexeme], *, begins_word: bool) -> list[Lexeme] | None:
-    """Return what stands in the place of a changed part; None if that is in doubt."""
+    """Return the tokens to use for an edited section, or None if the edit is ambiguous."""
     old, new = ("".join(map(_key_of, lexemes)) for lexemes in (before, after))
     if PLACEHOLDER in after:
         return None  # its value is not known

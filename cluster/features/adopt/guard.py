@@ -1,4 +1,4 @@
-"""Makes compose refuse a project whose originals are removed, unless it reads the override. Pure.
+"""Stops compose from starting a project without the override once its values are removed. Pure.
 
 The guard is a mount of a volume that no file defines, at the directory of the service's secrets.
 Compose merges mounts by their target, so the override's mount replaces it, and the project resolves
@@ -16,8 +16,11 @@ from strongroom.cluster.features.adopt import yaml_text
 from strongroom.cluster.features.adopt.moves import Move
 
 GUARD_VOLUME: Final = "_passwords-are-in-strongroom--start-with-its-override-file"
-"""Compose does not check a profile's service that is started by name. Docker then refuses to create
-the volume, because of the `_`."""
+"""The name of the undefined volume that a guard mounts.
+
+Compose skips its check for a profile's service that is started by name. The leading `_` makes
+Docker refuse to create the volume in that case.
+"""
 
 
 def guard_of(move: Move) -> str:
@@ -26,9 +29,10 @@ def guard_of(move: Move) -> str:
 
 
 def add_guards(text: str, moves: Sequence[Move]) -> str:
-    """Return a compose file with the guards of its moved services. Raises InvalidRequest.
+    """Return the compose file's text with a guard mount added to each moved service.
 
-    A service gets none if an anchor would pass it on to one where the override does not replace it.
+    A guard is omitted if a YAML anchor would share it with a service for which the override does
+    not replace it. Raises InvalidRequest.
     """
     guards = {move.service: guard_of(move) for move in moves}
     with yaml_text.refusing_bad_yaml():
@@ -62,7 +66,7 @@ def _plan_guards(
 
 
 def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
-    """Return the nodes that decide a service's `volumes`: mappings, and last the list."""
+    """Return the YAML mappings searched for a service's `volumes`, then the list if found."""
     sources: list[yaml.Node] = []
     for source in yaml_text.merged_mappings(service):
         sources.append(source)
@@ -74,7 +78,10 @@ def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
 def _propose_edits(
     text: str, service: yaml.MappingNode, item: str
 ) -> Iterator[tuple[yaml.Node, yaml_text.Edit]]:
-    """Yield the edit of the service's list, then that for its own copy of a shared list."""
+    """Yield the possible edits that add a volume to a service, the preferred edit first.
+
+    The first extends the existing list. The second gives the service a list of its own.
+    """
     volumes = yaml_text.entries_of(service).get("volumes")
     if isinstance(volumes, yaml.SequenceNode):
         yield volumes, yaml_text.plan_first_item(text, volumes, item)

@@ -33,7 +33,7 @@ from strongroom.cluster.features.imports.patterns import looks_secret
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _VALUE: Final = "\1"
-"""Stands for a secret in an outline, in which NUL separates the words of a command."""
+"""The marker that replaces a secret in an outline. NUL separates a command's words."""
 _LEXEME: Final = re.compile(
     r"""(?P<address>(?:(?<![\w+.-])[a-z][\w+.-]*+://(?:[\w.%@+-]*:\x01@)?|(?<![\w.-])[\w.-]++:\x01@)
                     (?P<host>\w+\([\w.:/-]*\)|(?:(?:\[[\w:]+\]|[\w.-]+)(?::[0-9]+)?,?)*+)
@@ -63,7 +63,7 @@ _PASSPHRASE: Final = re.compile(r"[A-Z][a-z]+-\w+-|[!#^]")
 _SWITCH: Final = re.compile(
     r"(?i)true|false|yes|no|on|off|none|null|(?:en|dis)abled?|[01]|\W{1,3}|bearer|basic"
 )
-"""Words that say nothing secret after any option."""
+"""Matches words such as `true` and `off`, which are harmless after any option."""
 _NUMBER: Final = re.compile(r"(?i)-?[0-9]{1,5}(?:\.[0-9]{1,3}){0,3}[a-z%]{0,3}")
 """A short number or version, perhaps with a unit."""
 _PART: Final = re.compile(
@@ -74,7 +74,7 @@ _PART: Final = re.compile(
 _PASSWORD_SHAPE: Final = re.compile(
     r"^[a-z]+(?:-[a-z]+){2,}$|\w[!#^]\w|[0-9][!#^]|[A-Za-z]{4}\W[0-9]{2,}$"
 )
-"""Passwords that people make of words, and that would pass as names."""
+"""Matches passwords made of words, which would otherwise be mistaken for names."""
 _SHELL_VARIABLE: Final = re.compile(
     r"""(?:\$\{\#?(?P<braced>\w++)(?:(?P<default>:?[-=])|:?\+|(?::?\?[^}\0]{0,200})?\})
           |(?:\$|process\.env\.)(?P<bare>[A-Za-z_]\w*+))
@@ -88,7 +88,10 @@ _ADMIN: Final = re.compile(r"(?i)(?:^|[_-])admin$")
 """An option that may take a password, but also an address or a number."""
 _PORT: Final = re.compile(r"[0-9]{1,5}")
 _ASSIGNS: Final = re.compile(r"[=>]|:.|.:")
-"""Between an option and its value. A colon alone may join a user and a password."""
+"""Matches the separator between an option and its value.
+
+A colon alone does not count, because it may join a user and a password.
+"""
 _SHORT: Final = 3
 """A value up to this length is harmless, except after a secret's option."""
 
@@ -96,9 +99,10 @@ _SHORT: Final = 3
 def accept_copies(
     resolved: Resolved, before: Move | None, after: Move, harmless: Sequence[str]
 ) -> Move:
-    """Return `after`, with a record of the texts that `harmless` selects.
+    """Check the text that a move copies into the override, and return the updated move.
 
-    Raises InvalidRequest if it copies other text in doubt that `before` did not.
+    Texts that the user declared `harmless` are recorded in the result. Raises InvalidRequest if
+    `after` copies any other possibly secret text that `before` did not copy.
     """
     confirmed = set(after.harmless)
     for key in after.copies():
@@ -118,7 +122,7 @@ def accept_copies(
 def list_doubtful_copies(
     resolved: Resolved, moves: Sequence[Move], harmless: Sequence[str] = ()
 ) -> Iterator[str]:
-    """Yield a note for each text in doubt that an earlier run has copied."""
+    """Yield a note for each possibly secret text that an earlier run put in the override."""
     for move in moves:
         for key in move.copies():
             is_confirmed = key in move.harmless or selects(harmless, move.service, key)
@@ -143,7 +147,7 @@ def _advise(move: Move, key: str, further: str) -> str:
 
 
 def find_doubts(resolved: Resolved, move: Move, key: str) -> dict[str, int]:
-    """Return the lexemes of a copy that are not known to be harmless, with their line or word.
+    """Return the possibly secret tokens of a copied text, with their line or word number.
 
     `key`: the name of a variable, or one of `WORD_FIELDS`.
     """
@@ -172,7 +176,7 @@ def _split_names(names: str) -> frozenset[str]:
 
 
 def _mask_variable(match: re.Match[str], inserted: str) -> str:
-    """Return what stands for a shell's variable, or for `${NAME:-` before its default."""
+    """Return the outline's replacement for a shell variable, or for the prefix `${NAME:-`."""
     name = match["braced"] or match["bare"]
     if match["bare"] and (match[0] in inserted or not (name.isupper() or _is_name(name))):
         return match[0]  # a password or a hash can contain `$` too
@@ -183,7 +187,7 @@ def _mask_variable(match: re.Match[str], inserted: str) -> str:
 
 
 class _Judge:
-    """Judges one outline.
+    """Finds possibly secret tokens in an outline: a text whose moved values are masked.
 
     `names`: the project's services, images, users and the like, which are no secrets. `inserted`:
     the text that compose took from `.env`.
@@ -196,7 +200,7 @@ class _Judge:
         self._inserted = {match[0] for match in _LEXEME.finditer(inserted)}
 
     def run(self) -> Iterator[re.Match[str]]:
-        """Yield the lexemes in doubt."""
+        """Yield the tokens that may be secret."""
         # `option`: the previous lexeme, of which this one may be the value; the text between them
         # decides. `earlier`: the option of the previous lexeme.
         option, earlier, end = "", "", 0
@@ -215,7 +219,7 @@ class _Judge:
             earlier, option, end = option, "" if match["address"] else lexeme, match.end()
 
     def _is_harmless(self, match: re.Match[str], option: str) -> bool:
-        """Judge a lexeme by its own form, and then by whether `option` announces a secret."""
+        """Return whether a token is harmless, judging by its form and the option before it."""
         lexeme = match[0]
         if match["address"]:
             return _is_harmless_address(lexeme, match["host"], match["path"] or "")
@@ -235,7 +239,7 @@ class _Judge:
         return self._is_harmless_value(match, option)
 
     def _is_harmless_value(self, match: re.Match[str], option: str) -> bool:
-        """Judge a lexeme that follows no secret's option."""
+        """Return whether a token is harmless, given that its option does not suggest a secret."""
         lexeme = match[0].rstrip("/")
         if len(lexeme) <= _SHORT or _NUMBER.fullmatch(lexeme) or lexeme in self._names:
             return True

@@ -18,9 +18,9 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 def with_hook_network(adoption: Adoption, configuration: Tree, services: Sequence[str]) -> Adoption:
-    """Return the adoption in which the services join the network; others are ignored.
+    """Return the adoption with these services added to the hook network.
 
-    Raises InvalidRequest.
+    Services without moved credentials are ignored. Raises InvalidRequest.
     """
     moved = {move.service for move in adoption.moves}
     networks = {

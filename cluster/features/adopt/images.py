@@ -1,4 +1,4 @@
-"""How well-known images read a credential from a file, and which copy it to their disk. Pure.
+"""Lists the well-known images that read credentials from files or copy them to disk. Pure.
 
 Source: each image's start script or manual. An image that is not listed gets a wrapper, which is
 right for every image with a shell; a wrong row here would start a program without its password.
@@ -12,18 +12,18 @@ from strongroom.cluster.features.adopt.linuxserver import LINUXSERVER_IMAGES
 
 
 class Convention(NamedTuple):
-    """Images that take the path of a file in place of a variable."""
+    """How a group of images accepts a file's path in place of a credential variable."""
 
     images: str
-    """Pattern of their repositories, without registry and tag."""
+    """A pattern for the images' repository names, without registry and tag."""
     variables: str
     setting: str = "{}_FILE"
     """The variable that gets the path."""
     prefix: str = ""
     commands: tuple[str, ...] = ()
-    """Commands beside the image's own for which its start script reads the file."""
+    """The commands, besides the default, for which the image's start script reads the file."""
     ignores_empty: bool = True
-    """Whether the file counts although the original variable is set and empty."""
+    """Whether the image reads the file even if the original variable is set to ""."""
     except_tags: str = ""
     """Pattern of the tags that lack the convention."""
 
@@ -90,8 +90,9 @@ _REGISTRY_OWNER: Final = re.compile(r"(?:[\w-]+\.)*([\w-]+)\.(?:com|io|org)(?::4
 def repository_of(image: str) -> str:
     """Return `postgres` for `registry.example/mirror/library/postgres:17@sha256:...`.
 
-    A single name belongs to the owner of the registry's public domain, and Docker's are the
-    official images. At a private registry it stays as it is: it may be somebody's own image.
+    An image without a namespace is attributed to the owner of the registry's public domain. For
+    Docker's registry, that means an official image. A private registry's host stays in the result,
+    because the image may be somebody's own.
     """
     parts = re.sub(r":[^/]*$", "", image.partition("@")[0]).split("/")[-2:]
     if domain := _REGISTRY_OWNER.fullmatch(parts[0].lower()):
@@ -103,9 +104,11 @@ def find_convention(image: str, variable: str) -> Convention | None:
     """Return how the image reads this variable from a file, if it is known to."""
     repository = repository_of(image)
     tag = image.partition("@")[0].rpartition("/")[2].partition(":")[2] or "latest"
-    for one in _CONVENTIONS:
-        if re.fullmatch(one.images, repository) and re.fullmatch(one.variables, variable):
-            return None if re.fullmatch(one.except_tags, tag) else one
+    for convention in _CONVENTIONS:
+        if re.fullmatch(convention.images, repository) and re.fullmatch(
+            convention.variables, variable
+        ):
+            return None if re.fullmatch(convention.except_tags, tag) else convention
     return None
 
 

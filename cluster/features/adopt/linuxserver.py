@@ -1,4 +1,4 @@
-"""The images of linuxserver whose page in its manual documents `FILE__`.
+"""The linuxserver images that are documented to support `FILE__` variables.
 
 Others, such as `socket-proxy` and `ffmpeg`, have no such section.
 """

@@ -1,4 +1,4 @@
-"""Finds the service at which a password logs in. Pure.
+"""Finds the server, such as a database, at which a client uses its password. Pure.
 
 Passwords can be equal by accident. A client's password is a server's only if the client also names
 that server as its host, and no other user than the server does.
@@ -30,12 +30,12 @@ _USER_OPTION: Final = re.compile(r"(?i)\b(?:user|username|user id|uid)=([\w.-]+)
 
 
 class _Evidence(NamedTuple):
-    """What speaks for a server's credential being the one that a client logs in with."""
+    """The evidence that a client logs in with a particular credential of a server."""
 
     has_same_user: bool
     is_read_by_image: bool
     is_no_login: bool
-    """Whether it does not itself name the server as its host."""
+    """Whether the credential is not itself a client login that points at this server."""
 
 
 class Servers:
@@ -53,10 +53,10 @@ class Servers:
                 self._credentials[host, credential.value].append(credential)
 
     def find_account(self, client: Credential, *, at_itself: bool = False) -> list[Credential]:
-        """Return the credentials of another service that fit the client's login best.
+        """Return the credentials of another service that best match the client's login.
 
-        `at_itself`: look in the client's own service instead, and ignore what fits only by its
-        value. That is for values which are no longer known.
+        With `at_itself`, search the client's own service instead, and require more evidence than an
+        equal value. That mode is for values that are no longer known.
         """
         hosts, users = _find_login(project.mapping(self._services, client.service), client)
         fitting = defaultdict(list)
@@ -76,7 +76,7 @@ class Servers:
         return found
 
     def _judge(self, server: Credential, users: set[str]) -> _Evidence | None:
-        """Return None if the credential is another user's."""
+        """Return the evidence for a server's credential, or None if it is another user's."""
         service = project.mapping(self._services, server.service)
         hosts, login_users = self._find_login(server)
         is_login = bool(hosts & self._hosts[server.service])
@@ -116,7 +116,7 @@ def _find_login(service: project.Tree, credential: Credential) -> tuple[set[str]
 
 
 def _find_accounts(service: project.Tree, key: str) -> set[str]:
-    """Return the users whose password a variable is; none if they are not known."""
+    """Return the users to whom a password variable belongs, or nothing if unknown."""
     if users := _read_siblings(service, key, _USER):
         return users
     if key == "POSTGRES_PASSWORD":
@@ -125,7 +125,7 @@ def _find_accounts(service: project.Tree, key: str) -> set[str]:
 
 
 def _read_siblings(service: project.Tree, key: str, ending: str) -> set[str]:
-    """Return the values of variables such as DB_HOST, for DB_PASSWORD."""
+    """Return the values of related variables, such as DB_HOST for the key DB_PASSWORD."""
     prefix = _PASSWORD.sub("", key)
     return {
         value

@@ -30,9 +30,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 def find_merges(
     moves: Sequence[Move], chosen: Mapping[str, str], given: Collection[str]
 ) -> tuple[dict[str, str], list[str]]:
-    """Return the secret that replaces each merged one, and notes on names without an effect.
+    """Return the merges that `--secret-name` requests, and notes on flags without effect.
 
-    `given`: the selectors of this run. Those that are only remembered merge nothing.
+    The merges map each old secret to its replacement. `given` has the selectors of this run:
+    selectors saved by earlier runs cause no merge.
     """
     existing = {secret for move in moves for secret in move.secret_files().values()}
     merges, notes = {}, []
@@ -55,7 +56,7 @@ def find_merges(
 
 
 def list_split_passwords(resolved: Resolved, adoption: Adoption) -> Iterator[str]:
-    """Yield the flag that repairs each password which an earlier run made into two secrets.
+    """Yield advice for each password that an earlier run stored as two secrets.
 
     Up to release 0.5.0, that happened to a database that also receives its client's variable. The
     values may be gone from the project, so the recorded texts are compared with a placeholder.
@@ -83,7 +84,7 @@ def list_split_passwords(resolved: Resolved, adoption: Adoption) -> Iterator[str
 
 
 def merge_secrets(adoption: Adoption, merges: Mapping[str, str]) -> Adoption:
-    """Return the adoption in which the files of merged secrets have their new sources."""
+    """Return the adoption with each merged secret replaced by its merge target."""
 
     def merge_text(text: Text) -> Text:
         return tuple(
@@ -110,7 +111,7 @@ def require_same_values(
     merges: Mapping[str, str],
     originals: Sequence[Original],
 ) -> None:
-    """Raise InvalidRequest unless every service keeps its values through the merges."""
+    """Raise InvalidRequest if a merge could change the value that a service receives."""
     secrets = fetch_own_secrets(connection, before)
     for old, new in merges.items():
         if old not in secrets or secrets[old].get("schedule"):

@@ -1,4 +1,7 @@
-"""How each service gets its secrets: the plan, and later the record. Pure, and without values."""
+"""The data model of an adoption: how each service gets its secrets. Pure.
+
+It serves first as the plan, and then as the record for later runs. It contains no secret values.
+"""
 
 import hashlib
 import re
@@ -14,18 +17,21 @@ from strongroom.cluster.protocol.lockouts import EXEC_FILE, SHELL_FILE
 
 RESTART_OPTION: Final = "on-change-restart"
 HOOK_NETWORK: Final = "strongroom-databases"
-"""packaging/small-cluster/small-cluster creates it."""
+"""The Docker network on which hooks reach databases.
+
+packaging/small-cluster/small-cluster creates it.
+"""
 WORD_FIELDS: Final = ("entrypoint", "command", "healthcheck")
 
 
 class Insert(Struct, frozen=True, omit_defaults=True):
-    """The place of a secret in a text."""
+    """A placeholder for a secret inside a text."""
 
     secret: str
     url: bool = False
-    """Whether it is percent-encoded there."""
+    """Whether the value is percent-encoded at this position."""
     merged_from: str = ""
-    """The secret that was here first."""
+    """The name of the original secret, if it was merged into `secret`."""
 
     @property
     def file(self) -> str:
@@ -42,12 +48,18 @@ class Variable(Struct, frozen=True, omit_defaults=True):
     name: str
     text: Text
     source: str = ""
-    """The variable of `.env` that is its whole value."""
+    """The `.env` variable that supplies this variable's whole value, if any."""
     setting: str = ""
-    """The variable that tells the image the file; empty: the wrapper exports the value."""
+    """The variable that gives the image the file's path, such as `POSTGRES_PASSWORD_FILE`.
+
+    If it is empty, the wrapper script exports the value instead.
+    """
     prefix: str = ""
     emptied: bool = False
-    """Whether the override sets it to "", since compose would fill `null` from `.env`."""
+    """Whether the override sets the variable to "" instead of `null`.
+
+    That is needed where compose would fill a `null` variable from `.env`.
+    """
 
     @property
     def file(self) -> str:
@@ -68,32 +80,39 @@ class SecretFile(Struct, frozen=True):
 
 
 class Move(Struct, frozen=True, omit_defaults=True):
-    """What changes for one service of the compose file."""
+    """The changes that make one compose service get its credentials from Strongroom."""
 
     service: str
     name: str
-    """Its name in Strongroom."""
+    """The service's name in Strongroom."""
     directory: str
     volume_options: dict[str, str] = {}
     variables: tuple[Variable, ...] = ()
     files: tuple[SecretFile, ...] = ()
     other_secrets: tuple[dict[str, str | int], ...] = ()
-    """Entries of `secrets:` that stay."""
+    """The entries of `secrets:` that are not moved."""
     entrypoint: tuple[Text, ...] | None = None
-    """What the wrapper starts; None: there is no wrapper."""
+    """The entrypoint that the wrapper script starts, or None if there is no wrapper."""
     command: tuple[Text, ...] | None = None
-    """None: the command of the compose file stays."""
+    """The command that the override sets, or None to use the compose file's command."""
     healthcheck: tuple[Text, ...] | None = None
     own_fields: tuple[str, ...] = ()
-    """Those of `WORD_FIELDS` that a repair copied from the user's edits of the override."""
+    """The `WORD_FIELDS` that came from the user's edits of the override during a repair."""
     scripts_read_values: bool = False
-    """Whether a script of `sh -c` has variables; release 0.3.0 pasted the values into it."""
+    """Whether `sh -c` scripts read secrets from shell variables.
+
+    Release 0.3.0 pasted the values into the script's text instead.
+    """
     restarts: bool = False
     """Whether its volume has `RESTART_OPTION`."""
     harmless: tuple[str, ...] = ()
     """The variables and fields whose copied text the user has declared harmless."""
     order: tuple[tuple[str, bool], ...] = ()
-    """File and form of the first `inserts`, where later secrets stand before them in the texts."""
+    """The (file, is percent-encoded) pairs that `inserts` lists first.
+
+    This preserves the numbering of existing secrets when a new secret appears before them in a
+    text.
+    """
 
     @property
     def volume(self) -> str:
@@ -105,7 +124,7 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return getattr(self, field) or ()
 
     def inserts(self) -> list[Insert]:
-        """Return each form of each secret in the variables and words once."""
+        """Return the distinct secret placeholders in the service's variables and commands."""
         words = (word for field in WORD_FIELDS for word in self.words(field))
         texts = (*(variable.text for variable in self.variables), *words)
         found = dict.fromkeys(insert for text in texts for insert in inserts_of(text))
@@ -113,7 +132,7 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return sorted(found, key=lambda insert: places.get((insert.file, insert.url), len(places)))
 
     def numbered_after(self, earlier: "Move") -> "Move":
-        """Return the move in which the earlier secrets keep their `shell_name`.
+        """Return this move, ordered so that the secrets of `earlier` retain their shell names.
 
         A container has the earlier wrapper until `up`, but gets the new `SHELL_FILE` at once.
         """
@@ -128,12 +147,12 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return {variable.name: (variable.text,) for variable in self.variables} | words
 
     def copies(self) -> dict[str, tuple[Text, ...]]:
-        """Return the text of each variable, and the words of each field that is copied."""
+        """Return every text that the override replaces, by variable or field name."""
         words = {key: self.words(key) for key in WORD_FIELDS if getattr(self, key) is not None}
         return {variable.name: (variable.text,) for variable in self.variables} | words
 
     def with_copy(self, key: str, words: Sequence[Text]) -> "Move":
-        """Return the move with another of `copies`."""
+        """Return this move with a new text for one variable or field."""
         if key in WORD_FIELDS:
             return replace(self, **{key: tuple(words)})
         variables = (
@@ -153,7 +172,7 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return inserted | {file.target: file.secret for file in self.files}
 
     def templates(self) -> dict[str, str]:
-        """Return the template for each other file name in the volume."""
+        """Return the template for each file of the volume that is not a plain secret."""
         found = {
             variable.file: "".join(map(_template_part, variable.text))
             for variable in self.variables
@@ -161,9 +180,9 @@ class Move(Struct, frozen=True, omit_defaults=True):
         }
         if self.entrypoint is not None or self.healthcheck is not None:
             found[SHELL_FILE] = "".join(
-                f'{self.shell_name(one)}={{{{ secret "{one.file}" | '
-                f"{'url' if one.url else 'shell'} }}}}\n"
-                for one in self.inserts()
+                f'{self.shell_name(insert)}={{{{ secret "{insert.file}" | '
+                f"{'url' if insert.url else 'shell'} }}}}\n"
+                for insert in self.inserts()
             )
         if self.variables and EXEC_FILE not in self.secret_files():
             found[EXEC_FILE] = self._exec_script().replace("{{", '{{ "{{" }}')
@@ -190,7 +209,7 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return f"{self.name[:54]}-{hashlib.sha256(template.encode()).hexdigest()[:8]}"
 
     def shell_word(self, text: Text) -> str:
-        """Return one word for a shell that has read `SHELL_FILE`."""
+        """Return a text as one quoted shell word, with `SHELL_FILE` variables for its secrets."""
         parts = (
             shlex.quote(part) if isinstance(part, str) else f'"${self.shell_name(part)}"'
             for part in text
@@ -207,17 +226,20 @@ class Move(Struct, frozen=True, omit_defaults=True):
 
 
 class Corrections(Struct, frozen=True, omit_defaults=True):
-    """The user's choices, each for `NAME` or `SERVICE.NAME`. Later runs repeat them."""
+    """The user's choices by flags such as `--exclude`, which are saved for later runs.
+
+    Each selector has the form `NAME` or `SERVICE.NAME`.
+    """
 
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
     names: dict[str, str] = {}
     prefix: str = ""
-    """Begins the names of secrets and services; empty: the project's name."""
+    """The prefix for the names of secrets and services, or "" for the project's name."""
 
 
 class Adoption(Struct, frozen=True, omit_defaults=True):
-    """Everything that the override says."""
+    """The complete record of an adopted project, from which the override is generated."""
 
     project: str
     node: str
@@ -247,7 +269,7 @@ def has_secret(words: Sequence[Text] | None) -> bool:
 
 
 def as_texts(words: Sequence[str]) -> tuple[Text, ...]:
-    """Return words without secrets as texts."""
+    """Convert plain strings to `Text` values."""
     return tuple((word,) for word in words)
 
 
@@ -262,13 +284,13 @@ def fill(text: Text, values: Mapping[str, bytes]) -> bytes:
 
 
 def extract(text: Text, filled: str) -> dict[str, str] | None:
-    """Return the values that `filled` has in place of the secrets; None if it is another text."""
+    """Return the secret values in `filled`, or None if it does not match the template `text`."""
     pattern = "".join(re.escape(part) if isinstance(part, str) else "(.*)" for part in text)
     found = re.fullmatch(pattern, filled, re.DOTALL)
     if found is None:
         return None
     pairs = zip(inserts_of(text), found.groups(), strict=True)
-    return {one.secret: unquote(value) if one.url else value for one, value in pairs}
+    return {insert.secret: unquote(value) if insert.url else value for insert, value in pairs}
 
 
 def _template_part(part: str | Insert) -> str:

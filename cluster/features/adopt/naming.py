@@ -1,7 +1,7 @@
-"""Decides which occurrences of a value are one secret, and names it. Pure.
+"""Decides which occurrences of a value share a secret, and names each secret. Pure.
 
-Equal values are one secret if their variables have the same name, or one logs in at the other
-(`logins`). A secret of an earlier run keeps its name.
+Equal values share a secret if their variables have the same name, or if they belong to a client and
+its server (`logins`). A secret from an earlier run retains its name.
 """
 
 import hashlib
@@ -65,7 +65,7 @@ def _identity(credential: Credential) -> tuple[str, str]:
 
 
 def _group(configuration: Tree, credentials: Sequence[Credential]) -> list[list[Credential]]:
-    """Return the occurrences of each secret, beginning with the one that it is named after."""
+    """Group the credentials by secret. The first of each group gives the secret its name."""
     sources = [credential for credential in credentials if not credential.is_repetition]
     in_service = {(source.service, source.value): source for source in reversed(sources)}
     anywhere = {source.value: source for source in reversed(sources)}
@@ -93,9 +93,11 @@ def _group(configuration: Tree, credentials: Sequence[Credential]) -> list[list[
 
 def _recorded_names(group: Sequence[Credential], moved: _Moved) -> list[str]:
     found = (
-        moved.get(one.service, {}).get(one.key, ()) if one.recorded is None else (one.recorded,)
-        for one in group
-        if one.recorded is not None or not one.is_beside
+        moved.get(credential.service, {}).get(credential.key, ())
+        if credential.recorded is None
+        else (credential.recorded,)
+        for credential in group
+        if credential.recorded is not None or not credential.is_beside
     )
     return [secrets[0] for secrets in found if len(secrets) == 1 and secrets[0]]
 
@@ -103,7 +105,7 @@ def _recorded_names(group: Sequence[Credential], moved: _Moved) -> list[str]:
 def _choose_name(
     group: Sequence[Credential], base: Sequence[str], moved: _Moved, values: Mapping[str, str]
 ) -> str:
-    """Return the name of an earlier run, or else the first free one that begins with `base`."""
+    """Return the name that an earlier run chose, or the first free name made from `base`."""
     first = group[0]
     value = first.value
     for name in _recorded_names(group, moved):
@@ -115,11 +117,11 @@ def _choose_name(
     return next(name for name in names if values.get(name, value) == value and name not in taken)
 
 
-def _describe_collision(one: Credential, credentials: Sequence[Credential]) -> str:
-    place = f"{one.service}.{one.key}"
-    if any(f"{o.service}.{o.key}" == place and o.value != one.value for o in credentials):
+def _describe_collision(credential: Credential, credentials: Sequence[Credential]) -> str:
+    place = f"{credential.service}.{credential.key}"
+    if any(f"{o.service}.{o.key}" == place and o.value != credential.value for o in credentials):
         return f"{place} has several values, which cannot share a name; leave out its --secret-name"
     return (
-        f"{place} would share the secret {one.secret} with another value; "
+        f"{place} would share the secret {credential.secret} with another value; "
         f"add --secret-name {place}=NAME"
     )

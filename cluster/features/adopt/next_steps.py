@@ -1,4 +1,4 @@
-"""What the user types after a run: as complete commands, and as the sentences that scripts read."""
+"""The steps that the user should take after a run, as sentences and as complete commands."""
 
 import os
 import shlex
@@ -15,17 +15,20 @@ from strongroom.cluster.features.adopt.project import Project
 from strongroom.cluster.protocol.printable import printable
 
 _WRAPPED_KEY_FILE: Final = "STRONGROOM_WRAPPED_KEY_FILE"
-"""Set by the small cluster's wrapper: the file that was given to `small-cluster start --key`."""
+"""The environment variable that names the file given to `small-cluster start --key`.
+
+The small cluster's wrapper script sets it.
+"""
 
 
 @dataclass(slots=True)
 class NextSteps:
-    """The same steps in two forms."""
+    """The user's next steps, both as sentences and as commands to copy."""
 
     sentences: list[str] = field(default_factory=list)
-    """For `next_steps` in JSON and in a pipe; they stay as released."""
+    """The steps for JSON and piped output. Scripts read them, so the wording is fixed."""
     commands: list[tuple[str, str]] = field(default_factory=list)
-    """Each with the line that says what it is for."""
+    """The steps as (purpose, command) pairs."""
 
     def add(self, sentence: str, purpose: str, command: str) -> None:
         """Add a step."""
@@ -34,7 +37,7 @@ class NextSteps:
 
 
 def list_steps_after_plan(args: Namespace) -> NextSteps:
-    """Return the same command with --apply."""
+    """Return the step that follows a plan: the same command with `--apply`."""
     flags: list[tuple[str, Sequence[str]]] = [
         ("--node", [args.node] if args.node else []),
         ("--prefix", [args.prefix] if args.prefix else []),
@@ -55,7 +58,10 @@ def list_steps_after_plan(args: Namespace) -> NextSteps:
 
 
 def list_steps_to_start(project: Project, rewritten: Sequence[str]) -> NextSteps:
-    """Return what gives the containers the override. `rewritten`: services to restart."""
+    """Return the steps that recreate the containers with the override.
+
+    `rewritten`: the services that also need an explicit restart.
+    """
     steps, compose = NextSteps(), project.command_line()
     if not project.reads_override and project.has_file_flags:
         steps.sentences.append(explain_override(project))  # the commands below have that flag
@@ -78,7 +84,7 @@ def list_steps_to_start(project: Project, rewritten: Sequence[str]) -> NextSteps
 
 
 def add_removal(steps: NextSteps, args: Namespace, project: Project) -> None:
-    """Add the backup and the removal of the originals."""
+    """Add the steps that create a backup and remove the values from the user's files."""
     files = list(args.file)
     if files and not project.reads_override:
         files.append(str(project.override))
@@ -96,7 +102,7 @@ def add_removal(steps: NextSteps, args: Namespace, project: Project) -> None:
 
 
 def explain_override(project: Project) -> str:
-    """Return how compose comes to read an override that it does not find by itself."""
+    """Return advice on making compose read an override that it does not find by itself."""
     if project.has_file_flags:
         return f"add `-f {project.display_path(project.override)}` as the last file, here too"
     return f"put the line {_list_files(project)} into .env"

@@ -20,21 +20,31 @@ class Original:
 
 
 def find_originals(resolved: Resolved, move: Move) -> list[Original]:
-    """Return the originals of a moved service; none once they are removed."""
+    """Return the values of a moved service that are still in the user's files."""
     found = (Original(*pair) for pair in _find_values(resolved, move))
-    return list(dict.fromkeys(one for one in found if one.value not in {"", PLACEHOLDER}))
+    return list(
+        dict.fromkeys(original for original in found if original.value not in {"", PLACEHOLDER})
+    )
 
 
 def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]:
     """Return the secrets that a service would lack without the override.
 
-    `present`: its credentials now. They decide where the user has changed the text around a value.
+    `present` has the credentials that the service's configuration contains now. They are used where
+    the user has edited the text around a value.
     """
     service = mapping(resolved.configuration, "services", move.service)
     environment = environment_of(service)
-    keys = [one.key for one in present.credentials() if PLACEHOLDER not in one.value]
+    keys = [
+        credential.key
+        for credential in present.credentials()
+        if PLACEHOLDER not in credential.value
+    ]
     known = {credential.value for credential in present.credentials()}
-    texts = [(one.name, one.text, environment.get(one.name) or "") for one in move.variables]
+    texts = [
+        (variable.name, variable.text, environment.get(variable.name) or "")
+        for variable in move.variables
+    ]
     for key in WORD_FIELDS:
         copy = tuple(part for word in move.words(key) for part in word)
         texts.append((key, copy, "".join(words_of(service, key) or ())))
@@ -57,11 +67,11 @@ def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
     service = mapping(resolved.configuration, "services", move.service)
     environment = environment_of(service)
     edited = [
-        one.name
-        for one in move.variables
-        if (now := environment.get(one.name))
+        variable.name
+        for variable in move.variables
+        if (now := environment.get(variable.name))
         and now != PLACEHOLDER
-        and extract(one.text, now) is None
+        and extract(variable.text, now) is None
     ]
     return edited + [
         key
@@ -73,14 +83,21 @@ def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
 
 
 def find_assembled(resolved: Resolved, move: Move) -> list[str]:
-    """Return the variables that are one secret, while the project's files have them in parts."""
+    """Return the variables that are stored as one secret, but written in several parts."""
     environment = environment_of(mapping(resolved.configuration, "services", move.service))
-    whole = (one.name for one in move.variables if len(one.text) == 1 and environment.get(one.name))
+    whole = (
+        variable.name
+        for variable in move.variables
+        if len(variable.text) == 1 and environment.get(variable.name)
+    )
     return [name for name in whole if resolved.is_assembled(move.service, name)]
 
 
 def _are_same_words(copy: Sequence[Text], words: Sequence[str]) -> bool:
-    """Compare them as one text: the word of a removed value may be gone."""
+    """Return whether the words match the override's copy, apart from secret values.
+
+    They are compared as one joined text, because removing a value may have removed a whole word.
+    """
     text = tuple(part for word in copy for part in word)
     return len(words) <= len(copy) and extract(text, "".join(words)) is not None
 

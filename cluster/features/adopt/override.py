@@ -37,9 +37,10 @@ def render_override(adoption: moves.Adoption) -> str:
 
 
 def patch_override(text: str, before: moves.Adoption, after: moves.Adoption) -> str:
-    """Return an override with wrappers in place of file settings; the user's edits stay.
+    """Return the override with wrapper scripts in place of `*_FILE` variables.
 
-    Raises InvalidRequest if they have rewritten a part that must change.
+    The user's edits are preserved. Raises InvalidRequest if they have rewritten a part that must
+    change.
     """
     if text == render_override(before):
         return render_override(after)
@@ -51,7 +52,7 @@ def patch_override(text: str, before: moves.Adoption, after: moves.Adoption) -> 
 
 
 def set_record(text: str, adoption: moves.Adoption) -> str:
-    """Return the override with another record."""
+    """Return the override's text with its record line replaced by this adoption."""
     start, _, rest = text.rpartition(f"\n{_RECORD}")
     return "\n".join([start, _record_line(adoption), rest.partition("\n")[2]])
 
@@ -196,5 +197,5 @@ def _plain(text: moves.Text) -> str:
 
 
 def _yaml(value: object) -> str:
-    """Return JSON, which is YAML, with `$` protected from compose."""
+    """Encode a value as JSON, which is valid YAML, and escape `$` for compose."""
     return json.dumps(value, ensure_ascii=False).replace("$", "$$")

@@ -26,11 +26,11 @@ _FILES_LIMIT: Final = 20_000
 _LINES_SHOWN: Final = 10
 
 Needles = Sequence[tuple[str, Needle]]
-"""The search for each secret's value."""
+"""Pairs of a secret's name and the search pattern for its value."""
 
 
 class Place(NamedTuple):
-    """Where values are, or may be."""
+    """A location, such as a file or container, that has or may have secret values."""
 
     kind: str
     where: str
@@ -42,9 +42,11 @@ class Place(NamedTuple):
 def find_places(
     project: Project, resolved: Resolved, values: Mapping[str, Sequence[Original]]
 ) -> list[Place]:
-    """Return the places of the values, which are given by service."""
-    originals = {one for found in values.values() for one in found}
-    needles = [(one.secret, resolved.narrow_needle(one.value.strip())) for one in originals]
+    """Return the locations that still have these values. `values` is keyed by service."""
+    originals = {original for found in values.values() for original in found}
+    needles = [
+        (original.secret, resolved.narrow_needle(original.value.strip())) for original in originals
+    ]
     if not needles:
         return []
     places = [*_search_files(project, resolved, needles), *_search_engine(resolved, needles)]
@@ -55,9 +57,11 @@ def find_places(
     for name, found_there in values.items():
         image = str(mapping(resolved.configuration, "services", name).get("image"))
         if found_there and (copy := find_copy(image)):
-            secrets = tuple(sorted({one.secret for one in found_there}))
+            secrets = tuple(sorted({original.secret for original in found_there}))
             places.append(Place("image's copy", name, secrets, advice=f"it writes them to {copy}"))
-    if any((one / ".git").exists() for one in (project.directory, *project.directory.parents)):
+    if any(
+        (folder / ".git").exists() for folder in (project.directory, *project.directory.parents)
+    ):
         advice = (
             "if a value was ever committed, change it as in "
             "docs/how-to/adopt.md#change-a-credential"
@@ -98,7 +102,10 @@ def _search_files(project: Project, resolved: Resolved, needles: Needles) -> Ite
 
 
 def read_files(project: Project, first: Collection[Path]) -> Iterator[tuple[Path, str] | Place]:
-    """Yield `first` and the project's other files with their text, and what was not read."""
+    """Yield (path, text) for the files in `first`, then for the project's other files.
+
+    Also yields a `Place` to report files that were not searched.
+    """
     skipped = 0
     for count, path in enumerate(_walk(first, project)):
         if count >= _FILES_LIMIT:

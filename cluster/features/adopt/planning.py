@@ -79,23 +79,23 @@ class Left(NamedTuple):
 
 @dataclass(slots=True, repr=False)
 class Plan:
-    """An adoption, with what is new in it and what it leaves."""
+    """The adoption after this run, with the credentials that it moves and cannot move."""
 
     adoption: Adoption
     new: list[Credential] = field(default_factory=list)
     """The credentials that this run moves."""
     unmoved: list[Credential] = field(default_factory=list)
-    """Those that it found, but cannot move."""
+    """The credentials that this run found, but cannot move."""
     left: list[Left] = field(default_factory=list)
     repaired: list[str] = field(default_factory=list)
     """The services whose files change without a new credential."""
     merges: Mapping[str, str] = field(default_factory=dict)
     """The secret that replaces each merged one."""
     leaked: list[Credential] = field(default_factory=list)
-    """Those of `new` whose values an earlier run copied into the override."""
+    """The new credentials that an earlier run copied into the override as plain text."""
 
     def warnings(self) -> list[str]:
-        """Return where a shell interprets a value, or did so before the move."""
+        """Return warnings about values that a shell interprets, now or before the move."""
         moves = self.adoption.moves
         protected = {move.service for move in moves if move.scripts_read_values}
         return [warning for move in moves for warning in list_script_warnings(move)] + [
@@ -116,7 +116,7 @@ def make_plan(
     *,
     is_edited: bool = False,
 ) -> Plan:
-    """Return `before`, the result of earlier runs, with every further credential that can be moved.
+    """Return a plan that extends the adoption `before` by every movable credential.
 
     `inspect`: returns an image by its name, or None if it is not available. `harmless`: the
     selectors of `--harmless`. `is_edited`: the user has edited the override, so its texts must
@@ -177,7 +177,7 @@ def wrap_variables(
     inspect: Callable[[str], Image | None],
     harmless: Sequence[str],
 ) -> Move:
-    """Return the move with a wrapper for these variables, in place of their file settings.
+    """Return the move with these variables exported by a wrapper, not read by the image.
 
     Raises InvalidRequest.
     """
@@ -195,7 +195,7 @@ def wrap_variables(
 
 
 def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Left]:
-    """Yield the variables that were added after the original of their value was removed."""
+    """Yield new variables that refer to a value already removed from the user's files."""
     sources = {
         moved_variable.source for move in moves.values() for moved_variable in move.variables
     }
@@ -215,7 +215,7 @@ def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Lef
 
 
 def _add_to_copies(move: Move, edits: Mapping[str, Aligned], findings: Findings) -> Move:
-    """Return the move with these texts, and add their further credentials to `findings`."""
+    """Apply edited texts to a move, and add the new credentials in them to `findings`."""
     for key, words in edits.items():
         findings.added += list_added(words)
         move = move.with_copy(key, [*map(text_of, words)])
@@ -377,9 +377,9 @@ class _ServicePlanner:
                 )
 
     def _plan_variable(self, name: str, pieces: Pieces) -> Variable:
-        """Return a variable with the image's file setting if that is sure to work, else without.
+        """Plan one variable, using the image's `*_FILE` convention only if it is sure to work.
 
-        The image's own entrypoint is what reads the setting, so it must be the one that runs.
+        The image's own entrypoint implements the convention, so the service must not replace it.
         """
         emptied = (self._name, name) in self._resolved.refilled
         variable = Variable(
@@ -507,7 +507,7 @@ def check_result(resolved: Resolved, plan: Plan, result: project.Tree) -> None:
 def _find_differences(
     before: project.Tree, after: project.Tree, move: Move | None
 ) -> Iterator[str]:
-    """Yield the fields of a service that differ from what its move should make of `before`."""
+    """Yield the fields in which the service `after` differs from the planned result."""
     for key in sorted({*before, *after} - (set() if move is None else _REPLACED)):
         if before.get(key) != after.get(key):
             yield key

@@ -25,7 +25,7 @@ _OVERRIDE_NAMES: Final = tuple(
     for stem in ("compose", "docker-compose")
     for suffix in ("yml", "yaml")
 )
-"""Compose reads the first of these that exists."""
+"""The default names of override files. Compose reads the first that exists."""
 _SEPARATE_NAME: Final = "compose.strongroom.yaml"
 _REFERENCE: Final = re.compile(r"\$\$|\$\{?([A-Za-z_]\w*)", re.ASCII)
 
@@ -39,12 +39,12 @@ class Project:
     files: tuple[Path, ...]
     """The user's compose files, without `override`."""
     env_files: tuple[Path, ...]
-    """The files whose variables compose inserts."""
+    """The files, such as `.env`, from which compose substitutes variables."""
     options: tuple[str, ...]
     override: Path
     """The file that this command writes. It may not exist yet."""
     reads_override: bool
-    """Whether compose, started as the user starts it, reads that file."""
+    """Whether the user's usual compose command reads the override file."""
     has_file_flags: bool
 
     def resolve(
@@ -112,7 +112,7 @@ def find_project(
             f"{override.name} must be the last of the compose files; move it there"
         )
     if override is None:
-        written = [home / one for one in (_SEPARATE_NAME, *_OVERRIDE_NAMES)]
+        written = [home / file_name for file_name in (_SEPARATE_NAME, *_OVERRIDE_NAMES)]
         override = next(filter(_is_override, written), None)
     if override is None and not named and len(own) == 1:
         override = own[0].with_suffix(f".override{own[0].suffix}")
@@ -176,7 +176,10 @@ def find_compose() -> tuple[str, ...]:
 def run_program(
     words: Sequence[str], directory: Path | None = None, stdin: bytes = b""
 ) -> bytes | None:
-    """Return the output of compose or docker; None if it fails. Its errors may quote values."""
+    """Run compose or docker and return its output, or None if it fails.
+
+    Its error output is discarded, because that may quote secret values.
+    """
     try:
         done = subprocess.run(  # noqa: S603  # the user's own compose and docker, without a shell
             words, input=stdin, capture_output=True, cwd=directory, timeout=TIMEOUT_S, check=False
@@ -187,7 +190,7 @@ def run_program(
 
 
 def parse_json(output: bytes) -> object:
-    """Return what compose or docker printed."""
+    """Parse the JSON output of compose or docker. Raises InvalidRequest."""
     try:
         return json.loads(output)
     except (ValueError, RecursionError):
@@ -195,7 +198,7 @@ def parse_json(output: bytes) -> object:
 
 
 def parse_configuration(output: bytes, *, unescape: bool) -> Tree:
-    """Return the output of `compose config`. It is a compose file again, so `$` is doubled."""
+    """Parse the output of `compose config`. With `unescape`, turn each `$$` back into `$`."""
     return mapping(parse_json(output.replace(b"$$", b"$") if unescape else output))
 
 
@@ -207,13 +210,16 @@ def mapping(value: object, *keys: str) -> Tree:
 
 
 def sequence(value: object) -> list[object]:
-    """Return a list; an empty one for anything else."""
+    """Return `value` if it is a list, and otherwise an empty list."""
     return value if isinstance(value, list) else []
 
 
 def services_of(configuration: Tree) -> dict[str, Tree]:
     """Return the services by name."""
-    return {name: mapping(one) for name, one in sorted(mapping(configuration, "services").items())}
+    return {
+        name: mapping(service)
+        for name, service in sorted(mapping(configuration, "services").items())
+    }
 
 
 def find_guarded(configuration: Tree) -> frozenset[str]:
@@ -241,7 +247,7 @@ def _is_guard(mount: object) -> bool:
 
 
 def environment_of(service: Tree) -> dict[str, str | None]:
-    """Return the variables of a list or a mapping; None for one without a value."""
+    """Return a service's environment variables, with None for those without a value."""
     found = service.get("environment")
     if isinstance(found, list):
         parts = (str(entry).partition("=") for entry in found)
@@ -256,7 +262,7 @@ def words_of(service: Tree, field: str) -> list[str] | None:
 
 
 def env_files_of(service: Tree, directory: Path) -> list[Path]:
-    """Return the existing files in `env_file` of a service that is not interpolated."""
+    """Return the existing files that a service, as written, lists in `env_file`."""
     listed = service.get("env_file")
     entries = [listed] if isinstance(listed, str) else sequence(listed)
     paths = (directory / str(mapping(entry).get("path", entry)) for entry in entries)

@@ -33,17 +33,17 @@ _READERS_SHOWN: Final = 40
 
 
 class Reader(NamedTuple):
-    """A file, or a field of the compose file, that uses these names."""
+    """A file or compose field that refers to moved variables or files by name."""
 
     where: str
     names: tuple[str, ...]
     lines: tuple[int, ...] = ()
     prefix: str = ""
-    """For a hook of compose: the words that give its command the variables."""
+    """For a compose hook, the command prefix that gives it the moved variables."""
 
 
 def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) -> list[Reader]:
-    """Return the readers, before and after the originals are removed."""
+    """Return the scripts and fields that use moved names, even after the values' removal."""
     names = sorted(_find_names(project, resolved, moves), key=len, reverse=True)
     if not names:
         return []
@@ -100,8 +100,8 @@ def _find_names(project: Project, resolved: Resolved, moves: Sequence[Move]) -> 
     for path in places.variable_files(project, resolved):
         before, after = (
             {
-                one.name: one.value
-                for one in read_assignments(content.decode("utf-8-sig", "replace"))
+                assignment.name: assignment.value
+                for assignment in read_assignments(content.decode("utf-8-sig", "replace"))
             }
             for content in (path.read_bytes(), edited.get(path) or path.read_bytes())
         )
@@ -113,12 +113,15 @@ def _find_names(project: Project, resolved: Resolved, moves: Sequence[Move]) -> 
 
 
 def _name_in_scripts(project: Project, path: Path) -> str:
-    """A name such as `db` needs its directory to be told from other words."""
+    """Return the text by which to search scripts for uses of a file.
+
+    A plain name such as `db` could be any word, so its directory is included.
+    """
     return path.name if re.search(r"[._-]", path.name) else project.display_path(path)
 
 
 def _find_hooks(resolved: Resolved, moves: Sequence[Move]) -> Iterator[Reader]:
-    """Yield the commands that compose runs past the wrapper; they can read any moved variable."""
+    """Yield compose's hook commands, which bypass the wrapper and may need any variable."""
     for move in moves:
         service = mapping(resolved.configuration, "services", move.service)
         hooks = [field for field in _HOOKS if service.get(field)]

@@ -1,4 +1,4 @@
-"""Removes the originals from the project's files, but nothing that an unmoved service uses."""
+"""Removes moved values from the project's files, unless an unmoved service still uses them."""
 
 import os
 import re
@@ -48,11 +48,13 @@ def plan_removal(project: Project, resolved: Resolved, moved: Sequence[Move]) ->
     Files outside the project's directory stay: other projects may use them.
     """
     moves = {move.service: move for move in moved}
-    values = {one.value for move in moved for one in find_originals(resolved, move)}
+    values = {original.value for move in moved for original in find_originals(resolved, move)}
     needles = Needles(map(resolved.needle, sorted(values)))
     variables = {path: _read_text(path) for path in variable_files(project, resolved)}
     users = _Users(project, resolved, moves, variables)
-    sources = {name for move in moved for one in move.variables for name in (one.source,) if name}
+    sources = {
+        name for move in moved for variable in move.variables for name in (variable.source,) if name
+    }
     sources |= users.moved_secret_variables
     written = [text for _, text in walk_texts(resolved.written)] + [*variables.values()]
     required = set(re.findall(r"\$\{(\w+):[-?+]", "\n".join(written)))
@@ -73,7 +75,7 @@ def plan_removal(project: Project, resolved: Resolved, moved: Sequence[Move]) ->
 
 
 def find_mounted_files(project: Project, resolved: Resolved, moved: Sequence[Move]) -> list[Path]:
-    """Return the files with originals that stay, since a program may read them through a mount."""
+    """Return the files that must not be changed, because a container mounts them."""
     users = _Users(project, resolved, {move.service: move for move in moved}, {})
     files = {*variable_files(project, resolved), *users.moved_secret_files()}
     return sorted(filter(users.is_mounted, files))
@@ -115,7 +117,10 @@ def carry_out(
 
 
 def _with_guards(project: Project, removal: Removal, moves: Sequence[Move]) -> dict[Path, bytes]:
-    """Return the edits with the guards. Compose files come first, in case the run is killed."""
+    """Return the new file contents, with guards added to the compose files.
+
+    Compose files come first, so that the guards are already written if the run is killed.
+    """
     edited = {}
     for path in project.files:
         before = path.read_bytes()
@@ -143,7 +148,10 @@ def _require_guards(project: Project, override: str, moved: Sequence[Move]) -> N
 
 
 def _resolve_each(project: Project, overrides: Sequence[str]) -> list[Tree]:
-    """Return the configurations, with sorted mounts: a guard changes their order."""
+    """Return the project's configuration with each override.
+
+    Mounts are sorted, because adding a guard changes their order.
+    """
     results: list[Tree] = []
     for override in overrides:
         configuration = without_guards(project.resolve(override, ignore_guards=True))
@@ -163,7 +171,7 @@ def _resolves_to(project: Project, overrides: Sequence[str], expected: Sequence[
 
 
 def _without_extensions(configuration: Tree) -> Tree:
-    """Compose prints `x-` sections, which only hold anchors."""
+    """Return the configuration without its `x-` sections, which only hold YAML anchors."""
     return {key: value for key, value in configuration.items() if not key.startswith("x-")}
 
 
@@ -199,22 +207,24 @@ class _Users:
         self._mounts = self._find_mounts()
         self.moved_secret_variables: set[str] = set()
         self._inserted: set[str] = set()
-        """Variables that compose inserts into something that stays."""
+        """The variables that are still used by a part of the project that is not moved."""
         for key, entry in mapping(resolved.written, "secrets").items():
             users = self.moved_secret_variables if key in self._moved_keys else self._inserted
             users.add(str(mapping(entry).get("environment")))
         self._inserted.update(self._find_inserted())
         assignments = [
-            (path, one) for path in variables for one in read_assignments(variables[path])
+            (path, assignment)
+            for path in variables
+            for assignment in read_assignments(variables[path])
         ]
         size = -1
         while size != (size := len(self._inserted)):
-            for path, one in assignments:
-                if not one.is_literal and not self.editable_in(path)(one.name):
-                    self._inserted.update(referenced_names(one.value))
+            for path, assignment in assignments:
+                if not assignment.is_literal and not self.editable_in(path)(assignment.name):
+                    self._inserted.update(referenced_names(assignment.value))
 
     def editable_in(self, path: Path) -> Callable[[str], bool]:
-        """Return the test whether only moved services use a variable of this file."""
+        """Return a predicate: is this file's variable used only by moved services?"""
         if self.is_mounted(path):
             return lambda _: False
         services = services_of(self._resolved.written).items()
@@ -265,9 +275,9 @@ class _Users:
         ]
         # A mount of the whole machine, as monitors have, is no use of a file of the project.
         return [
-            one.resolve()
-            for one in used
-            if one and _is_inside(one, self._project) and one.is_absolute()
+            path.resolve()
+            for path in used
+            if path and _is_inside(path, self._project) and path.is_absolute()
         ]
 
     def _find_used_secrets(self) -> Iterator[str]:

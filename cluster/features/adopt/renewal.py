@@ -1,8 +1,8 @@
-"""Renews a wrapper's copies of the entrypoint, command and healthcheck after an image update.
+"""Updates a wrapper's copies of the entrypoint, command and healthcheck after an image update.
 
-The record has the old copy, the image the new one, and the override may have the user's edit of the
-old one. Where both have changed the same words, the user's stay. Edits of the compose file
-(`following`), of the wrapper (`exports`) and unprotected scripts (`scripts`) are renewed likewise.
+This is a three-way merge of the recorded copy, the image's new version, and the user's edits of the
+override. In a conflict, the user's edit wins. The same merge applies edits of the compose file
+(`following`) and of the wrapper (`exports`), and fixes unsafe scripts (`scripts`).
 """
 
 import json
@@ -37,13 +37,13 @@ from strongroom.cluster.protocol.lockouts import EXEC_FILE
 
 @dataclass(slots=True, repr=False)
 class Renewal:
-    """The adoption and its override with current copies, and what the user must know."""
+    """The updated adoption and override text, with notes for the user."""
 
     adoption: Adoption
     override: str
     notes: list[str] = field(default_factory=list)
     rewritten: list[str] = field(default_factory=list)
-    """The services in whose volume the file of a variable gets another text."""
+    """The services for which the content of a variable's file changes."""
 
 
 def plan_renewal(
@@ -54,7 +54,7 @@ def plan_renewal(
     inspect: Callable[[str], Image | None],
     harmless: Sequence[str] = (),
 ) -> Renewal:
-    """Return the renewal of an adoption whose override has this text. Changes nothing."""
+    """Return the adoption and override, updated for new images and edits. Writes nothing."""
     renewal = Renewal(adoption, override)
     wrapped = [move for move in adoption.moves if overridden_words(move)]
     running = services_of(project.resolve(override, ignore_guards=True)) if wrapped else {}
@@ -64,7 +64,7 @@ def plan_renewal(
     for move in adoption.moves:
         service = running.get(move.service, {})
         plain = mapping(resolved.configuration, "services", move.service)
-        current = followed = _follow(
+        current = followed = _apply_user_edits(
             renewal, resolved, move, findings[move.service], service, harmless
         )
         if move.entrypoint is not None:
@@ -92,7 +92,7 @@ def plan_renewal(
     return renewal
 
 
-def _follow(
+def _apply_user_edits(
     renewal: Renewal,
     resolved: credentials.Resolved,
     move: Move,
@@ -100,7 +100,7 @@ def _follow(
     running: Tree,
     harmless: Sequence[str],
 ) -> Move:
-    """Return the move with the texts that the user has changed since, where that is safe."""
+    """Return the move with the user's later edits applied, where that is safe."""
     plain = mapping(resolved.configuration, "services", move.service)
     agreed, current = follow_edits(move, plain, running).copies(), move
     aligned = align_copies(resolved, move, found)
@@ -152,7 +152,10 @@ def _list_harmful_edits(move: Move, running: Tree) -> Iterator[str]:
 
 
 def _copy_image(move: Move, service: Tree, image: Image) -> Move:
-    """Return the move with the image's words wherever the user has given none."""
+    """Update a move with the image's entrypoint, command and healthcheck.
+
+    Fields that the user has set are not changed.
+    """
     inherited = {
         key
         for key in WORD_FIELDS

@@ -37,13 +37,13 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 @dataclass(slots=True, repr=False)
 class Repair:
-    """The adoption and its override after the repair, and what the user must know."""
+    """The repaired adoption and override text, with findings for the user."""
 
     adoption: Adoption
     override: str
     unguarded: list[Move] = field(default_factory=list)
     wrapped: list[str] = field(default_factory=list)
-    """The services that get a wrapper in place of a file setting."""
+    """The services that get a wrapper script in place of a `*_FILE` variable."""
     findings: list[str] = field(default_factory=list)
     obstacles: list[str] = field(default_factory=list)
 
@@ -56,7 +56,7 @@ def plan_repair(
     inspect: Callable[[str], Image | None],
     harmless: Sequence[str] = (),
 ) -> Repair:
-    """Return the repair of an adoption whose override has this text. Changes nothing."""
+    """Return the repairs that an adoption and its override need. Writes nothing."""
     repair = Repair(adoption, override)
     present = find_credentials(resolved, Corrections(include=adoption.corrections.include))
     for move in adoption.moves:

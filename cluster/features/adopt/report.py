@@ -1,7 +1,7 @@
 """The report of `strongroom compose adopt`, as JSON and as text.
 
 Adoption has to guess, and it cannot make every credential safe. So besides what was moved, the
-report says what was left, where values still lie on disk, and what the user should check or decide.
+report says what was left, where values remain on disk, and what the user should check or decide.
 Each `list_` function yields one kind of row or note; `command` collects them into a `Report`.
 
 Reports end up in terminals and logs, so they have names and places, never a value.
@@ -45,7 +45,7 @@ class Row(NamedTuple):
     way: str
     """How it is delivered: `file`, `wrapper`, `secrets` or `healthcheck`."""
     detail: str
-    """The same for people."""
+    """A readable description of how the credential is delivered."""
     new: bool
     """Whether this run moves it."""
 
@@ -71,7 +71,10 @@ class Report(NamedTuple):
 
 
 def list_rows(moves: Sequence[Move], new: set[tuple[str, str]]) -> Iterator[Row]:
-    """Yield a row for each moved credential. `new`: service and name of those of this run."""
+    """Yield a row for each moved credential.
+
+    `new`: the (service, name) pairs that this run moves.
+    """
     for move in moves:
         for name, secrets, way, detail in _describe_credentials(move):
             yield Row(move.service, name, secrets, way, detail, (move.service, name) in new)
@@ -144,7 +147,7 @@ def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterato
 
 
 def list_leaks(before: Sequence[Move], leaked: Sequence[Credential], file: str) -> Iterator[str]:
-    """Yield a note for each value that an earlier run copied into `file`, and this one moves."""
+    """Yield a note for each newly moved value that an earlier run leaked into `file`."""
     moves = {move.service: move for move in before}
     for credential in leaked:
         move = moves[credential.service]

@@ -1,4 +1,4 @@
-"""`--restart-on-change`: a wrapper reads its values once, so its volume restarts the container.
+"""`--restart-on-change`: restarts a container whose wrapper reads its secrets only at start.
 
 Docker never changes the options of an existing volume. The volume therefore gets a new name, and
 the next `up` creates it. Pure.
@@ -17,7 +17,10 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 def with_restarts(adoption: Adoption, own_volumes: Container[str]) -> Adoption:
-    """Return the adoption in which all wrappers restart, also later ones. Raises InvalidRequest."""
+    """Return the adoption with restarts enabled for all current and future wrappers.
+
+    Raises InvalidRequest.
+    """
     moves = tuple(replace(move, restarts=move.entrypoint is not None) for move in adoption.moves)
     for move in moves:
         if move not in adoption.moves and move.volume in own_volumes:
@@ -52,7 +55,7 @@ def _patch_volume(text: str, old: Move, new: Move) -> str:
 
 
 def list_restart_notes(before: Adoption, after: Adoption) -> Iterator[str]:
-    """Yield what the user must know about the wrappers that begin to restart."""
+    """Yield notes about the services for which this run enables restarts."""
     earlier = {move.service: move for move in before.moves}
     for move in after.moves:
         old = earlier.get(move.service)

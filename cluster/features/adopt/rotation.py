@@ -1,4 +1,4 @@
-"""What it takes to rotate each secret, judged by the variables and flags that receive it. Pure.
+"""Advises how to rotate each secret, judging by the variables and flags that receive it. Pure.
 
 The rules go by names, since derived images and clients use the variables of the official images.
 A needless warning costs less than a lockout, so the most demanding use of a secret decides, and
@@ -17,7 +17,7 @@ from strongroom.cluster.protocol import read_once
 
 
 class Rotation(NamedTuple):
-    """What the rotation of a secret takes."""
+    """Advice on how to rotate one secret."""
 
     secret: str
     kind: str
@@ -29,7 +29,7 @@ _ISSUED: Final = (
     r"S3|AWS|MINIO|STORAGE_SECRET|STRIPE|CAPTCHA|API_?(KEY|SECRET)|ACCESS_?KEY|CLIENT_?SECRET"
     r"|CONSUMER|OAUTH|OIDC|WEBHOOK|LICEN[CS]E|SMTP|MAILGUN|SENDGRID"
 )
-"""Keys that only log in somewhere."""
+"""Matches the names of keys that only authenticate, and encrypt no stored data."""
 _KEY_ADVICE: Final = (
     "stored data may depend on it; change it only by the application's own procedure"
 )
@@ -69,7 +69,7 @@ _RULES: Final = (
 
 
 def list_rotations(configuration: Tree, moves: Sequence[Move]) -> Iterator[Rotation]:
-    """Yield what each secret's rotation takes, by name."""
+    """Yield the rotation advice for each secret, sorted by name."""
     uses = defaultdict(list)
     for move in moves:
         for secret, use in _find_uses(mapping(configuration, "services", move.service), move):
@@ -83,7 +83,7 @@ def list_rotations(configuration: Tree, moves: Sequence[Move]) -> Iterator[Rotat
 
 
 def _find_uses(service: Tree, move: Move) -> Iterator[tuple[str, str]]:
-    """Yield each secret with the variables, flags and schemes of URLs that say what it is."""
+    """Yield (secret, hint) pairs. A hint is a variable, flag or URL scheme that uses it."""
     for key, secrets in move.secrets_by_key().items():
         yield from ((secret, key) for secret in secrets)
     for variable in move.variables:

@@ -14,7 +14,7 @@ from strongroom.cluster.features.adopt.moves import Move, Text, as_texts, insert
 
 SHELL: Final = ("/bin/sh", "-c")
 _VALUE: Final = "\0"
-"""Stands for a secret; no argument can contain it."""
+"""The marker for a secret's position. It is NUL, which no argument can contain."""
 _SHELLS: Final = r"(?:a|ba|da|k|z)?sh"
 _SHELL_CALL: Final = re.compile(
     rf"(?<![^ /]){_SHELLS}(?= (?:\S+ )*-[a-z]*c)(?: -[a-z]*o \w+| -[a-z-]+)+$"
@@ -22,26 +22,29 @@ _SHELL_CALL: Final = re.compile(
 _INTERPRETER: Final = re.compile(
     rf"(?<![\w.-])(?:{_SHELLS}|eval|trap|su|runuser|ssh|watch|flock|chroot|docker)(?![\w./-])"
 )
-"""Commands that read their arguments as code, or run them where the volume is not."""
+"""Matches commands that run their arguments as code, or without access to the volume."""
 _UNFOLLOWED: Final = re.compile(r"`|<<|\(\(|\$'|\$\{(?!\w+\})|[\\$]\0|\bcase\b")
 _LEXEMES: Final = {
     "'": re.compile(r"(?s)."),
     '"': re.compile(r"(?s)\\.|\$\(|."),
     ")": re.compile(r"(?s)\\.#?|(?<![^\s;&|(])#[^\n\0]*|."),
 }
-"""By the character that ends the place; `)` is any place without quotes."""
+"""The token pattern for each quoting context, by its closing character.
+
+`)` represents any unquoted context.
+"""
 _OPENERS: Final = {"'": {}, '"': {"$(": ")"}, ")": {"(": ")", "'": "'", '"': '"'}}
 _REFERENCES: Final = {"'": "'\"${%s}\"'", '"': "${%s}", ")": '"${%s}"'}
 
 
 def protect_scripts(move: Move) -> Move:
-    """Return the move with variables in its scripts; the same move if that changes nothing."""
+    """Return the move with its scripts reading secrets from variables, if any script can."""
     protected = replace(move, scripts_read_values=True)
     return move if started_words(protected) == started_words(move) else protected
 
 
 def started_words(move: Move) -> dict[str, list[Text]]:
-    """Return what the override's entrypoint and healthcheck start."""
+    """Return the commands that the override's entrypoint and healthcheck execute."""
     test = move.words("healthcheck")
     shell = as_texts(SHELL) if test[:1] == (("CMD-SHELL",),) else ()
     started = {
@@ -72,7 +75,10 @@ def _outline(words: Sequence[Text]) -> str:
 
 
 def _has_raw_value(words: Sequence[Text]) -> bool:
-    """A percent-encoded value has no character that a shell interprets."""
+    """Return whether the words contain a secret that is not percent-encoded.
+
+    A percent-encoded value has no character that a shell interprets.
+    """
     return any(not insert.url for word in words for insert in inserts_of(word))
 
 

@@ -1,4 +1,4 @@
-"""Creates the secrets, configs and services of an adoption, and touches nothing of others.
+"""Creates an adoption's secrets, configs and services, without changing anybody else's.
 
 A name is not ownership. An object is this project's only if it has the label `LABEL` with the
 adoption's owner, which nobody can compute without the key of the operator who began it. An existing
@@ -39,10 +39,10 @@ def choose_node(connection: Connection, named: str | None) -> str:
     """Return this machine's name in the cluster."""
     wanted = named or socket.gethostname()
     try:
-        found = [one for page in connection.pages(list_nodes()) for one in page["nodes"]]
+        found = [node for page in connection.pages(list_nodes()) for node in page["nodes"]]
     except errors.PermissionDenied:
         return wanted  # a deployer
-    nodes = [one["name"] for one in found if one.get("state") != "evicted"]
+    nodes = [node["name"] for node in found if node.get("state") != "evicted"]
     if wanted in nodes:
         return wanted
     if named is None and len(nodes) == 1:
@@ -53,7 +53,7 @@ def choose_node(connection: Connection, named: str | None) -> str:
 
 
 def derive_owner(connection: Connection, project: str, node: str, directory: Path) -> str:
-    """Return the value of `LABEL`; an interrupted run gets the same one again."""
+    """Return this project's value for `LABEL`, which is the same when a run is repeated."""
     mark = salt_of(connection.context.key_pem, f"adopted {project} {node} {directory}")
     return f"{project[:64]}@{mark[:10].hex()}"
 
@@ -73,13 +73,14 @@ class Objects:
         labels: Mapping[str, str],
         rotations: Sequence[Rotation] = (),
     ) -> None:
-        """`labels`: those of the objects that are created."""
+        """Fetch the cluster's existing objects. New objects will get `labels`."""
         self._given = labels
         self._connection, self._adoption = connection, plan.adoption
         self._values = {
-            one.secret: SecretBytes(one.value.encode(errors="surrogateescape")) for one in plan.new
+            credential.secret: SecretBytes(credential.value.encode(errors="surrogateescape"))
+            for credential in plan.new
         }
-        self._changed = {one.service for one in plan.new} | {*plan.repaired}
+        self._changed = {credential.service for credential in plan.new} | {*plan.repaired}
         self._merges = plan.merges
         self._read_once = {
             rotation.secret: rotation.kind
@@ -88,25 +89,27 @@ class Objects:
         }
         pages = connection.pages
         existing_secrets = _fetch_secrets(connection)
-        self._secrets = {one["name"].lower(): one for one in existing_secrets}
+        self._secrets = {secret["name"].lower(): secret for secret in existing_secrets}
         self._marked = MarkedValues(connection)
         existing_configs = [
-            one for page in pages(configs.list_configs()) for one in page["configs"]
+            config for page in pages(configs.list_configs()) for config in page["configs"]
         ]
         self._services = {
-            one["name"].lower(): one
+            service["name"].lower(): service
             for page in pages(services.list_services())
-            for one in page["services"]
+            for service in page["services"]
         }
         self._labels = {
-            "secret": {one["name"].lower(): one["labels"] for one in existing_secrets},
-            "config": {one["name"].lower(): one["labels"] for one in existing_configs},
-            "service": {name: one["spec"]["labels"] for name, one in self._services.items()},
+            "secret": {secret["name"].lower(): secret["labels"] for secret in existing_secrets},
+            "config": {config["name"].lower(): config["labels"] for config in existing_configs},
+            "service": {
+                name: service["spec"]["labels"] for name, service in self._services.items()
+            },
         }
         """The labels of each object that exists, by kind and by name in lower case."""
 
     def find_unlabelled(self) -> list[str]:
-        """Return the existing secrets whose rotation should warn, and would not."""
+        """Return the existing secrets that still need the label that makes a rotation warn."""
         return [
             name
             for name in self._read_once
@@ -149,7 +152,7 @@ class Objects:
         return source != move.config_name(script) and is_owned(labels, self._adoption.owner)
 
     def check(self) -> None:
-        """Raise ClusterError if an object is in the way, or one of an earlier run is gone."""
+        """Raise ClusterError if a name is taken, or an earlier run's object is missing."""
         for move in self._adoption.moves:
             self._require_own("service", move.name, is_new=move.service in self._changed)
             if found := self._services.get(move.name.lower()):
@@ -190,7 +193,10 @@ class Objects:
         return {EXEC_FILE: move.templates()[EXEC_FILE]} if is_lacking else {}
 
     def _updated_references(self, move: Move, service: services.Service) -> list[ReferenceDraft]:
-        """What operators have set since stays; only templates and merged secrets are replaced."""
+        """Return a service's references with new templates and merged secrets applied.
+
+        Other settings that operators have changed since the adoption are preserved.
+        """
         templates = self._new_templates(move)
         by_target = {
             reference.target: reference
@@ -208,7 +214,7 @@ class Objects:
         return list(by_target.values())
 
     def create(self) -> dict[str, int]:
-        """Create what is missing; return the spec's number of each service that has to wait."""
+        """Create the missing objects, and return the spec number of each service to wait for."""
         labels = {**self._given, LABEL: self._adoption.owner}
         warnings = {name: {read_once.LABEL: kind} for name, kind in self._read_once.items()}
         for name in self.find_unlabelled():
@@ -219,9 +225,9 @@ class Objects:
             if not self._exists("secret", name)
         ]
         with closing(self._marked.store(missing)) as responses:
-            for one, response in zip(missing, responses, strict=True):
+            for secret, response in zip(missing, responses, strict=True):
                 if response is None:  # its labels hide it from this operator
-                    raise _foreign("secret", one.name)
+                    raise _foreign("secret", secret.name)
                 warn_if_exposed(response)
         specs = {}
         for move in self._adoption.moves:
@@ -241,7 +247,11 @@ class Objects:
         return specs
 
     def _config_labels(self, move: Move, labels: Mapping[str, str]) -> dict[str, str]:
-        """The script for an earlier service gets its labels, so that its team can use it."""
+        """Return the labels for a service's new config.
+
+        A script added to an existing service gets that service's labels, so that its team can use
+        it.
+        """
         is_new = move.service in self._changed
         return dict(labels if is_new else self._labels["service"][move.name.lower()])
 
@@ -303,11 +313,15 @@ def _references(move: Move) -> list[ReferenceDraft]:
 def fetch_own_secrets(connection: Connection, adoption: Adoption) -> dict[str, secrets.Secret]:
     """Return the adoption's secrets by name."""
     found = _fetch_secrets(connection)
-    return {one["name"]: one for one in found if is_owned(one["labels"], adoption.owner)}
+    return {
+        secret["name"]: secret for secret in found if is_owned(secret["labels"], adoption.owner)
+    }
 
 
 def _fetch_secrets(connection: Connection) -> list[secrets.Secret]:
-    return [one for page in connection.pages(secrets.list_secrets()) for one in page["secrets"]]
+    return [
+        secret for page in connection.pages(secrets.list_secrets()) for secret in page["secrets"]
+    ]
 
 
 def _foreign(kind: str, name: str) -> errors.AlreadyExists:

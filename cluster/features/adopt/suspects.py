@@ -1,4 +1,4 @@
-"""Lists the values that look secret and are not moved, so that silence means "none was seen"."""
+"""Finds the values that look secret but are not moved, so that the report can name them all."""
 
 from collections.abc import Iterator
 
@@ -21,13 +21,15 @@ from strongroom.cluster.features.imports.patterns import PLACEHOLDER, looks_secr
 
 
 def find_suspects(project: Project, resolved: Resolved, plan: Plan) -> Iterator[Left]:
-    """Yield those that the plan does not explain already."""
+    """Yield the unmoved values that look secret, unless the plan already lists them."""
     moves = {move.service: move for move in plan.adoption.moves}
     explained = {(left.service, name) for left in plan.left for name in left.names}
     values = {
         original.value for move in moves.values() for original in find_originals(resolved, move)
     }
-    stand_ins = [one for one in values if resolved.narrow_needle(one) != resolved.needle(one)]
+    stand_ins = [
+        value for value in values if resolved.narrow_needle(value) != resolved.needle(value)
+    ]
     used = set(resolved.inputs)
     for name, service in services_of(resolved.configuration).items():
         used.update(environment := environment_of(service))

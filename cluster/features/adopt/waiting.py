@@ -10,7 +10,10 @@ from strongroom.cluster.protocol.api import services as api
 def await_files(
     connection: Connection, name: str, node: str, spec_number: int, timeout_s: float
 ) -> int:
-    """Wait until the node has every file of the spec. After a start, it may need a moment."""
+    """Wait until the node has every file of the service's spec, and return an exit code.
+
+    A node that has just started may need a moment.
+    """
     began_s = connection.clock.monotonic_s()
     while True:
         response = connection.send(api.list_tasks(name))

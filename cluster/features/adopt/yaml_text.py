@@ -13,10 +13,10 @@ import yaml
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 Edit = tuple[int, int, str]
-"""Start, end and new text."""
+"""A text replacement: (start offset, end offset, new text)."""
 
 _BEFORE_CONTENT: Final = re.compile(r"(?:[&!]\S*|\s|#.*)*+")
-"""Anchor, tag and comments."""
+"""Matches the anchor, tag and comments before a YAML node's content."""
 _ALIAS: Final = re.compile(r"(?:[\s:]|#.*)*+(\*[\w-]+)")
 
 
@@ -89,7 +89,7 @@ def plan_first_item(text: str, node: yaml.CollectionNode, entry: str) -> Edit:
 
 
 def plan_entry(text: str, node: yaml.MappingNode, name: str, value: str) -> Edit:
-    """Return the edit that gives the mapping this value of its own, written in flow style."""
+    """Return the edit that sets `name` directly in this mapping to a flow-style `value`."""
     for key, old in node.value:
         if key.value != name:
             continue
@@ -105,7 +105,7 @@ def set_entry(text: str, node: yaml.MappingNode, name: str, value: str) -> str:
 
 
 def replace_scalar(text: str, node: yaml.Node, value: str) -> str:
-    """Return the text with another scalar in this one's place."""
+    """Return the text with a scalar node replaced by `value`."""
     return f"{text[: _content_start(text, node)]}{value}{text[_content_end(text, node) :]}"
 
 
@@ -115,7 +115,10 @@ def _content_start(text: str, node: yaml.Node) -> int:
 
 
 def _content_end(text: str, node: yaml.Node) -> int:
-    """The parser counts the comments and empty lines after a block as a part of it."""
+    """Return the offset at which a node's content ends.
+
+    The parser's own end mark includes the comments and empty lines after a block.
+    """
     if isinstance(node, yaml.SequenceNode) and not node.flow_style:
         return _content_end(text, node.value[-1])
     return len(text[: node.end_mark.index].rstrip())

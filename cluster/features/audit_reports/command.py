@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 FOLLOW_S: Final = 1.0
 ARCHIVES_TIMEOUT_S: Final = 3_600.0
-"""The manager verifies every export file that the cluster ever wrote, each in some seconds."""
+"""The timeout for verifying every export file ever written, at some seconds each."""
 
 _ARCHIVES: Columns[api.Archive] = (
     ("FILE", lambda archive: archive.get("name")),
@@ -155,7 +155,7 @@ def _add_filters(verb: arguments.Parser) -> None:
         ),
         ("--until", "only entries before this time; same formats as --since"),
     ):
-        verb.add_argument(flag, type=_moment, metavar="TIME", help=help_text)
+        verb.add_argument(flag, type=_parse_time, metavar="TIME", help=help_text)
     verb.add_argument(
         "--caller",
         metavar="WHO",
@@ -176,8 +176,8 @@ def _add_filters(verb: arguments.Parser) -> None:
     verb.add_switch("--refused", help="only refused requests")
 
 
-def _moment(text: str) -> "timedelta | datetime":
-    """Return a time before now as `timedelta`, or a point in time."""
+def _parse_time(text: str) -> "timedelta | datetime":
+    """Parse a time flag: a `timedelta` for "this long ago", or a `datetime`."""
     if not looks_like_date(text):
         with suppress(errors.InvalidRequest):
             return timedelta(seconds=duration_s(text))
@@ -343,7 +343,7 @@ def _verify(args: Namespace) -> int:
         say(f"records      {cell(verdict.get('records'))} compared with them")
         say(f"checkpoint   {_checkpoint_line(verdict.get('checkpoint'))}")
         if file is not None:
-            say(f"compared     {_compared(verdict)}")
+            say(f"compared     {_describe_comparison(verdict)}")
         revision = cell(verdict.get("revision"))
         say(f"verdict      {'whole' if whole else 'NOT WHOLE'}, at revision {revision}")
         for wrong in verdict["wrong"]:
@@ -406,7 +406,7 @@ def _archives(args: Namespace) -> int:
 # authorities for it; see `_compare_checkpoint` for the exception.
 
 TIMEOUT_S: Final = 300.0
-"""The manager verifies every link since the last checkpoint, at most 100,000."""
+"""The timeout for audit requests, which may verify up to 100,000 audit records."""
 SUFFIX: Final = ".checkpoint"
 _MOST_BYTES: Final = 256 * 1024
 
@@ -449,7 +449,7 @@ def _compare_checkpoint(args: Namespace, file: bytes) -> api.AuditVerdict:
     """
     connection, request = connect(args), api.verify_against_checkpoint(body=file)
     try:
-        _prove(connection.context, file)
+        _verify_signature(connection.context, file)
     except errors.PermissionDenied:
         verdict = connection.verify_file(request, timeout_s=TIMEOUT_S)
         if verdict["compared"].get("former_authority") is not True:
@@ -464,7 +464,7 @@ def _show_checkpoint(args: Namespace, file: bytes | None) -> int:
         raise errors.InvalidRequest(
             "--offline checks a signed checkpoint; name one with --checkpoint"
         )
-    statement = _prove(ContextFiles(read_settings()).chosen(args.context), file)
+    statement = _verify_signature(ContextFiles(read_settings()).chosen(args.context), file)
     if args.format == "json":
         import msgspec
 
@@ -480,8 +480,8 @@ def _show_checkpoint(args: Namespace, file: bytes | None) -> int:
     return ExitCode.DONE
 
 
-def _compared(verdict: api.AuditVerdict) -> str:
-    """Return a line on the checkpoint that a verdict was compared with."""
+def _describe_comparison(verdict: api.AuditVerdict) -> str:
+    """Return one line that describes the signed checkpoint used in a verification."""
     found = verdict["compared"]
     words = (
         f"with {cell(found.get('chains'))} chains, signed by manager "
@@ -498,7 +498,7 @@ def _write_checkpoint(connection: Connection, name: str) -> None:
     with waiting_for(_VERIFYING):
         response = connection.send(api.sign_checkpoint(), timeout_s=TIMEOUT_S)
     content = json.dumps(response) + "\n"
-    _prove(connection.context, content.encode())
+    _verify_signature(connection.context, content.encode())
     with new_file(name) as file:
         file.write(content)
     if name != "-":
@@ -539,7 +539,7 @@ def _load(name: str) -> bytes:
         raise errors.NotFound(f"there is no file {name}") from None
 
 
-def _prove(context: Context, file: bytes) -> "AuditStatement":
+def _verify_signature(context: Context, file: bytes) -> "AuditStatement":
     # `cryptography` loads slowly, and most audit commands do not need it.
     from strongroom.cluster.pki.audit_statement import verify_statement
 

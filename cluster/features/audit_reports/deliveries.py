@@ -1,4 +1,4 @@
-"""Names the node, the secrets and the configs of a delivery in the audit.
+"""Finds the node, secret and config names for the audit entry of a delivery.
 
 A delivery's entry identifies them by id. Since store format 3 it also has their names. For earlier
 entries the names are looked up when they are read: in the objects, or after their removal in the
@@ -20,16 +20,16 @@ from strongroom.cluster.store.view import View
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """What one entry records as sent to a node. A name that is no longer known is empty."""
+    """The versions that an audit entry records as sent to a node. Unknown names are empty."""
 
     node: str
     resources: tuple[str, ...]
     """`secret/NAME` or `config/NAME` for each of `keys`."""
     keys: tuple[str, ...]
-    """`ID/VERSION`."""
+    """The delivered versions, each as `ID/VERSION`."""
 
     def to_response(self) -> AuditDelivery:
-        """Return it as responses show it."""
+        """Return the delivery in the API's format."""
         parts = (key.partition("/") for key in self.keys)
         return {
             "node": self.node,
@@ -41,7 +41,7 @@ class Delivery:
 
 
 class DeliveryNames:
-    """Looks up names for one request, each of them once."""
+    """Looks up the names for ids, and caches them for one request."""
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -75,7 +75,10 @@ class DeliveryNames:
 
 
 def _unless_damaged(find: Callable[[str], str]) -> Callable[[str], str]:
-    """Return `find` with an empty result for damaged records: their repair needs the audit."""
+    """Wrap a lookup so that it returns "" for a damaged record.
+
+    The audit log must stay readable, because it is needed for the repair.
+    """
 
     def find_or_empty(record_id: str) -> str:
         try:

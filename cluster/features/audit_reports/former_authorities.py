@@ -1,4 +1,4 @@
-"""What the keys from before `backup restore --new-authorities` still prove: only the past.
+"""Verifies audit files made with keys that `backup restore --new-authorities` replaced.
 
 Signed checkpoints and audit exports of their time must remain verifiable, but a thief can make new
 ones with the same keys. So they count only for the history that the restored backup had.
@@ -20,7 +20,7 @@ from strongroom.cluster.store.records.cluster import ClusterRecord, FormerAuthor
 
 
 def verify_former_statement(file: bytes, cluster: ClusterRecord) -> AuditStatement | None:
-    """Return the statement in a file that a replaced authority vouches for, or None if none does.
+    """Return the checkpoint if it was signed under a replaced authority, or else None.
 
     Raises PermissionDenied for a statement about anything after the restored backup.
     """
@@ -58,7 +58,7 @@ def _is_of_its_time(statement: AuditStatement, former: FormerAuthorities) -> boo
 def find_forged_export(
     path: Path, formers: Sequence[FormerAuthorities], root_keys: Mapping[str, SecretBytes]
 ) -> str:
-    """Return why an audit export that a replaced root key opens is not accepted, or "". Blocking.
+    """Return why an export sealed with a replaced root key is rejected, or "". Blocking.
 
     `root_keys`: the former root keys, by id.
     """
@@ -74,9 +74,9 @@ def find_forged_export(
 
 
 def _read_checkpoint(path: Path, keys: Sequence[SecretBytes]) -> AuditCheckpointRecord | None:
-    """Return the checkpoint at the end of a file; None if it is damaged or of other keys."""
+    """Return an export's final checkpoint, or None if it is damaged or no key opens it."""
     reader = ExportReader(path, keys[0], former=keys[1:])
     with suppress(AuditChainBroken, OSError):
-        for _ in reader.links():
+        for _ in reader.read_records():
             pass
     return reader.checkpoint

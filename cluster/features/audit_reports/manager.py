@@ -1,4 +1,4 @@
-"""Attaches the routes of the audit to a manager, and those of its export files."""
+"""Attaches the routes for the audit log and its export files to a manager."""
 
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Final

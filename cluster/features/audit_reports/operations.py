@@ -1,19 +1,19 @@
 """The audit for operators: reads and verifies it, its exported files and its signed checkpoints.
 
 An audit log is worth little if whoever can write the store can also edit it. So its entries are
-stored in *links*, each with the digest of the one before, which form *chains*; and the links say
-which records should exist. Each class here answers one question:
+stored in *audit records*. Each contains the digest of the previous one, so they form *chains*, and
+they say which other records should exist. Each class here deals with one question:
 
     AuditQuery        What happened, and do the chains and the records still agree?
-    AuditArchives     What happened earlier? A *trim* moves old links to export files.
+    AuditArchives     What happened earlier? A *trim* moves old audit records to export files.
     AuditStatements   Is this still the history that we saw last time?
 
-The chains alone cannot answer the last one: they look whole if their newest links were cut off
-together with the records that they describe. So an operator keeps a *signed checkpoint*, in the
-code a *statement*, outside the cluster. A plain *checkpoint* is something else: the record in the
-store of where the last trim ended.
+The chains alone cannot decide the last question: they look whole if their newest audit records were
+cut off together with the data that they describe. So an operator stores a *signed checkpoint*, in
+the code a *statement*, outside the cluster. A plain *checkpoint* is something else: the record in
+the store of where the last trim ended.
 
-A read is itself audited before it is answered. A verification only reports contradictions; the
+A read is itself audited before it is served. A verification only reports contradictions; the
 start check and the audit duty act on them. No entry has a field that could hold a secret value.
 `store.audit_export` defines the export files, which only local root reads, and
 `pki.audit_statement` defines the statement's file and verifies its signature. Source: ADR 0011.
@@ -45,7 +45,7 @@ from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest,
 from strongroom.cluster.protocol.ids import ManagerId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.store import audit_export
-from strongroom.cluster.store.audit_chain import open_link
+from strongroom.cluster.store.audit_chain import open_audit_record
 from strongroom.cluster.store.audit_index import MAX_RUN, AuditIndex, Place, Placed
 from strongroom.cluster.store.records.audit import AuditCheckpointRecord, AuditEntry, AuditRecord
 from strongroom.cluster.store.records.codec import encode
@@ -55,25 +55,30 @@ from strongroom.cluster.store.steps import Write
 from strongroom.cluster.store.view import AUDIT
 
 RESOURCE: Final = Resource("audit")
-SCAN_LINKS: Final = 2_000
-"""Links that one request opens at most; the client continues with `cursor`."""
+SCAN_RECORDS: Final = 2_000
+"""The maximum number of audit records per request. Clients continue with `cursor`."""
 AUDIT_INTERVAL_S: Final = 600.0
-"""The same caller's same query is audited once in this time: otherwise following the audit would
-show little but its own reads."""
+"""The minimum time between audit entries for the same query by the same caller.
+
+Without it, following the audit log would show little but its own reads.
+"""
 MAX_REMEMBERED_QUERIES: Final = 256
 READERS: Final = 16
-"""Pages that one manager reads at the same time."""
+"""The maximum number of concurrent audit reads on one manager."""
 VERIFIERS: Final = 6
-"""Verifications that run or wait: they run one by one, and each reads the whole store."""
+"""The maximum number of running or queued verifications.
+
+They run one at a time, and each reads the whole store.
+"""
 RESERVED: Final = 2
 """How many of the `READERS`, and of the `VERIFIERS`, are reserved for admins."""
 _TERM: Final = re.compile(r"[A-Za-z0-9._:/@\[\]-]{1,200}")
 _END: Final = 2**62
-"""A position after every link."""
+"""A position after every audit record."""
 
-LINKS_AT_ONCE: Final = 200
+RECORDS_AT_ONCE: Final = 200
 Sign = Callable[[AuditStatement], bytes]
-"""Returns the file of a statement, signed with this manager's key."""
+"""A function that signs a statement with this manager's key and returns the file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,16 +86,21 @@ class AuditFilter:
     """Which entries are wanted; every field that is set must match."""
 
     since: float | None = None
-    """Unix seconds, by the clock of the manager that wrote the entry."""
+    """The earliest time to match, in Unix seconds by the writing manager's clock."""
     until: float | None = None
     caller: str = ""
-    """A whole caller, or the end of one: `operator/alice`. For deliveries also `node/NAME`."""
+    """The caller's identity or its last parts, such as `operator/alice`.
+
+    Deliveries also match `node/NAME`.
+    """
     action: str = ""
-    """An action, or its noun: `secret`. Deliveries of configs also match `config`."""
+    """An action, or a prefix such as `secret`. Deliveries of configs also match `config`."""
     resource: str = ""
-    """A resource, or its kind: `secret/db`, `secret`. A delivery matches its service, and each
-    secret and config in it. A comparison matches each secret in it, and a change of a service
-    what it attaches or detaches."""
+    """A resource such as `secret/db`, or a kind such as `secret`.
+
+    A delivery matches its service and each delivered secret or config. A comparison matches each
+    compared secret. A service change matches the objects that it attaches or detaches.
+    """
     request_id: str = ""
     refused: bool = False
 
@@ -101,7 +111,7 @@ class AuditFilter:
                 raise InvalidRequest(f"{name} takes up to 200 letters, digits and . _ : / @ [ ] -")
 
     def matches(self, entry: AuditEntry, delivery: Delivery | None = None) -> bool:
-        """Return whether an entry is wanted; `delivery`: the one that it records."""
+        """Return whether an entry passes the filter. Pass `delivery` if it records a delivery."""
         callers, actions, resources = [entry.caller], [entry.action], [entry.resource]
         if delivery is not None:
             callers.append(f"node/{delivery.node}")
@@ -125,7 +135,7 @@ class AuditFilter:
         )
 
     def __str__(self) -> str:
-        """Return the filter as the audit entry of the read shows it."""
+        """Return the filter as text, for the audit entry that records the query."""
         terms = ((field.name, getattr(self, field.name)) for field in fields(self))
         return " ".join(
             f"{name}={value}" for name, value in terms if value not in {None, "", False}
@@ -169,10 +179,9 @@ class AuditQuery:
     async def _search(
         self, wanted: AuditFilter, *, newest: bool, cursor: int | None, limit: int
     ) -> api.AuditPosition:
-        """Return the matching entries of the next `SCAN_LINKS` links, or fewer if `limit` is
-        reached.
+        """Return the matching entries of the next `SCAN_RECORDS` audit records, up to `limit`.
 
-        A page ends only between two links, so it can have a few more entries than `limit`.
+        A page never splits an audit record, so it can have a few more entries than `limit`.
         """
         up_to = await self._index.refresh()
         entries: list[api.AuditLogEntry] = []
@@ -180,13 +189,13 @@ class AuditQuery:
         names = DeliveryNames(self._requests.store.view)
         at: int | None = None
         for run in _split_into_runs(places):
-            links = await self._index.read(run)
-            for placed in reversed(links) if newest else links:
+            records = await self._index.read(run)
+            for placed in reversed(records) if newest else records:
                 entries += _matching_entries(placed, wanted, names, newest=newest)
                 at = placed.position
                 if len(entries) >= min(limit, MAX_ENTRIES):
                     return _page_response(entries, at, up_to)
-        return _page_response(entries, at if len(places) == SCAN_LINKS else None, up_to)
+        return _page_response(entries, at if len(places) == SCAN_RECORDS else None, up_to)
 
     async def verify(self, principal: Principal) -> api.AuditVerdict:
         """Return whether all chains are whole since the last trim, and all records agree with them.
@@ -213,16 +222,14 @@ class AuditQuery:
                 return chains
 
     async def _summarize_between_trims(self) -> ChainSummary:
-        """Summarize the chains, and again if a trim deleted links meanwhile, which looks like
-        damage.
-        """
+        """Summarize the audit chains, and retry if a concurrent trim made them look damaged."""
         store = self._requests.store
         while True:
             await store.barrier()
             chains = await summarize_chains(store)
             if not chains.wrong:
                 return chains
-            # Links are deleted only after a checkpoint is committed, so a barrier shows a new one.
+            # A trim commits its checkpoint before it deletes anything, so a barrier reveals it.
             await store.barrier()
             if checkpoint_of(store) == chains.checkpoint:
                 return chains
@@ -230,8 +237,8 @@ class AuditQuery:
     def _list_places(self, *, newest: bool, cursor: int | None) -> list[Place]:
         if newest:
             before = _END if cursor is None else cursor
-            return list(self._index.newest_first(before, SCAN_LINKS))
-        return list(self._index.oldest_first(cursor or 0, SCAN_LINKS))
+            return list(self._index.newest_first(before, SCAN_RECORDS))
+        return list(self._index.oldest_first(cursor or 0, SCAN_RECORDS))
 
     async def _audit_read(self, principal: Principal, detail: str) -> None:
         """Check the caller's right to read, and audit the read unless it repeats a recent one."""
@@ -264,17 +271,17 @@ def _page_response(
 def _matching_entries(
     placed: Placed, wanted: AuditFilter, names: DeliveryNames, *, newest: bool
 ) -> list[api.AuditLogEntry]:
-    """Return the matching entries of a link, each with its place in its chain."""
+    """Return the matching entries of an audit record, each with its position in the chain."""
     matching: list[api.AuditLogEntry] = []
-    for entry in placed.link.entries:
+    for entry in placed.record.entries:
         delivery = names.delivery_of(entry)
         if wanted.matches(entry, delivery):
-            matching.append(_entry_response(placed.link, entry, delivery, placed.position))
+            matching.append(_entry_response(placed.record, entry, delivery, placed.position))
     return matching[::-1] if newest else matching
 
 
 def _entry_response(
-    link: AuditRecord, entry: AuditEntry, delivery: Delivery | None, position: int | None = None
+    record: AuditRecord, entry: AuditEntry, delivery: Delivery | None, position: int | None = None
 ) -> api.AuditLogEntry:
     """Return an entry for a response; `position` is None for an exported one."""
     response: api.AuditLogEntry = {
@@ -287,8 +294,8 @@ def _entry_response(
         "count": entry.count,
         "detail": entry.detail,
         "request_id": entry.request_id,
-        "chain": link.stream,
-        "link": link.sequence,
+        "chain": record.stream,
+        "link": record.sequence,
     }
     if delivery is not None:
         response["delivery"] = delivery.to_response()
@@ -300,7 +307,7 @@ def verdict(chains: ChainSummary) -> api.AuditVerdict:
     return {
         "whole": not chains.wrong,
         "revision": chains.revision,
-        "links": chains.links,
+        "links": chains.audit_record_count,
         "chains": [
             {"chain": head.stream, "last_link": head.sequence, "digest": head.digest.hex()}
             for head in chains.heads.values()
@@ -312,7 +319,7 @@ def verdict(chains: ChainSummary) -> api.AuditVerdict:
 
 
 def _checkpoint_response(checkpoint: AuditCheckpointRecord | None) -> api.AuditCheckpoint | None:
-    """Return up to when entries are in export files only, and in which."""
+    """Describe the last trim for a response: its time, and the export file that it wrote."""
     if checkpoint is None:
         return None
     return {
@@ -341,7 +348,7 @@ class AuditArchives:
     manager_id: ManagerId
 
     async def verify(self) -> api.ArchiveList:
-        """Return every file with its verdict, for local root."""
+        """Verify every export file and return the results, for root on this machine."""
         await self._audit_read("verify archives")
         checkpoint = checkpoint_of(self.requests.store)
         judged = await asyncio.to_thread(
@@ -364,25 +371,27 @@ class AuditArchives:
         }
 
     async def entries(self, name: str) -> AsyncIterator[api.AuditLogEntry]:
-        """Yield every entry in a file, chain by chain, for local root.
+        """Yield every entry in an export file, chain by chain, for root on this machine.
 
-        Raises InvalidRequest if there is no such file, and AuditChainBroken at the first damaged
-        link: the entries yielded before it are verified.
+        Raises InvalidRequest if there is no such file. Raises AuditChainBroken at the first damaged
+        audit record. The entries yielded until then are verified.
         """
         path = audit_export.archive_path(self.directory, name)
         await self._audit_read(f"export {name}")
         if why := await self._find_forgery(name):
             raise AuditChainBroken(f"this audit export is not accepted: {why}")
         former = self._former_root_keys()
-        links = audit_export.ExportReader(path, self.requests.store.root_key, former=former).links()
+        records = audit_export.ExportReader(
+            path, self.requests.store.root_key, former=former
+        ).read_records()
         names = DeliveryNames(self.requests.store.view)
-        while batch := await asyncio.to_thread(_read_some, links):
-            for link in batch:
-                for entry in link.entries:
-                    yield _entry_response(link, entry, names.delivery_of(entry))
+        while batch := await asyncio.to_thread(_read_batch, records):
+            for record in batch:
+                for entry in record.entries:
+                    yield _entry_response(record, entry, names.delivery_of(entry))
 
     async def _find_forgery(self, name: str) -> str:
-        """Return why an export from before new authorities cannot be trusted, or ""."""
+        """Return why an export sealed with a replaced root key cannot be trusted, or ""."""
         store = self.requests.store
         keys = {former.record.id: former.record.key for former in store.view.root_keys.values()}
         formers = store.cluster.former_authorities
@@ -400,8 +409,8 @@ class AuditArchives:
         await self.requests.store.commit(Write((), (entry,)))
 
 
-def _read_some(links: Iterator[AuditRecord]) -> list[AuditRecord]:
-    return list(islice(links, LINKS_AT_ONCE))
+def _read_batch(records: Iterator[AuditRecord]) -> list[AuditRecord]:
+    return list(islice(records, RECORDS_AT_ONCE))
 
 
 def _archive_response(archive: audit_export.Archived) -> api.Archive:
@@ -409,7 +418,7 @@ def _archive_response(archive: audit_export.Archived) -> api.Archive:
     return {
         "name": archive.name,
         "verdict": "broken" if archive.wrong else "whole",
-        "links": archive.links,
+        "links": archive.audit_record_count,
         "number": None if end is None else end.number,
         "up_to": None if end is None else iso_time(end.at),
         "follows": archive.behind,
@@ -442,11 +451,11 @@ class AuditStatements:
         return self.sign(self._create_statement(chains))
 
     async def compare(self, principal: Principal, file: bytes) -> api.AuditVerdict:
-        """Verify the audit as `AuditQuery.verify` does, and compare it with a signed checkpoint.
+        """Verify the audit log, and compare it with a signed checkpoint.
 
-        The store must still have every link that the checkpoint covers, unless a trim has removed
-        it. Raises the errors of `make` and `verify_statement`, and InvalidRequest for another
-        cluster's checkpoint.
+        The store must still have every audit record that the checkpoint covers, unless a trim has
+        removed it. Raises the errors of `make` and `verify_statement`, and InvalidRequest for
+        another cluster's checkpoint.
         """
         chains = await self.audit.chain_summary(principal, "verify against a checkpoint")
         cluster = self.store.cluster
@@ -462,7 +471,7 @@ class AuditStatements:
             what
             for head in statement.chains
             if head.chain not in forgotten
-            if (what := await self._explain_lost_links(head, chains)) is not None
+            if (what := await self._explain_lost_records(head, chains)) is not None
         ]
         if lost:
             # A trim may have deleted them since the summary. It commits its checkpoint first, so
@@ -511,8 +520,8 @@ class AuditStatements:
             signs.append("the store was rolled back to before a trim in the signed checkpoint")
         return signs
 
-    async def _explain_lost_links(self, head: StatedHead, chains: ChainSummary) -> str | None:
-        """Return how the store's chain differs from its end in the statement, or None."""
+    async def _explain_lost_records(self, head: StatedHead, chains: ChainSummary) -> str | None:
+        """Return how a stored chain contradicts the signed checkpoint, or None if it agrees."""
         heads = () if chains.checkpoint is None else chains.checkpoint.heads
         trimmed_head = next((trimmed for trimmed in heads if trimmed.stream == head.chain), None)
         last = chains.heads[head.chain].sequence if head.chain in chains.heads else 0
@@ -522,7 +531,7 @@ class AuditStatements:
             missing = f"links {last + 1} to {head.last_link}" if last else "all links"
             return f"{missing} of {head.chain} are missing, but the signed checkpoint has them"
         if trimmed_head is not None and head.last_link < trimmed_head.sequence:
-            return None  # The trim verified the link and deleted it with its digest.
+            return None  # The trim verified the record and deleted it with its digest.
         if trimmed_head is not None and head.last_link == trimmed_head.sequence:
             digest = trimmed_head.digest.hex()
         else:
@@ -532,17 +541,17 @@ class AuditStatements:
         return None
 
     async def _fetch_digest(self, head: StatedHead) -> str:
-        """Return the digest of a link in the store, or "" if it cannot be read."""
+        """Return the digest of a stored audit record, or "" if it cannot be read."""
         entry = await self.store.engine.read(
             self.store.keyring.stream_key(head.chain, head.last_link)
         )
         if entry is None:
             return ""
         try:
-            link = open_link(self.store.keyring, head.chain, entry)
+            record = open_audit_record(self.store.keyring, head.chain, entry)
         except AuditChainBroken:
             return ""
-        return sha256(encode(link)).hexdigest()
+        return sha256(encode(record)).hexdigest()
 
 
 def _is_forgotten(head: StatedHead, statement: AuditStatement, chains: ChainSummary) -> bool:

@@ -55,7 +55,7 @@ def routes(edge: Edge, audit: operations.AuditQuery) -> Router:
         refused: bool = False,
     ) -> api.AuditPage:
         wanted = operations.AuditFilter(
-            _moment(since), _moment(until), caller, action, resource, request_id, refused
+            _parse_time(since), _parse_time(until), caller, action, resource, request_id, refused
         )
         return await audit.read(
             principal, wanted, newest=order == "newest", cursor=cursor, limit=limit
@@ -65,7 +65,7 @@ def routes(edge: Edge, audit: operations.AuditQuery) -> Router:
     return router
 
 
-def _moment(text: str) -> float | None:
+def _parse_time(text: str) -> float | None:
     """Return an ISO 8601 time as Unix seconds; UTC if it has no zone."""
     if not text:
         return None

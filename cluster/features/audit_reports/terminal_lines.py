@@ -7,13 +7,13 @@ from strongroom.cluster.protocol.api.audit import AuditLogEntry
 
 
 def print_legend() -> None:
-    """Print what the entries below do not say themselves."""
+    """Print a note on the time zone, and on how to see more detail."""
     legend = "Times are in UTC; `--format table` adds milliseconds and request ids."
     write_wrapped(Span(legend, Tone.FAINT))
 
 
 def print_entry(entry: AuditLogEntry) -> None:
-    """Print when who did what. Only a refusal is marked."""
+    """Print an entry's time, caller, action and resource, and mark it if it was refused."""
     times = entry.get("count", 1)
     write_wrapped(
         Span("" if entry.get("allowed") is True else "REFUSED", Tone.BAD),

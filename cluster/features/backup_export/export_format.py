@@ -20,12 +20,12 @@ from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 MAGIC: Final = b'{"strongroom_export":'
 INDEX: Final = ".strongroom-export"
-"""No secret has this name, because names start with a letter or digit."""
+"""The index file's name. It cannot collide: secret names start with a letter or digit."""
 BATCH_SECRETS: Final = 1000
 BATCH_BYTES: Final = 4 * 1024 * 1024
-"""The most bytes of a line."""
+"""The maximum size of one line of the stream."""
 _FRAME_BYTES: Final = 128
-"""More than a line has besides its secrets."""
+"""An upper bound on the size of a line without its secrets."""
 
 
 class ExportedSecret(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -34,7 +34,7 @@ class ExportedSecret(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
     labels: dict[str, str] = msgspec.field(default_factory=dict)
     value: bytes = b""
-    """Empty in an index."""
+    """The secret's value. It is empty in a directory's index file."""
     confined_to: tuple[str, ...] = ()
 
     def __repr__(self) -> str:

@@ -18,7 +18,7 @@ from strongroom.cluster.store.records.secrets import SecretRecord, SecretValueRe
 
 
 class ChosenSecret(NamedTuple):
-    """What an export has of a secret besides its value."""
+    """The metadata of an exported secret."""
 
     name: str
     labels: dict[str, str]
@@ -31,7 +31,7 @@ class SecretExport:
 
     backup: OpenBackup
     chosen: dict[bytes, ChosenSecret]
-    """By the engine key of the primary version's value."""
+    """The secrets to export, by the storage key of their primary version's value."""
 
     @classmethod
     def choose(cls, backup: OpenBackup, names: Collection[str]) -> Self:

@@ -57,7 +57,7 @@ def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -
             _write_files(directory, secrets)
         else:
             _write_pipe(
-                [one.value for one in secrets]
+                [secret.value for secret in secrets]
                 if args.raw
                 else export_format.encode_batches(secrets)
             )

@@ -1,4 +1,4 @@
-"""What scheduled backups add to a manager."""
+"""The manager's background task for scheduled backups."""
 
 from strongroom.cluster.backup.creating import Backups
 from strongroom.cluster.config import Config

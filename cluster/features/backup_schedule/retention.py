@@ -28,7 +28,7 @@ class StoredBackup(NamedTuple):
 def select_expired(
     newest: StoredBackup, others: Iterable[StoredBackup], keep: int, every_s: float
 ) -> list[StoredBackup]:
-    """Return the backups that are older than the last `keep` that count."""
+    """Return the backups to delete: those older than the newest `keep` regular backups."""
     expired = []
     counted, last = 1, newest
     for backup in sorted(others, reverse=True):
@@ -40,7 +40,7 @@ def select_expired(
 
 
 def load_bases(directory: Path) -> set[str]:
-    """Return the digests of the backups that increments in a directory continue. Blocking.
+    """Return the digests of the backups on which a directory's increments depend. Blocking.
 
     This includes increments that are being written.
     """

@@ -45,12 +45,15 @@ from strongroom.cluster.store.records.kinds import Kind
 log = structlog.get_logger(__name__)
 
 POLL_S: Final = 30.0
-SETTLE_S: Final = 1.0
-"""After a change of keys, so that one backup has the changes of a script."""
+DEBOUNCE_S: Final = 1.0
+"""The delay after a key change, so that one backup covers several quick changes."""
 RETRY_S: Final = 600.0
 """The time between two attempts after a failure."""
 LEFT_BYTES: Final = 64 * 1024 * 1024
-"""Left free on the disk if it has the store too: a full one would stop the cluster."""
+"""The space to leave free if backups share a disk with the store.
+
+A full disk would stop the cluster.
+"""
 _KEY_KINDS: Final = (Kind.CLUSTER, Kind.AUTHORITY, Kind.RECOVERY_KEY)
 _TIME: Final = "%Y-%m-%dT%H-%M-%SZ"
 _DIGITS: Final = r"\d{4}-\d\d-\d\dT\d\d-\d\d-\d\dZ"
@@ -65,7 +68,7 @@ class Schedule:
     keep: int
     command: tuple[str, ...]
     manager: str
-    """The manager's name, which its files have in theirs: managers may share a directory."""
+    """The manager's name. It is part of each file name, as managers may share a directory."""
     data_dir: Path
 
     @classmethod
@@ -87,17 +90,17 @@ class ScheduledBackups:
     backups: Backups
     requests: Requests
     own: Principal
-    """This manager itself."""
+    """The principal as which this manager acts."""
     manager_id: ManagerId
     _tried_s: float | None = field(default=None, init=False)
     """When the last attempt began, on the monotonic clock."""
     _has_failed: bool = field(default=False, init=False)
     _unsent: retention.StoredBackup | None = field(default=None, init=False)
-    """The last backup until the command has stored it."""
+    """The last backup, for as long as `backup_command` has not stored it successfully."""
     _keys: str = field(default="", init=False)
     """The digest of the keys in the last good backup."""
     _without_quorum: tuple[int, retention.StoredBackup] | None = field(default=None, init=False)
-    """The view's revision at the last backup without a quorum, and that backup."""
+    """The revision and file of the last backup, if it was made without a quorum."""
 
     async def run(self) -> None:
         """Create every backup when it is due."""
@@ -106,13 +109,13 @@ class ScheduledBackups:
         async def reconcile() -> Pause:
             if self.is_due(schedule):
                 await self.attempt(schedule)
-            return Pause(POLL_S, SETTLE_S)
+            return Pause(POLL_S, DEBOUNCE_S)
 
         await self.load_keys(schedule)
         await ReconcileLoop(self.requests.store.view, changes_of(*_KEY_KINDS), reconcile).run()
 
     async def load_keys(self, schedule: Schedule) -> None:
-        """Learn which keys the last backup has: they may have changed since this manager ran."""
+        """Read the last backup's key digest, to detect key changes while the manager was down."""
         self._keys = due.digest_keys(self.requests.store)
         with suppress(OSError):  # the next attempt reports it
             newest = await asyncio.to_thread(max, self._list_own(schedule, ""), default=None)
@@ -160,11 +163,14 @@ class ScheduledBackups:
         return None if stored is None else stored.record.backup
 
     def _is_recent(self, at: float, schedule: Schedule) -> bool:
-        """Return whether a backup of this time is not due again; a time to come is a wrong one."""
+        """Return whether a backup from time `at` is less than one period old.
+
+        A time in the future must be wrong, and does not count as recent.
+        """
         return 0 <= self.requests.clock.now_s() - at < schedule.every_s
 
     async def _back_up(self, schedule: Schedule) -> float:
-        """Return as of when the stored backup is."""
+        """Create and send a backup, or resend the last one, and return the backup's time."""
         store, made = self.requests.store, self._unsent
         if (
             made is None
@@ -184,7 +190,10 @@ class ScheduledBackups:
         return made.at
 
     async def _create_and_delete_old(self, schedule: Schedule) -> retention.StoredBackup:
-        """Without a quorum, write one backup of each state and delete nothing."""
+        """Create a backup, and delete the expired ones.
+
+        Without a quorum, it writes only one backup for each revision, and deletes nothing.
+        """
         view = self.requests.store.view
         require_format(view, FORMAT_2, "a schedule of backups")
         revision = view.revision
@@ -223,7 +232,11 @@ class ScheduledBackups:
         return retention.StoredBackup(head.at, path, head.keys), head
 
     def _choose_path(self, schedule: Schedule) -> Path:
-        """Return a new name. It has whole seconds, and an increment may continue the last file."""
+        """Return an unused path for a new backup.
+
+        Names have a resolution of one second. An existing file is never replaced, because an
+        increment may depend on it.
+        """
         now = self.requests.clock.now()
         times = ((now + timedelta(seconds=later)).strftime(_TIME) for later in count())
         paths = (schedule.directory / f"strongroom-{schedule.manager}-{at}.backup" for at in times)
@@ -242,7 +255,7 @@ class ScheduledBackups:
                 log.info("backup.removed", file=made.path.name)
 
     def _delete_incomplete(self, schedule: Schedule) -> None:
-        """Delete what a killed manager left."""
+        """Delete the partial backup files that a killed manager left behind."""
         for made in self._list_own(schedule, PART):
             made.path.unlink(missing_ok=True)
 

@@ -23,7 +23,7 @@ within a second.
 
 
 def add_commands(parser: Parser) -> None:
-    """Add the shell's name."""
+    """Add the arguments of `strongroom completion`."""
     parser.epilog = _EPILOG
     parser.add_argument(
         "shell", choices=tuple(_SCRIPTS), help="the shell to print the completion script for"

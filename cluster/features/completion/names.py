@@ -21,12 +21,12 @@ from strongroom.cluster.protocol.ids import check_name
 
 _KINDS: Final = ("secret", "config", "service", "node")
 _EQUALS: Final = re.compile(r"\0?([=:])\0?")
-"""Bash makes a word of each of these signs."""
+"""Matches `=` and `:`, which bash splits off as separate words."""
 _SOURCE: Final = re.compile(r"(?:.*,)?(?:source|src)=")
 
 
 class Wanted(NamedTuple):
-    """The names that may follow on a command line."""
+    """The kind of name to complete, the prefix typed so far, and the context to query."""
 
     kind: str
     prefix: str
@@ -56,7 +56,7 @@ def print_names(words: Sequence[str]) -> None:
 
 
 def find_wanted(words: Sequence[str]) -> Wanted | None:
-    """Return what the last word names, or None if that is no existing object."""
+    """Return which names can complete the last word, or None if it takes no existing name."""
     *typed, prefix = _EQUALS.sub(r"\1", "\0".join(words)).split("\0")
     if prefix.startswith("--") and "=" in prefix:
         *typed, prefix = [*typed, *prefix.split("=", 1)]
@@ -70,7 +70,9 @@ def find_wanted(words: Sequence[str]) -> Wanted | None:
         if word == "--admin-socket":  # may be of another cluster than the context
             return None
         if word.startswith("-") and word != "-":
-            flag = next((one for one in parser.actions if word in one.option_strings), None)
+            flag = next(
+                (action for action in parser.actions if word in action.option_strings), None
+            )
             awaited = flag.dest if flag is not None and flag.nargs != 0 else None
         elif awaited is not None:
             context = word.strip("'\"") if awaited == "context" else context
@@ -103,8 +105,8 @@ def _build_parser(noun: str, verb: str) -> Parser:
 
 
 def _takes_name(parser: Parser, arguments: Sequence[str]) -> bool:
-    """Return whether the next argument after the noun, the verb and others is an existing name."""
-    first = next((one.dest for one in parser.actions if not one.option_strings), "")
+    """Return whether the next positional argument is the name of an existing object."""
+    first = next((action.dest for action in parser.actions if not action.option_strings), "")
     return first == "names" or (
         first == "name" and arguments[2:] == [] and "create" not in arguments
     )
@@ -116,13 +118,13 @@ def _fetch_names(files: ContextFiles, wanted: Wanted) -> Iterator[str]:
     match wanted.kind:
         case "secret":
             for of_secrets in pages(secrets.list_secrets(prefix=prefix)):
-                yield from (one["name"] for one in of_secrets["secrets"])
+                yield from (secret["name"] for secret in of_secrets["secrets"])
         case "config":
             for of_configs in pages(configs.list_configs(prefix=prefix)):
-                yield from (one["name"] for one in of_configs["configs"])
+                yield from (config["name"] for config in of_configs["configs"])
         case "service":
             for of_services in pages(services.list_services()):
-                yield from (one["name"] for one in of_services["services"])
+                yield from (service["name"] for service in of_services["services"])
         case _:
             for of_nodes in pages(nodes.list_nodes()):
-                yield from (one["name"] for one in of_nodes["nodes"])
+                yield from (node["name"] for node in of_nodes["nodes"])

@@ -39,7 +39,10 @@ _NOT_INHERITED: Final = (
     "STRONGROOM_CONTEXT",
     "WATCHDOG_",
 )
-"""Beginnings of the names of variables that are meant for a real manager, agent or cluster."""
+"""Prefixes of environment variables that the dev cluster's processes must not inherit.
+
+They are meant for a real manager, agent or cluster.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +51,7 @@ class DevSettings:
 
     keep_alive: Sequence[str]
     hook_directory: Path | None
-    """None: `hooks` in the cluster's directory."""
+    """The directory of rotation hooks, or None for `hooks` in the cluster's directory."""
 
 
 class DevCluster:
@@ -58,9 +61,9 @@ class DevCluster:
         self.directory = directory
         self.page_address = ""
         self.isolation = ""
-        """What the agent can give a service: one of the constants in `dev_paths`."""
+        """How well the agent can isolate services: one of the constants in `dev_paths`."""
         self.obstacle = ""
-        """What prevents isolation, if it is not a missing right: `dev_paths.SWAP`."""
+        """`dev_paths.SWAP` if swap, and not a missing privilege, prevents isolation."""
         self.is_swappable = True
         """Whether the kernel may move the store and the keys to swap."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -71,7 +74,7 @@ class DevCluster:
         self._deadline_s = self._clock.monotonic_s() + START_TIMEOUT_S
 
     def start(self) -> None:
-        """Return when the node is ready and the page has an address. Raises ClusterError."""
+        """Start the cluster, and wait for its node and web page. Raises ClusterError."""
         for name in ("hooks", "log", "run", "var"):
             (self.directory / name).mkdir(mode=0o700)
         self.is_swappable = not kernel.mount_unswappable_tmpfs(self.directory / "var")

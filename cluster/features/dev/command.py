@@ -83,7 +83,7 @@ def _run(args: Namespace) -> int:
 
 
 def _announce(cluster: "DevCluster", args: Namespace) -> None:
-    """Print what runs, on standard error: standard output belongs to the command."""
+    """Describe the running cluster on standard error. Standard output is the command's."""
     import shlex
 
     from strongroom.cluster.host.memory import active_swaps

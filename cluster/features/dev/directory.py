@@ -32,7 +32,7 @@ _OCTAL_ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
 
 
 def find_memory_directories() -> list[Path]:
-    """Return the directories on a tmpfs in which this user can safely create one, best first."""
+    """Return the tmpfs directories that can safely hold a dev cluster, best first."""
     named = (os.environ.get("XDG_RUNTIME_DIR", ""), "/dev/shm", "/tmp", "/run")  # noqa: S108  # `_is_safe` checks each
     places = dict.fromkeys(Path(os.path.realpath(name)) for name in named if name.startswith("/"))
     return [place for place in places if memory.is_tmpfs(place) and _is_safe(place)]

@@ -1,4 +1,4 @@
-"""Names the passwords that outlive a dev cluster: those that a hook set at a server."""
+"""Warns of passwords that a hook set on a server, and that outlive the dev cluster."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -16,7 +16,10 @@ _TIMEOUT_S: Final = 3.0
 
 
 def warn_of_hook_passwords(directory: Path) -> None:
-    """Warn of each such password. A dead manager or a closed terminal must not stop the cleanup."""
+    """Warn of each password set by a hook whose only copy is about to be deleted.
+
+    Errors are ignored: a dead manager or a closed terminal must not stop the cleanup.
+    """
     with suppress(ClusterError, OSError):
         files = ContextFiles(Settings(directory / dev_paths.CONTEXTS, None))
         connection = Connection(files, files.load(dev_paths.CONTEXT), Clock(), Entropy())

@@ -1,4 +1,4 @@
-"""Starts programs of this installation so that they end with their parent, and ends the rest."""
+"""Starts child processes that end with their parent, and stops any that remain."""
 
 import os
 import signal
@@ -69,10 +69,11 @@ def prepare_child() -> Callable[[], None]:
 
 
 def end_descendants() -> None:
-    """End the programs that are left below this process, which has adopted their orphans.
+    """Terminate the remaining descendants of this process, including adopted orphans.
 
     A program that has left the session, such as tmux or ssh-agent, keeps running, as it does when a
-    terminal closes. Strongroom's own commands never do: `exec` holds a service's files.
+    terminal closes. Strongroom's own commands are always terminated, because `exec` holds a
+    service's files.
     """
     clock = Clock()
     deadline_s = clock.monotonic_s() + STOP_TIMEOUT_S

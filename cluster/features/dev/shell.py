@@ -84,7 +84,7 @@ end
 
 
 def link_programs(directory: Path) -> None:
-    """Fill the directory that goes first on PATH: it has both commands, and no `python`."""
+    """Create a directory for PATH with symbolic links to both commands, but not `python`."""
     installed = find_programs()
     (directory / dev_paths.PROGRAMS).mkdir(mode=0o700)
     for name in COMMANDS:

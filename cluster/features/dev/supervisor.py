@@ -34,7 +34,10 @@ _SIGNALLED: Final = 128
 _ENDING: Final = frozenset({signal.SIGTERM, signal.SIGHUP})
 _FROM_KEYBOARD: Final = frozenset({signal.SIGINT, signal.SIGQUIT})
 _OTHERS: Final = job_control.CATCHABLE - _ENDING
-"""Forwarded even if the caller ignores them: the command inherits that, and may change it."""
+"""All other catchable signals, which are forwarded even if the caller ignores them.
+
+The command inherits the ignored state, but may install its own handler.
+"""
 
 
 class _Stopped(BaseException):
@@ -53,7 +56,9 @@ def run_in_dev_cluster(
     `announce` is called when the cluster is ready. Call this in a process without threads.
     """
     # A signal that the caller ignores, as nohup does, stays ignored.
-    watched = {one for one in _ENDING | _FROM_KEYBOARD if signal.getsignal(one) != signal.SIG_IGN}
+    watched = {
+        number for number in _ENDING | _FROM_KEYBOARD if signal.getsignal(number) != signal.SIG_IGN
+    }
     watched.add(signal.SIGTERM)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_BLOCK, watched | _OTHERS)

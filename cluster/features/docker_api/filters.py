@@ -25,10 +25,10 @@ _CHOICES: Final = {
 
 
 class Filters:
-    """What a request wants, in either of the two forms that clients send."""
+    """The filters of a request, parsed from either JSON form that Docker clients send."""
 
     def __init__(self, text: str, known: Collection[str]) -> None:
-        """Raise InvalidRequest for text that is no filter, and for a filter that is not `known`."""
+        """Parse the filters. Raises InvalidRequest if one is malformed or not in `known`."""
         try:
             sent = msgspec.json.decode(text or "{}", type=dict[str, dict[str, bool] | list[str]])
         except UNDECODABLE:
@@ -46,24 +46,24 @@ class Filters:
         return self._wanted.get(key, ())
 
     def begins(self, key: str, *values: object) -> bool:
-        """Return whether there is no such filter, or one of `values` begins with one of its."""
+        """Return whether the filter `key` is unset, or matches the start of any of `values`."""
         wanted = self.of(key)
         return not wanted or any(str(value).startswith(wanted) for value in values)
 
     def matches(self, key: str, *values: object) -> bool:
-        """Return whether there is no such filter, or one of `values` is one of its."""
+        """Return whether the filter `key` is unset, or matches any of `values` exactly."""
         wanted = self.of(key)
         return not wanted or any(str(value) in wanted for value in values)
 
     def select(self, key: str, names: Mapping[str, str]) -> set[str]:
-        """Return the ids that a filter selects: by name, or else by the beginning of the id.
+        """Return the ids that the filter `key` selects, by name or else by id prefix.
 
-        `names`: those of all candidates, by id. Without such a filter, all are selected.
+        `names` maps each candidate's id to its name. If the filter is unset, all are selected.
         """
         wanted = self.of(key)
         prefixes = tuple(set(wanted) - set(names.values()) - {""})
         return {
-            one
-            for one, name in names.items()
-            if not wanted or name in wanted or one.startswith(prefixes)
+            object_id
+            for object_id, name in names.items()
+            if not wanted or name in wanted or object_id.startswith(prefixes)
         }

@@ -1,6 +1,6 @@
-"""Finds objects as Docker's clients name them: by id, by name, or by the beginning of an id.
+"""Finds objects as Docker's clients name them: by id, by name, or by an id prefix.
 
-A beginning is compared only with the objects that the caller may see, so it reveals no others.
+A prefix is compared only with the objects that the caller may see, so it reveals no others.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,9 +20,12 @@ from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import Table
 
 MIN_ID_PREFIX: Final = 5
-"""With fewer characters, `docker secret rm db` would remove another secret once `db` is gone."""
+"""The minimum length of an id prefix.
+
+With a shorter prefix, `docker secret rm db` could remove another secret once `db` is gone.
+"""
 _NO_NAME: Final = "/"
-"""No name begins with it."""
+"""A prefix that matches no name."""
 
 Named = Table[SecretRecord] | Table[ConfigRecord] | Table[ServiceRecord]
 E = TypeVar("E", Secret, Config, Service)
@@ -32,27 +35,30 @@ class Lister(Protocol[E]):
     """The operation that lists objects of one kind."""
 
     def __call__(self, principal: Principal, *, labels: Sequence[str], prefix: str) -> Page[E]:
-        """Return those with these labels whose name begins with `prefix`."""
+        """Return the objects that have these labels and whose name begins with `prefix`."""
         ...
 
 
 def only_match(text: str, names: Mapping[str, str]) -> str | None:
-    """Return the id that `text` means, or None. `names`: those of all candidates, by id.
+    """Resolve an id, name or id prefix to an id, or return None.
 
-    Raises InvalidRequest if several ids begin with it.
+    `names` maps each candidate's id to its name. Raises InvalidRequest for an ambiguous prefix.
     """
     if text in names:
         return text
-    found = [one for one, name in names.items() if name == text][:1]
+    found = [object_id for object_id, name in names.items() if name == text][:1]
     if not found and len(text) >= MIN_ID_PREFIX:
-        found = [one for one in names if one.startswith(text)]
+        found = [object_id for object_id in names if object_id.startswith(text)]
     if len(found) > 1:
         raise InvalidRequest(f"{text} is ambiguous ({len(found)} matches found); use the name")
     return found[0] if found else None
 
 
 def name_of(principal: Principal, table: Named, text: str) -> str:
-    """Return the name that `text` means; else `text`, for the operation to refuse."""
+    """Resolve an id, name or id prefix to a name.
+
+    If nothing matches, `text` is returned unchanged, so that the operation reports the error.
+    """
     if is_id(text) and (stored := table.get(text)) is not None:
         return stored.record.name
     names = _names_by_id(principal, table, (text,)) if len(text) >= MIN_ID_PREFIX else {}
@@ -73,18 +79,18 @@ def listed(principal: Principal, table: Named, list_page: Lister[E], wanted: Fil
     if not prefixes and wanted.of("id"):
         prefixes = tuple(_names_by_id(principal, table, wanted.of("id")).values()) or (_NO_NAME,)
     found = {
-        one["name"]: one
-        for prefix in _shortest(prefixes or ("",))
-        for one in list_page(principal, labels=wanted.of("label"), prefix=prefix).entries
-        if wanted.begins("id", one["id"])
-        and wanted.begins("name", one["name"])
-        and wanted.matches("names", one["name"])
+        item["name"]: item
+        for prefix in _drop_redundant_prefixes(prefixes or ("",))
+        for item in list_page(principal, labels=wanted.of("label"), prefix=prefix).entries
+        if wanted.begins("id", item["id"])
+        and wanted.begins("name", item["name"])
+        and wanted.matches("names", item["name"])
     }
     return list(found.values())
 
 
-def _shortest(prefixes: Sequence[str]) -> list[str]:
-    """Return the prefixes in order, without those that another one includes."""
+def _drop_redundant_prefixes(prefixes: Sequence[str]) -> list[str]:
+    """Return the prefixes sorted, without those that a shorter prefix already covers."""
     found: list[str] = []
     for prefix in sorted(prefixes):
         if not found or not prefix.startswith(found[-1]):
@@ -94,17 +100,19 @@ def _shortest(prefixes: Sequence[str]) -> list[str]:
 
 def _names_by_id(principal: Principal, table: Named, prefixes: tuple[str, ...]) -> dict[str, str]:
     """Return the names of the caller's objects whose ids have one of these beginnings."""
-    ids = frozenset(one for one in table.rows if one.startswith(prefixes))
+    ids = frozenset(object_id for object_id in table.rows if object_id.startswith(prefixes))
     records = [stored.record for stored in table.intact(ids)]
     return {
-        one.id: one.name
-        for one in records
-        if in_reach(principal, one.spec.labels if isinstance(one, ServiceRecord) else one.labels)
+        record.id: record.name
+        for record in records
+        if in_reach(
+            principal, record.spec.labels if isinstance(record, ServiceRecord) else record.labels
+        )
     }
 
 
 def stale_version() -> Conflict:
-    """Return the error for an update of an older state, in the words that clients look for."""
+    """Return the error for an outdated update, worded as Docker's clients expect."""
     return Conflict("update out of sequence; read the object again")
 
 

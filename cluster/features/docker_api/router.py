@@ -1,6 +1,6 @@
-"""Registers declared operations in the manner of Docker's engine.
+"""Registers API operations so that they respond as the Docker Engine does.
 
-Its responses may be lists or empty, and name no revision.
+Unlike under `/v1`, a response may be a list or empty, and carries no revision.
 """
 
 from collections.abc import Iterator

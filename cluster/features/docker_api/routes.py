@@ -1,7 +1,7 @@
-"""The routes of Docker's API that have a meaning here, with one module for each noun.
+"""Assembles the supported routes of Docker's API, from one module for each kind of object.
 
-Each calls the operation that `/v1` calls, with its authorisation and audit. Clients put a version
-into the path, as in `/v1.41/secrets`, or none. What has no meaning answers 501 with the reason.
+Each route calls the same operation as `/v1`, with its authorisation and audit. A path may start
+with a version, as in `/v1.41/secrets`. Unsupported calls get status 501 with the reason.
 """
 
 import re
@@ -36,9 +36,12 @@ _ELSEWHERE: Final[Mapping[str, str]] = {
     "swarm": "the cluster has its own commands, such as `strongroom ca rotate root` and "
     "`strongroom unlock`; docs/how-to/swarm.md lists them",
 }
-"""What to do instead of a call that has no meaning, by a pattern for the start of its path."""
+"""Advice for unsupported calls, by a pattern for the start of the path."""
 _INSPECTION: Final = re.compile(r"(containers|images|plugins)/.+/json|(networks|volumes)/[^/]+")
-"""`docker inspect` tries these before services and nodes, and goes on only after a 404."""
+"""The unsupported paths that must return 404 instead of 501.
+
+`docker inspect` tries them before services and nodes, and continues only after a 404.
+"""
 
 
 def routes(prefix: str, parts: ManagerParts) -> Router:
@@ -57,11 +60,11 @@ def routes(prefix: str, parts: ManagerParts) -> Router:
 
 
 def refusals(parts: ManagerParts) -> Router:
-    """Return the route for all other calls with a version, to be tried last."""
+    """Return the catch-all route for unsupported versioned paths. It must be tried last."""
     router = Router(in_schema=False)
 
     async def refuse(request: Request, path: str) -> Response:
-        """Say why a call has no meaning here."""
+        """Respond with the reason why a call is not supported."""
         parts.status.check(await parts.cases.edge.principal(request))
         advice = (text for start, text in _ELSEWHERE.items() if re.match(start, path))
         message = next(advice, _CONTAINERS)

@@ -1,4 +1,4 @@
-"""`docker version` and `docker info`, and what clients ask before they act on a cluster."""
+"""The routes for `docker version`, `docker info`, pings, and inspecting the swarm."""
 
 from fastapi import Request
 from starlette.responses import PlainTextResponse, Response

@@ -44,7 +44,8 @@ def add_secrets(router: DockerRouter, edge: Edge, secrets: Secrets) -> None:
     async def list_secrets(principal: Principal, *, filters: str = "") -> list[api.DockerContent]:
         wanted = Filters(filters, _FILTERS)
         return [
-            shapes.content(one) for one in listed(principal, view.secrets, secrets.list, wanted)
+            shapes.content(secret)
+            for secret in listed(principal, view.secrets, secrets.list, wanted)
         ]
 
     @router.query(api.docker_inspect_secret)
@@ -80,7 +81,10 @@ def add_configs(router: DockerRouter, edge: Edge, configs: Configs) -> None:
     @router.query(api.docker_list_configs)
     async def list_configs(principal: Principal, *, filters: str = "") -> list[api.DockerContent]:
         wanted = Filters(filters, _FILTERS)
-        return [shapes.config(one) for one in listed(principal, view.configs, configs.list, wanted)]
+        return [
+            shapes.config(config)
+            for config in listed(principal, view.configs, configs.list, wanted)
+        ]
 
     @router.query(api.docker_inspect_config)
     async def inspect_config(principal: Principal, name: str) -> api.DockerContent:
@@ -140,7 +144,10 @@ async def _remove_content(context: RequestContext, contents: Secrets | Configs, 
 
 
 def _is_template(body: api.DockerContentDraft) -> bool:
-    """Return whether nodes insert secrets into it. Raises InvalidRequest for another driver."""
+    """Return whether the request asks for a template.
+
+    Raises InvalidRequest for any template driver but `golang`.
+    """
     name = _name_in(body.Templating)
     if name not in {"", "golang"}:
         raise InvalidRequest("the template driver is `golang`; there is no other")
@@ -149,4 +156,4 @@ def _is_template(body: api.DockerContentDraft) -> bool:
 
 def _name_in(driver: Mapping[str, object] | None) -> object:
     """Return the name of a driver. Docker's engine ignores the case of fields, and clients vary."""
-    return next((one for key, one in (driver or {}).items() if key.lower() == "name"), "")
+    return next((value for key, value in (driver or {}).items() if key.lower() == "name"), "")

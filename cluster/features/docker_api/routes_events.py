@@ -1,4 +1,4 @@
-"""`docker events`: the cluster's events, from now on or within a time."""
+"""The route for `docker events`, which streams new events or those in a time range."""
 
 import asyncio
 import contextlib
@@ -66,7 +66,7 @@ def add_events(
 
 @dataclass(frozen=True, slots=True)
 class _Reading:
-    """The events that one request wants. Without times, these are the ones from now on."""
+    """The event stream of one request. Without a time range, it has only new events."""
 
     events: Events
     who: Callable[[], Principal]
@@ -81,13 +81,13 @@ class _Reading:
         return self.first_s is not None or self.last_s is not None
 
     async def open(self) -> AsyncGenerator[EventLine, None]:
-        """Return the first lines. Raises the refusals that are to be the response's status."""
+        """Open the initial stream, so that errors are raised before the response begins."""
         return await self.events.open(self.who, self.wanted, follow=not self._wants_past)
 
     async def lines(
         self, first: AsyncGenerator[EventLine, None]
     ) -> AsyncGenerator[EventLine, None]:
-        """Yield the first lines and, if these were the past, all that come after it."""
+        """Yield the initial stream's events, then new events until the requested end time."""
         reached = None
         async with contextlib.aclosing(first):
             async for line in first:

@@ -1,4 +1,4 @@
-"""`docker node`: the nodes as workers, and the managers.
+"""The routes for `docker node`, which show nodes as workers, next to the managers.
 
 Docker's command lists the nodes while it waits for a service's update. So an operator who may
 change a service but not list nodes is shown the nodes of their tasks, as far as `service ps` does.
@@ -41,11 +41,11 @@ class NodeLookup:
         """Return the managers, then the nodes."""
         if (of_tasks := self._list_by_tasks(principal)) is not None:
             return of_tasks
-        nodes = [shapes.node(one) for one in self.nodes.list(principal)["nodes"]]
+        nodes = [shapes.node(node) for node in self.nodes.list(principal)["nodes"]]
         return [*await self._managers(principal), *nodes]
 
     async def inspect(self, principal: Principal, text: str) -> api.DockerNode:
-        """Return the one with this id, name or beginning of an id. Raises NodeNotFound."""
+        """Return the node or manager with this id, name or id prefix. Raises NodeNotFound."""
         if (found := _find(self._list_by_tasks(principal) or (), text)) is not None:
             return found
         try:
@@ -70,24 +70,32 @@ class NodeLookup:
         return found["Description"]["Hostname"]
 
     async def _managers(self, principal: Principal) -> Sequence[api.DockerNode]:
-        return [shapes.manager(one, __version__) for one in await self.status.managers(principal)]
+        return [
+            shapes.manager(manager, __version__)
+            for manager in await self.status.managers(principal)
+        ]
 
     def _list_by_tasks(self, principal: Principal) -> Sequence[api.DockerNode] | None:
-        """Return the nodes of the caller's tasks; None if that is not how they see nodes."""
+        """Return the nodes that run the services which a deployer or member controls.
+
+        Returns None for other roles, and if the caller controls no service.
+        """
         if principal.role not in {Role.DEPLOYER, Role.MEMBER}:
             return None
         own = [
-            one["name"]
-            for one in self.services.list(principal).entries
-            if in_reach(principal, one["spec"]["labels"], Level.CONTROL)
+            service["name"]
+            for service in self.services.list(principal).entries
+            if in_reach(principal, service["spec"]["labels"], Level.CONTROL)
         ]
-        tasks = {one["node"]: one for name in own for one in self.services.tasks(principal, name)}
+        tasks = {
+            task["node"]: task for name in own for task in self.services.tasks(principal, name)
+        }
         return [shapes.node_of_task(tasks[name]) for name in sorted(tasks)] if own else None
 
 
 def _find(nodes: Sequence[api.DockerNode], text: str) -> api.DockerNode | None:
-    found = only_match(text, {one["ID"]: one["Description"]["Hostname"] for one in nodes})
-    return next((one for one in nodes if one["ID"] == found), None)
+    found = only_match(text, {node["ID"]: node["Description"]["Hostname"] for node in nodes})
+    return next((node for node in nodes if node["ID"] == found), None)
 
 
 def add_nodes(router: DockerRouter, edge: Edge, lookup: NodeLookup) -> None:
@@ -104,15 +112,15 @@ def add_nodes(router: DockerRouter, edge: Edge, lookup: NodeLookup) -> None:
                 "you see only the names of your tasks' nodes; filter by name or id"
             )
         entries = nodes.list(principal)["nodes"] if wanted.of("membership") else ()
-        pending = {one["id"] for one in entries if one.get("waits_for_admission")}
+        pending = {node["id"] for node in entries if node.get("waits_for_admission")}
         return [
-            one
-            for one in found
-            if wanted.begins("id", one["ID"])
-            and wanted.begins("name", one["Description"]["Hostname"])
-            and wanted.matches("role", one["Spec"]["Role"])
-            and wanted.matches("membership", "pending" if one["ID"] in pending else "accepted")
-            and carries(one["Spec"]["Labels"], labels)
+            node
+            for node in found
+            if wanted.begins("id", node["ID"])
+            and wanted.begins("name", node["Description"]["Hostname"])
+            and wanted.matches("role", node["Spec"]["Role"])
+            and wanted.matches("membership", "pending" if node["ID"] in pending else "accepted")
+            and carries(node["Spec"]["Labels"], labels)
         ]
 
     @router.query(api.docker_inspect_node)

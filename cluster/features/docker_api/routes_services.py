@@ -28,9 +28,9 @@ def add_services(router: DockerRouter, requests: Requests, services: Services) -
     async def list_services(principal: Principal, *, filters: str = "") -> list[api.DockerService]:
         wanted = Filters(filters, _FILTERS)
         return [
-            shapes.service(one, _source_ids(view, one))
-            for one in lookup.listed(principal, view.services, services.list, wanted)
-            if wanted.matches("mode", "global" if one["spec"]["global"] else "replicated")
+            shapes.service(service, _source_ids(view, service))
+            for service in lookup.listed(principal, view.services, services.list, wanted)
+            if wanted.matches("mode", "global" if service["spec"]["global"] else "replicated")
             and wanted.matches("runtime", "container")
         ]
 
@@ -93,7 +93,11 @@ def _translate(
 def _source_ids(view: View, service: Service) -> SourceIds:
     record = view.services[service["id"]].record
     specs = (record.previous_spec or record.spec, record.spec)
-    return {(one.source, one.config): one.secret_id for spec in specs for one in spec.references}
+    return {
+        (reference.source, reference.config): reference.secret_id
+        for spec in specs
+        for reference in spec.references
+    }
 
 
 def _find_rollout(view: View, service: Service) -> str | None:
@@ -101,8 +105,8 @@ def _find_rollout(view: View, service: Service) -> str | None:
     if service["previous_spec"] is None:
         return None
     for stored in view.rollouts.intact():
-        one = stored.record
-        numbers = (one.spec_number, one.back_spec_number)
-        if one.service_id == service["id"] and service["spec_number"] in numbers:
-            return one.id
+        rollout = stored.record
+        numbers = (rollout.spec_number, rollout.back_spec_number)
+        if rollout.service_id == service["id"] and service["spec_number"] in numbers:
+            return rollout.id
     return None

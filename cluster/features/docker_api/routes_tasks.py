@@ -36,8 +36,8 @@ def add_tasks(router: DockerRouter, edge: Edge, services: Services) -> None:
     @router.query(api.docker_inspect_task)
     async def inspect_task(principal: Principal, name: str) -> api.DockerTask:
         found = _list_tasks(edge.store.view, services, principal, Filters("", ()))
-        tasks = {one["ID"]: one for one in found}
-        task_id = only_match(name, {one: one for one in tasks})
+        tasks = {task["ID"]: task for task in found}
+        task_id = only_match(name, {key: key for key in tasks})
         if task_id is None:
             raise NotFound("there is no such task; see `docker service ps`")
         return tasks[task_id]
@@ -48,19 +48,19 @@ def _list_tasks(
 ) -> list[api.DockerTask]:
     """Return the tasks that pass the filters; `label` means the service's labels, as in Swarm."""
     visible = services.list(principal, labels=wanted.of("label")).entries
-    service_ids = wanted.select("service", {one["id"]: one["name"] for one in visible})
+    service_ids = wanted.select("service", {service["id"]: service["name"] for service in visible})
     found = [
         (service, task, shapes.task(task, service, slot))
         for service in visible
         if service["id"] in service_ids
         for slot, task in enumerate(services.tasks(principal, service["name"]), 1)
     ]
-    nodes = {one.record.id: one.record.name for one in view.nodes.intact()}
+    nodes = {node.record.id: node.record.name for node in view.nodes.intact()}
     node_ids = wanted.select(
         "node", nodes | {task["node_id"]: task["node"] for _, task, _ in found}
     )
     return [
-        _as_coming(shown, task, service) if wanted.of("_up-to-date") else shown
+        _show_outdated_as_pending(shown, task, service) if wanted.of("_up-to-date") else shown
         for service, task, shown in found
         if task["node_id"] in node_ids
         and wanted.begins("id", shown["ID"])
@@ -70,8 +70,10 @@ def _list_tasks(
     ]
 
 
-def _as_coming(shown: api.DockerTask, task: Task, service: Service) -> api.DockerTask:
-    """Return a task of the service's present spec: pending while the node has an earlier one.
+def _show_outdated_as_pending(
+    shown: api.DockerTask, task: Task, service: Service
+) -> api.DockerTask:
+    """Return a task, marked as pending if its node still has an earlier spec.
 
     If it were left out, Docker's command would take a global service's update as complete.
     """

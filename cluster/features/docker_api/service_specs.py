@@ -15,9 +15,9 @@ from strongroom.cluster.protocol.api.service_specs import Reference, ServiceDraf
 from strongroom.cluster.protocol.errors import InvalidReference, InvalidRequest
 
 SourceIds = Mapping[tuple[str, bool], str]
-"""The ids of secrets and configs, by name and whether it is a config."""
+"""Maps (name, is a config) to the id of a secret or config."""
 FindId = Callable[[str, bool], str | None]
-"""Returns such an id; None if the caller sees no object of that name."""
+"""A function from (name, is a config) to the id, or None if the caller cannot see it."""
 
 _NANOSECONDS: Final = 1_000_000_000
 _LONGEST_NS: Final = 2**63
@@ -42,35 +42,35 @@ _NO_RESTART: Final = (
 
 
 def show_spec(name: str, spec: ServiceSpec, source_ids: SourceIds) -> api.DockerServiceSpec:
-    """Return as much of a spec as Docker's can express."""
+    """Convert a service's spec to Docker's format, omitting what that cannot express."""
     references = spec["references"]
     container: api.DockerContainerSpec = {
         "Image": "",
         "User": _user(spec),
         "Secrets": [
             {
-                "File": _show_file(one, spec),
-                "SecretID": source_ids[one["source"], False],
-                "SecretName": one["source"],
+                "File": _show_file(reference, spec),
+                "SecretID": source_ids[reference["source"], False],
+                "SecretName": reference["source"],
             }
-            for one in references
-            if not one["config"]
+            for reference in references
+            if not reference["config"]
         ],
         "Configs": [
             {
-                "File": _show_file(one, spec),
-                "ConfigID": source_ids[one["source"], True],
-                "ConfigName": one["source"],
+                "File": _show_file(reference, spec),
+                "ConfigID": source_ids[reference["source"], True],
+                "ConfigName": reference["source"],
             }
-            for one in references
-            if one["config"]
+            for reference in references
+            if reference["config"]
         ],
     }
     placement: api.DockerPlacement = {
         "Constraints": spec["constraints"],
         "Preferences": [
-            {"Spread": {"SpreadDescriptor": one.removeprefix(_SPREAD)}}
-            for one in spec["placement_prefs"]
+            {"Spread": {"SpreadDescriptor": preference.removeprefix(_SPREAD)}}
+            for preference in spec["placement_prefs"]
         ],
     }
     replicated: api.DockerMode = {"Replicated": {"Replicas": spec["replicas"]}}
@@ -199,7 +199,9 @@ def changed_spec(
         "labels": sent.Labels,
         "references": references,
         "constraints": present["constraints"] if is_same else placement.Constraints,
-        "placement_prefs": [_SPREAD + one.Spread.SpreadDescriptor for one in placement.Preferences],
+        "placement_prefs": [
+            _SPREAD + preference.Spread.SpreadDescriptor for preference in placement.Preferences
+        ],
         "update": _update_policy(present, sent.UpdateConfig),
     }
     return convert_body(changed, ServiceDraft), warnings
@@ -215,10 +217,15 @@ def _known_fields(sent: object, hint: object, path: str) -> object:
     Docker's engine ignores the case of fields, and clients vary. Raises InvalidRequest for another
     field that is not empty.
     """
-    bodies = [one for one in (hint, *get_args(hint)) if Body in getattr(one, "__mro__", ())]
+    bodies = [
+        candidate
+        for candidate in (hint, *get_args(hint))
+        if Body in getattr(candidate, "__mro__", ())
+    ]
     if bodies and isinstance(sent, list):
         return [
-            _known_fields(one, bodies[0], path) if isinstance(one, dict) else None for one in sent
+            _known_fields(item, bodies[0], path) if isinstance(item, dict) else None
+            for item in sent
         ]
     if not bodies or not isinstance(sent, dict):
         return sent
@@ -238,10 +245,10 @@ def _is_empty(value: object) -> bool:
     """Return whether a field has only zero values, as Go sends for what is not set."""
     left = [value]
     while left:
-        one = left.pop()
-        if isinstance(one, dict):
-            left.extend(one.values())
-        elif one:
+        item = left.pop()
+        if isinstance(item, dict):
+            left.extend(item.values())
+        elif item:
             return False
     return True
 
@@ -277,10 +284,17 @@ def _update_policy(present: ServiceSpec, sent: _Update | None) -> Mapping[str, o
 def _references(
     present: ServiceSpec, container: _Container, find_id: FindId
 ) -> tuple[list[Mapping[str, object]], list[str]]:
-    """Return the references, those with a present target first and in their order; and warnings."""
-    before = {one["target"]: one for one in present["references"]}
-    sent = [(one.SecretName, False, one.SecretID, one.File) for one in container.Secrets]
-    sent += [(one.ConfigName, True, one.ConfigID, one.File) for one in container.Configs]
+    """Return the references that a request asks for, and warnings.
+
+    Files that the service already has come first, in their current order.
+    """
+    before = {reference["target"]: reference for reference in present["references"]}
+    sent = [
+        (secret.SecretName, False, secret.SecretID, secret.File) for secret in container.Secrets
+    ]
+    sent += [
+        (config.ConfigName, True, config.ConfigID, config.File) for config in container.Configs
+    ]
     references: list[Mapping[str, object]] = []
     warnings = []
     for source, config, source_id, file in sent:
@@ -301,11 +315,16 @@ def _references(
         if int(str(access["mode"]), 8) != file.Mode:
             warnings.append(f"{target} has mode {access['mode']} instead of Docker's default 0444")
     places = {target: place for place, target in enumerate(before)}
-    return sorted(references, key=lambda one: places.get(str(one["target"]), len(places))), warnings
+    return sorted(
+        references, key=lambda reference: places.get(str(reference["target"]), len(places))
+    ), warnings
 
 
 def _inherited(old: Reference | None, source: str, config: bool) -> Mapping[str, object]:
-    """Return what a file keeps of the one that had its target. A pin belongs to its secret."""
+    """Return the settings that a file inherits from the old file with the same name.
+
+    A pinned version is inherited only if the secret is the same.
+    """
     if old is None:
         return {}
     if (old["source"], old["config"]) == (source, config):
@@ -316,8 +335,9 @@ def _inherited(old: Reference | None, source: str, config: bool) -> Mapping[str,
 def _access(present: ServiceSpec, old: Reference | None, file: _File) -> Mapping[str, object]:
     """Return a file's owner and mode.
 
-    Where the user names none, clients send root and 0444. On a node that could open the file to
-    other accounts, so it means: as before, or as for any new file.
+    If the user specifies none, Docker clients send root and 0444, which could expose the file to
+    other accounts on a node. Those values therefore select the previous settings, or the defaults
+    for a new file.
     """
     uid = _owner("uid", file.UID, present["uid"], old["uid"] if old is not None else None)
     gid = _owner("gid", file.GID, present["gid"], old["gid"] if old is not None else None)
@@ -328,7 +348,7 @@ def _access(present: ServiceSpec, old: Reference | None, file: _File) -> Mapping
 
 
 def _owner(what: str, text: str, of_service: int, before: int | None) -> int | None:
-    """Return a file's uid or gid; None: it follows the service's."""
+    """Return a file's uid or gid, or None if it uses the service's."""
     if text in {"", "0"}:
         return before
     if not (text.isascii() and text.isdigit() and len(text) <= _ID_DIGITS):

@@ -34,13 +34,13 @@ _UPDATE_STATES: Final = {
 
 
 def index(*parts: object) -> int:
-    """Return the number that an update must name: it differs after each change of these parts."""
+    """Return a `Version.Index` for Docker: a hash that changes whenever `parts` change."""
     digest = hashlib.sha256(msgspec.json.encode(parts, order="deterministic")).digest()
     return int.from_bytes(digest[:6], "big")
 
 
 def content(metadata: Secret | Config) -> api.DockerContent:
-    """Return a secret, or the part of a config that is the same."""
+    """Convert a secret, or the fields that a config shares with it, to Docker's format."""
     return {
         "ID": metadata["id"],
         "Version": {"Index": index(metadata["labels"])},
@@ -51,7 +51,7 @@ def content(metadata: Secret | Config) -> api.DockerContent:
 
 
 def config(metadata: Config, data: str | None = None) -> api.DockerContent:
-    """Return a config. `data`: its content in base64."""
+    """Convert a config to Docker's format. `data` is its content in base64."""
     found = content(metadata)
     if data is not None:
         found["Spec"]["Data"] = data
@@ -61,7 +61,7 @@ def config(metadata: Config, data: str | None = None) -> api.DockerContent:
 
 
 def node(response: Node) -> api.DockerNode:
-    """Return an agent's node, as a worker."""
+    """Convert a node to Docker's format, with the role `worker`."""
     spec: api.DockerNodeSpec = {
         "Labels": response["labels"],
         "Role": "worker",
@@ -79,7 +79,7 @@ def node(response: Node) -> api.DockerNode:
 
 
 def manager(response: Manager, version: str) -> api.DockerNode:
-    """Return a manager, which runs no tasks."""
+    """Convert a manager to a Docker node, shown as drained because it runs no tasks."""
     is_ready = response["state"] == "ready"
     return {
         "ID": response["id"],
@@ -101,7 +101,7 @@ def manager(response: Manager, version: str) -> api.DockerNode:
 
 
 def node_of_task(response: Task) -> api.DockerNode:
-    """Return as much of a node as a task shows."""
+    """Build a Docker node from the few node fields that a task has."""
     return {
         "ID": response["node_id"],
         "Version": {"Index": 1},
@@ -114,7 +114,7 @@ def node_of_task(response: Task) -> api.DockerNode:
 
 
 def service(response: Service, source_ids: SourceIds) -> api.DockerService:
-    """Return a service with its secrets and configs. It runs no image."""
+    """Convert a service to Docker's format, with its secrets and configs but no image."""
     found: api.DockerService = {
         "ID": response["id"],
         "Version": {"Index": response["spec_number"]},
@@ -157,7 +157,7 @@ def update_status(
 
 def _has_converged(of_service: Service, tasks: Sequence[Task]) -> bool:
     return len(tasks) == of_service["tasks_desired"] and all(
-        _task_state(one) == "running" and is_up_to_date(one, of_service) for one in tasks
+        _task_state(task) == "running" and is_up_to_date(task, of_service) for task in tasks
     )
 
 
@@ -179,7 +179,7 @@ def _task_state(response: Task) -> str:
 
 
 def task(response: Task, of_service: Service, slot: int) -> api.DockerTask:
-    """Return the task of a service on a node; its files are its container."""
+    """Convert a task to Docker's format. The state describes its files, not a container."""
     # Docker's command shows the first 12 characters, so these must differ between tasks.
     digest = hashlib.sha256(f"{of_service['id']}.{response['node_id']}".encode()).digest()
     unhealthy = response["health_detail"] if response["health"] == "unhealthy" else ""
@@ -205,7 +205,7 @@ def task(response: Task, of_service: Service, slot: int) -> api.DockerTask:
 
 
 def event(line: EventLine, at_s: float) -> api.DockerEvent:
-    """Return an event."""
+    """Convert an event to Docker's format."""
     more = {key: str(value) for key, value in line["attributes"].items()}
     return {
         "Type": line["type"],
@@ -218,9 +218,9 @@ def event(line: EventLine, at_s: float) -> api.DockerEvent:
 
 
 def info(status: Status, version: str) -> api.DockerInfo:
-    """Return what clients ask before they act on a cluster: `status` as `/v1/status` has it."""
+    """Build the response for `docker info` from that of `/v1/status`."""
     managers, cluster_id = status["managers"], present(status["cluster_id"], "cluster_id")
-    (own,) = [one for one in managers if one["name"] == status["manager"]]
+    (own,) = [member for member in managers if member["name"] == status["manager"]]
     return {
         "ID": cluster_id,
         "Name": status["manager"],
@@ -233,7 +233,7 @@ def info(status: Status, version: str) -> api.DockerInfo:
             "ControlAvailable": True,
             "Error": "",
             "RemoteManagers": [
-                {"NodeID": one["id"], "Addr": one["api_address"]} for one in managers
+                {"NodeID": member["id"], "Addr": member["api_address"]} for member in managers
             ],
             "Nodes": len(managers) + sum(present(status["nodes"], "nodes").values()),
             "Managers": len(managers),
@@ -243,8 +243,11 @@ def info(status: Status, version: str) -> api.DockerInfo:
 
 
 def cluster(status: Status) -> api.DockerCluster:
-    """Return the cluster. It is always locked: no manager opens its store without an unlock key."""
-    created_at = min(one["joined_at"] for one in status["managers"])
+    """Describe the cluster in Docker's format.
+
+    Autolock is always on, because no manager opens its store without an unlock key.
+    """
+    created_at = min(member["joined_at"] for member in status["managers"])
     return {
         "ID": present(status["cluster_id"], "cluster_id"),
         "Version": {"Index": 1},

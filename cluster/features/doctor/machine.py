@@ -30,7 +30,7 @@ def machine_checks() -> list[Check]:
 
 
 def swap_check(active: Sequence[str]) -> Check:
-    """Check the names of active swap areas."""
+    """Return a check that passes only if no swap area is active."""
     no = (
         f"active on {', '.join(active)}; a manager locks its memory if permitted, but other "
         "programs do not: turn swap off, or encrypt it with a random key"
@@ -94,7 +94,10 @@ _CHECKS: tuple[Callable[[], Check], ...] = (_swap, _memory_lock, _core_dumps, _c
 FLUSHES: Final = 20
 FLUSH_BYTES: Final = 4_096
 SLOW_FLUSH_S: Final = 0.05
-"""A median above this delays every write, and may disturb leases and leader elections."""
+"""The median flush time above which the disk is reported as slow.
+
+A slow disk delays every write, and may disturb leases and leader elections.
+"""
 LITTLE_BYTES: Final = 1024**3
 TOO_LITTLE_BYTES: Final = 128 * 1024**2
 MAX_FILES: Final = 10_000
@@ -108,17 +111,21 @@ def directory_checks(
 ) -> list[Check]:
     """Return the checks of a manager's directories; `owner`: the uid that the manager runs as."""
     checks = [
-        _private("data directory", data_dir, owner),
-        _private("run directory", run_dir, owner),
+        _check_private("data directory", data_dir, owner),
+        _check_private("run directory", run_dir, owner),
     ]
     if unlock_key_file is not None:
         checks.append(provider_check(unlock_key_file, data_dir, owner))
     if data_dir.is_dir():
-        checks += [_durable(data_dir), space_check(*_space(data_dir)), _flush(data_dir, clock)]
+        checks += [
+            _check_on_disk(data_dir),
+            space_check(*_space(data_dir)),
+            _check_flush_time(data_dir, clock),
+        ]
     return checks
 
 
-def _private(name: str, directory: Path, owner: int) -> Check:
+def _check_private(name: str, directory: Path, owner: int) -> Check:
     try:
         wrong = next(_readable_by_others(directory, owner), None)
     except FileNotFoundError:
@@ -137,8 +144,7 @@ def _private(name: str, directory: Path, owner: int) -> Check:
 
 
 def _readable_by_others(directory: Path, owner: int) -> Iterator[str]:
-    """Yield the paths that other users can open: the directory, if it is not private, and files in
-    it that they own."""
+    """Yield the directory if it is not private, and each file in it that another user owns."""
     top = directory.stat()
     if not os.access(directory, os.R_OK | os.X_OK):
         raise PermissionError(EACCES, "permission denied", str(directory))
@@ -178,7 +184,7 @@ def provider_check(file: Path, data_dir: Path, owner: int) -> Check:
     )
 
 
-def _durable(data_dir: Path) -> Check:
+def _check_on_disk(data_dir: Path) -> Check:
     kind = _file_system(data_dir)
     return check_if(
         "data on disk",
@@ -190,8 +196,7 @@ def _durable(data_dir: Path) -> Check:
 
 
 def _file_system(directory: Path) -> str:
-    """Return the type of the file system that holds a directory: that of the longest mount point
-    above it."""
+    """Return the type of the file system that holds a directory."""
     real, best, kind = directory.resolve(), -1, ""
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
         before, _, after = line.partition(" - ")
@@ -221,7 +226,7 @@ def space_check(free_bytes: int, free_files: int) -> Check:
     )
 
 
-def _flush(data_dir: Path, clock: Clock) -> Check:
+def _check_flush_time(data_dir: Path, clock: Clock) -> Check:
     try:
         times = _flush_times(data_dir, clock)
     except OSError as error:
@@ -276,13 +281,15 @@ def homes() -> set[Path]:
 def left_behind_checks(
     places: Collection[Path], settings: Path, data_dir: Path, now_s: float
 ) -> list[Check]:
-    """Return the credentials in these home directories, and in this command's `settings` directory,
-    that should not be on a manager's machine."""
+    """Report credentials that should not remain on a manager's machine.
+
+    It searches the home directories in `places`, and this command's `settings` directory.
+    """
     found: list[Check] = []
     closed: list[Path] = []
     for place in sorted(places):
         try:
-            found += _keys(place, data_dir)
+            found += _find_keys_and_tokens(place, data_dir)
         except PermissionError:
             closed.append(place)
     for directory in sorted({settings, *(place / _SETTINGS for place in places)}):
@@ -299,7 +306,7 @@ def left_behind_checks(
     ]
 
 
-def _keys(place: Path, data_dir: Path) -> Iterator[Check]:
+def _find_keys_and_tokens(place: Path, data_dir: Path) -> Iterator[Check]:
     for path in _list_files(place, _FILES):
         head = _read(path, _HEAD_BYTES)
         if head.startswith(_UNLOCK_KEY):
@@ -332,7 +339,7 @@ def _admins(contexts: Path, now_s: float) -> Iterator[Check]:
 
 
 def _list_files(directory: Path, endings: tuple[str, ...]) -> list[Path]:
-    """Return the entries with these endings. Unlike `glob`, always raise PermissionError."""
+    """Return the entries with these endings. Unlike `glob`, this never hides PermissionError."""
     try:
         return sorted(path for path in directory.iterdir() if path.name.endswith(endings))
     except PermissionError:

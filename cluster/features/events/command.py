@@ -60,7 +60,7 @@ def _filter(text: str) -> tuple[str, str]:
 
 
 def _refuse_time(since: str) -> None:
-    """Raise InvalidRequest for a time, which `docker events --since` takes."""
+    """Raise InvalidRequest if `--since` is a time, as in `docker events`, not a revision."""
     for read in (duration_s, moment):
         try:
             read(since)
@@ -78,11 +78,11 @@ def _events(args: Namespace) -> None:
     _refuse_time(args.since or "")
     if is_for_people(args):
         say("Times are in UTC.")
-    for event in _followed(args) if args.follow else _past(args):
+    for event in _follow_events(args) if args.follow else _fetch_past_events(args):
         _show(args, event)
 
 
-def _past(args: Namespace) -> Iterator[EventLine]:
+def _fetch_past_events(args: Namespace) -> Iterator[EventLine]:
     """Yield the events up to now; raise MalformedMessage if the response breaks off."""
     reached = None
     for batch, revision in _batches(_read_lines(connect(args), args, args.since)):
@@ -92,7 +92,7 @@ def _past(args: Namespace) -> Iterator[EventLine]:
         raise MalformedMessage("the manager's answer is incomplete; run the command again")
 
 
-def _followed(args: Namespace) -> Iterator[EventLine]:
+def _follow_events(args: Namespace) -> Iterator[EventLine]:
     """Yield events without end; continue at another manager if one fails."""
     reached: str | None = args.since
     turn = 0
@@ -157,10 +157,10 @@ def _show(args: Namespace, event: EventLine) -> None:
 
         print_event(event)
     else:
-        say(_line(event))
+        say(_format_event(event))
 
 
-def _line(event: EventLine) -> str:
+def _format_event(event: EventLine) -> str:
     changes = [f"{key}={cell(value)}" for key, value in event.get("attributes", {}).items()]
     who = cell(event.get("by"))
     by = who.removeprefix("spiffe://").partition("/")[2] if who.startswith("spiffe://") else who

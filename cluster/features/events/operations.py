@@ -1,4 +1,4 @@
-"""Events: changes of the cluster's objects and who made them, in commit order; resumable.
+"""Streams the changes of the cluster's objects and their authors, in commit order.
 
 An operator sees the events of the objects that they may list; a change of labels takes effect from
 the next event on. An event is derived from the record before and after the change, so it needs no
@@ -31,7 +31,7 @@ RESOURCE: Final = Resource("event")
 KEEPALIVE_S: Final = 10.0
 """After this time without an event, a line with the current revision alone is sent."""
 MAX_VIEW_LAG_S: Final = 10.0
-"""How long the view may lag behind an event; readers are authorised by the view."""
+"""How long to wait for the view, which authorises readers, to catch up with an event."""
 KINDS: Final = (
     Kind.SECRET, Kind.CONFIG, Kind.SERVICE, Kind.NODE, Kind.NODE_STATUS, Kind.MANAGER,
     Kind.OPERATOR, Kind.TASK_STATUS,
@@ -79,11 +79,16 @@ class Event:
     name: str
     attributes: Attributes = field(default_factory=dict)
     labels: tuple[Mapping[str, str], ...] = ()
-    """The object's, before and after; a deployer sees the event if either matches. Never shown."""
+    """The object's labels before and after the change, used only for access checks.
+
+    A deployer sees the event if either set matches.
+    """
 
     def visible_to(self, principal: Principal) -> bool:
-        """Return whether this operator may see it: deployers and members see secrets, configs and
-        services by their labels and nothing else."""
+        """Return whether an operator may see this event.
+
+        Deployers and members see only the secrets, configs and services that match their labels.
+        """
         return sees_all(principal) or any(in_reach(principal, labels) for labels in self.labels)
 
 
@@ -126,14 +131,14 @@ class Events:
     ) -> AsyncGenerator[EventLine, None]:
         """Return the events after revision `since`: up to now, or without end with `follow`.
 
-        Without `since`: from now on with `follow`, else everything that is kept. `who` is called
+        Without `since`: from now on with `follow`, else all retained events. `who` is called
         again before each revision is sent, so a stream ends when the rights are revoked. Raises
         PermissionDenied, HistoryGone, InvalidRequest; the stream may end with HistoryGone as well,
         or with NoQuorum.
         """
         store = self._requests.store
         self._requests.check(who(), Action.EVENT_LIST, RESOURCE)
-        start = None if since is None else await self._number(since)
+        start = None if since is None else await self._resolve_revision(since)
         up_to = None if follow else await store.mark()
         if start is None and follow:
             start = store.view.revision
@@ -141,7 +146,7 @@ class Events:
         await past.begin(start)
         return self._lines(past, who, wanted, up_to)
 
-    async def _number(self, since: str) -> int:
+    async def _resolve_revision(self, since: str) -> int:
         store = self._requests.store
         seen = Revision.parse(since)
         if seen.incarnation.counter < store.incarnation.counter:
@@ -202,19 +207,19 @@ class Events:
         self._requests.check(principal, Action.EVENT_LIST, RESOURCE)
         revision = str(store.revision(batch.revision))
         lines: list[EventLine] = []
-        for one in batch.changes:
-            event = self._event_of(one)
+        for change in batch.changes:
+            event = self._event_of(change)
             if event is not None and wanted.matches(event) and event.visible_to(principal):
-                lines.append(_line(revision, event, one))
+                lines.append(_line(revision, event, change))
         return lines
 
     def _event_of(self, audited: record_history.AuditedChange) -> Event | None:
         if audited.change.kind is Kind.TASK_STATUS:
-            return self._of_task(audited.change.before, audited.change.after)
+            return self._event_of_task(audited.change.before, audited.change.after)
         return event_of(audited, self._name_of_node)
 
-    def _of_task(self, before: Record | None, after: Record | None) -> Event | None:
-        """Return an event of the service if its programs on a node were not notified, or are."""
+    def _event_of_task(self, before: Record | None, after: Record | None) -> Event | None:
+        """Return a service event if a task's on-change error appeared, changed or cleared."""
         old = failure_in(before.on_change_error) if isinstance(before, TaskStatusRecord) else ""
         if not isinstance(after, TaskStatusRecord) or failure_in(after.on_change_error) == old:
             return None
@@ -284,7 +289,7 @@ async def _next(
 
 
 def _exists(record: Record | None) -> bool:
-    """Return whether the object is part of the cluster: some records are kept after a removal."""
+    """Return whether the object is part of the cluster. Some records outlive a removal."""
     match record:
         case None:
             return False

@@ -24,7 +24,7 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import RecordChange
 
 YIELD_RECORDS: Final = 50
-"""Records that are opened without yielding to other tasks, because opening them uses the CPU."""
+"""How many records are decrypted before yielding to other tasks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class RecordHistory:
         self.since = 0
         """The revision after which `revisions` starts."""
         self.cut = False
-        """Whether everything was asked for, and changes up to `since` can no longer be read."""
+        """Whether the whole history was requested, but changes up to `since` are lost."""
 
     async def begin(self, since: int | None) -> None:
         """Read the records as of the revision `since`; None: the oldest that can be read.
@@ -64,7 +64,7 @@ class RecordHistory:
         """
         store = self._store
         if since is None:
-            since, self.cut = await self._oldest()
+            since, self.cut = await self._find_history_start()
         self.since = since
         if since == store.view.revision:
             # No await in this block, so the view does not change meanwhile.
@@ -77,7 +77,7 @@ class RecordHistory:
             for kind in self._kinds:
                 await self._list(kind, since)
         except (errors.Compacted, errors.OpenFailed):
-            raise await self._gone() from None
+            raise await self._make_history_gone_error() from None
 
     async def revisions(self) -> AsyncGenerator[RevisionChanges, None]:
         """Yield every revision after `since`, in order, each once, without end.
@@ -89,12 +89,12 @@ class RecordHistory:
             async for batch in batches:
                 yield self._changes_of(batch)
         except (errors.Compacted, errors.OpenFailed):
-            raise await self._gone() from None
+            raise await self._make_history_gone_error() from None
 
     async def _list(self, kind: Kind, at: int) -> None:
         number = 0
         async for entry in self._entries_at(kind, at):
-            self._known[entry.key] = self._opened(kind, entry)
+            self._known[entry.key] = self._open_record(kind, entry)
             number += 1
             if number % YIELD_RECORDS == 0:
                 await asyncio.sleep(0)
@@ -117,7 +117,7 @@ class RecordHistory:
         if kind not in self._kinds:
             return None
         before = self._known.pop(key, None)
-        after = None if change.deleted else self._opened(kind, change.entry)
+        after = None if change.deleted else self._open_record(kind, change.entry)
         if after is not None:
             self._known[key] = after
         record = after or before
@@ -126,7 +126,7 @@ class RecordHistory:
             return None
         return key, RecordChange(kind, record.id, before, after)
 
-    def _opened(self, kind: Kind, entry: Entry) -> Record:
+    def _open_record(self, kind: Kind, entry: Entry) -> Record:
         """Return the record in an entry.
 
         Raises OpenFailed: the key epoch of an old state may have been destroyed. Tampering with
@@ -140,29 +140,31 @@ class RecordHistory:
         return record
 
     def _entries(self, batch: WatchBatch) -> dict[bytes, AuditEntry]:
-        """Return the entries of the revision's audit link, by the keys they record."""
+        """Return a revision's audit entries, by the storage keys whose writes they record."""
         entries: dict[bytes, AuditEntry] = {}
         for change in batch.changes:
-            link = None if change.deleted else self._link(change.entry)
-            for entry in link.entries if link is not None else ():
+            audit_record = None if change.deleted else self._open_audit_record(change.entry)
+            for entry in audit_record.entries if audit_record is not None else ():
                 entries.update(dict.fromkeys((key for key, _ in entry.writes), entry))
         return entries
 
-    def _link(self, entry: Entry) -> AuditRecord | None:
-        """Return the audit link in an entry; None for other entries."""
+    def _open_audit_record(self, entry: Entry) -> AuditRecord | None:
+        """Return the audit record in a storage entry, or None for any other entry."""
         keyring = self._store.keyring
         if entry.key == KEYRING_KEY or self._store.kind_of(entry.key) is not None:
             return None
         try:
             opened = open_record(keyring, kind=AUDIT_KIND, engine_key=entry.key, sealed=entry.value)
-            link = decode_audit(opened.plaintext)
+            audit_record = decode_audit(opened.plaintext)
         except errors.OpenFailed:
             return None
-        stream = link.stream
-        return link if keyring.stream_key(stream, link.sequence) == entry.key else None
+        stream = audit_record.stream
+        return (
+            audit_record if keyring.stream_key(stream, audit_record.sequence) == entry.key else None
+        )
 
-    async def _gone(self) -> errors.HistoryGone:
-        oldest, _ = await self._oldest()
+    async def _make_history_gone_error(self) -> errors.HistoryGone:
+        oldest, _ = await self._find_history_start()
         if oldest <= self.since:
             # A state that was tampered with, or that lost its key a moment ago.
             return errors.HistoryGone()
@@ -171,16 +173,15 @@ class RecordHistory:
             "and list the objects for their current state"
         )
 
-    async def _oldest(self) -> tuple[int, bool]:
-        """Return the oldest revision from which on everything can be read, and whether changes
-        before it were lost."""
-        kept, compacted = await self._oldest_kept()
-        if self._store.keyring_revision <= kept:
-            return kept, compacted
-        readable = await self._oldest_readable(kept)
-        return readable, compacted or readable > kept
+    async def _find_history_start(self) -> tuple[int, bool]:
+        """Return the revision where readable history starts, and whether any history is lost."""
+        retained, compacted = await self._find_oldest_retained()
+        if self._store.keyring_revision <= retained:
+            return retained, compacted
+        readable = await self._oldest_readable(retained)
+        return readable, compacted or readable > retained
 
-    async def _oldest_kept(self) -> tuple[int, bool]:
+    async def _find_oldest_retained(self) -> tuple[int, bool]:
         first: AsyncIterator[WatchBatch] = self._store.engine.watch(b"", 1)
         try:
             async for batch in first:
@@ -189,21 +190,21 @@ class RecordHistory:
             return compacted.revision, True
         raise errors.InvariantViolation("a watch does not end by itself")
 
-    async def _oldest_readable(self, kept: int) -> int:
+    async def _oldest_readable(self, retained: int) -> int:
         """Return the first revision after which no state is sealed under a destroyed key epoch.
 
-        `kept`: the oldest revision of the engine. The current keyring opens everything since it was
-        stored, so the search ends there.
+        `retained`: the oldest revision of the engine. The current keyring opens everything since it
+        was stored, so the search ends there.
         """
         until = self._store.keyring_revision
         lost = {
             entry.key
             for kind in self._kinds
-            async for entry in self._entries_at(kind, kept)
+            async for entry in self._entries_at(kind, retained)
             if not self._has_key(entry)
         }
-        readable = kept
-        async for batch in self._store.engine.watch(b"", kept + 1):
+        readable = retained
+        async for batch in self._store.engine.watch(b"", retained + 1):
             before = bool(lost)
             for change in batch.changes:
                 if self._store.kind_of(change.entry.key) not in self._kinds:

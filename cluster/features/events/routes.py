@@ -19,16 +19,16 @@ from strongroom.cluster.manager.feature_interfaces import ManagerParts
 from strongroom.cluster.protocol.api import events as api
 
 STREAMS: Final = 32
-"""Open streams on one manager; each reads the engine's history separately."""
+"""The maximum number of open streams on a manager. Each reads the history separately."""
 STREAMS_PER_CALLER: Final = 4
 RESERVED_STREAMS: Final = 8
-"""Of them, reserved for admins."""
+"""How many of the `STREAMS` are reserved for admins."""
 
 
 def stream_end(
     source: AsyncGenerator[object, None], release_slot: Callable[[], None]
 ) -> Callable[[], Awaitable[None]]:
-    """Return what a stream calls when it ends: it frees its slot and closes what it reads from."""
+    """Return a stream's cleanup callback, which frees its slot and closes its source."""
 
     async def end() -> None:
         release_slot()
@@ -38,7 +38,7 @@ def stream_end(
 
 
 def event_places(_parts: ManagerParts) -> FairSlots:
-    """Return the places for the open streams of one manager, in any API."""
+    """Return the slots that limit a manager's open event streams, across all APIs."""
     return FairSlots(STREAMS, RESERVED_STREAMS, STREAMS_PER_CALLER)
 
 

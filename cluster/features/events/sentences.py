@@ -9,7 +9,7 @@ from strongroom.cluster.client.terminal import Span, Tone, write_wrapped
 from strongroom.cluster.protocol.api.events import Attributes, EventLine
 
 _NO_TIME: Final = " " * len("2026-01-01 00:00:00")
-"""A change of state is not audited, so it has neither a time nor an author."""
+"""Padding for events without a time: state changes, which are not audited."""
 
 
 def print_event(event: EventLine) -> None:

@@ -1,1 +1,4 @@
-"""`strongroom hook`: lists and tests hooks, which run without it. It needs no other feature."""
+"""`strongroom hook`: lists and tests hooks.
+
+Hooks run without this feature, and it needs no other feature.
+"""

@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.errors import HookFailed
 
 
 class Outcome(Enum):
-    """How a login ended. A server that cannot be reached is no outcome: that raises HookFailed."""
+    """The result of a login attempt. An unreachable server raises HookFailed instead."""
 
     ACCEPTED = auto()
     NO_SESSION = auto()
@@ -21,7 +21,7 @@ class Outcome(Enum):
     WRONG_PASSWORD = auto()
     """The server admits the account from here, and refuses this password."""
     REFUSED = auto()
-    """The server refuses the login, perhaps whatever the password is."""
+    """The server refuses the login, possibly for a reason other than the password."""
     NOT_TRIED = auto()
 
 
@@ -31,7 +31,7 @@ class Login:
 
     outcome: Outcome
     reason: str = ""
-    """Why it was not accepted, without a value."""
+    """Why the login was not accepted. It never contains a secret value."""
     output: str = ""
     """What the session's query returned; never part of a message."""
 
@@ -60,8 +60,11 @@ def not_checked(reason: str) -> HookResult:
 
 
 def judge_new_login(control: Login, new: Login, advice: str = "") -> HookResult:
-    """Return whether the new credential was verified. Raises CredentialRefused if clients that log
-    in today would be refused with it; `advice` then follows the reason."""
+    """Return whether a login has verified the new credential.
+
+    Raises CredentialRefused if it would lock out clients that can log in now. `advice` is appended
+    to that error's message.
+    """
     if new.is_accepted:
         return HookResult()
     # A wrong password needs no control. So a repeated `prepare` reaches the same verdict where its
@@ -90,7 +93,7 @@ def judge_revoked_login(credential: Credential, revoked: Login, control: Login) 
 
 
 def explain_failed_login(login: Login) -> str:
-    """Return why a login proves nothing."""
+    """Return why a failed or skipped login could not verify a credential."""
     if login.outcome is Outcome.NOT_TRIED:
         return login.reason
     return f"this manager cannot log in as the account: {login.reason}"

@@ -1,8 +1,9 @@
-"""Finds the PostgreSQL roles of versions that a restored store lacks, and revokes them on command.
+"""Finds the PostgreSQL roles of versions that a restored store lacks, and revokes them on request.
 
-A hook of type `postgresql` marks the roles that it creates, so the server itself lists them. One
-that no stored value names belongs to a lost version, or to the cluster beside which this one is a
-drill. So a role is revoked only if an operator names it, and after its replacement is delivered.
+A hook of type `postgresql` marks the roles that it creates, so the server can list them. A role
+that matches no stored value may belong to a lost version. But if this restore is only a drill, it
+may belong to the production cluster. So a role is revoked only if an operator names it, and after
+its replacement is delivered.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 
 TIMEOUT_S: Final = 5.0
-"""For one connection to a server; an operator waits for the response."""
+"""The timeout for one database connection. It is short because an operator is waiting."""
 
 
 @dataclass(eq=False, repr=False)
@@ -43,19 +44,21 @@ class LostCredentials:
     lost: LostVersions
 
     async def list(self, principal: Principal) -> api.LostCredentialList:
-        """Return the roles of lost versions, each with what its revocation waits for."""
+        """Return the roles of lost versions, each with any reason not to revoke it yet."""
         self.requests.check(principal, Action.HOOK_USE, Resource("hook"))
         if not restored.is_copy(self.requests.store.view):
             return {"credentials": []}
         servers = self.hooks.find_role_servers()
-        found = await asyncio.gather(*(self._inspect(*one) for one in servers.items()))
+        found = await asyncio.gather(*(self._inspect(*item) for item in servers.items()))
         return {"credentials": [*(row for rows in found for row in rows), *self._find_unusable()]}
 
     async def revoke(self, context: RequestContext, body: api.Revocation) -> api.LostCredential:
         """Revoke one of the listed roles. Raises NotFound, Conflict and HookFailed."""
         role = body.credential
         rows = (await self.list(context.principal))["credentials"]
-        row = next((one for one in rows if role and one["credential"] == role), None)
+        row = next(
+            (candidate for candidate in rows if role and candidate["credential"] == role), None
+        )
         if row is None:
             raise NotFound("no lost version has this role; see `strongroom backup lost`")
 
@@ -69,8 +72,8 @@ class LostCredentials:
         server = self.hooks.find_role_servers()[row["hook"]]
         sessions = await server.revoke_role(role, TIMEOUT_S)
         await self._record_revocation(context.principal, row)
-        if all(one is row or one["secret"] != row["secret"] for one in rows):
-            await self._settle(context.principal, row["secret"])
+        if all(other is row or other["secret"] != row["secret"] for other in rows):
+            await self._discard_lost_versions(context.principal, row["secret"])
         return {**row, "detail": "revoked", "open_sessions": sessions}
 
     def _find_unusable(self) -> Iterator[api.LostCredential]:
@@ -124,7 +127,9 @@ class LostCredentials:
         """Return why the lost credentials of a secret may still be needed, or ""."""
         if restored.may_be_drill(view):
             return "no node of the backup is admitted, so it may be the running cluster's"
-        if restored.has_awaited_nodes(view) or any(one.record.waits for one in view.nodes.intact()):
+        if restored.has_awaited_nodes(view) or any(
+            node.record.waits for node in view.nodes.intact()
+        ):
             return "a node that has not returned may use it; admit or remove that node"
         stored = view.secret_by_name(name)
         if stored is None or not restored.is_new_version(view, stored.record.primary):
@@ -148,7 +153,7 @@ class LostCredentials:
             stored = view.secret_by_name(row["secret"])
             if stored is None or note not in stored.record.other_passwords:
                 return None
-            others = tuple(one for one in stored.record.other_passwords if one != note)
+            others = tuple(other for other in stored.record.other_passwords if other != note)
             after = msgspec.structs.replace(stored.record, other_passwords=others)
             now = self.requests.clock.now()
             entry = authorize(principal, Action.HOOK_USE, hook, now, f"revoked role {role}")
@@ -156,17 +161,19 @@ class LostCredentials:
 
         await self.requests.store.update(decide)
 
-    async def _settle(self, principal: Principal, name: str) -> None:
-        """End the listing of a secret's lost versions, after its last role was revoked."""
+    async def _discard_lost_versions(self, principal: Principal, name: str) -> None:
+        """Record a secret's lost versions as discarded, after its last lost role was revoked."""
         stored = self.requests.store.view.secret_by_name(name)
         secret_id = stored.record.id if stored is not None else ""
-        reports = [one for one in self.reports.collect() if one.lost.secret_id == secret_id]
+        reports = [
+            report for report in self.reports.collect() if report.lost.secret_id == secret_id
+        ]
         await self.lost.record_discards(principal, reports)
 
 
 def _tasks(view: View, secret: SecretRecord) -> Iterator[TaskRecord]:
     for service in view.services_referring_to(SecretId(secret.id)):
-        if any(one.secret_id == secret.id for one in service.record.spec.references):
+        if any(reference.secret_id == secret.id for reference in service.record.spec.references):
             yield from (task.record for task in view.tasks_of_service(ServiceId(service.record.id)))
 
 
@@ -175,4 +182,4 @@ def _has_new_version(view: View, task: TaskRecord, secret: SecretRecord) -> bool
     new = {version.number for version in secret.versions if restored.is_new_version(view, version)}
     status = view.task_statuses.get(task.id)
     mounted = status.record.mounted if status is not None else ()
-    return any(one.secret_id == secret.id and one.version in new for one in mounted)
+    return any(file.secret_id == secret.id and file.version in new for file in mounted)

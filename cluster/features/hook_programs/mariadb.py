@@ -47,21 +47,21 @@ SELECT '@sessions', COUNT(*) FROM information_schema.processlist
 SHOW CREATE USER;
 """
 _COMPATIBLE: Final = frozenset({NATIVE, "unix_socket", "named_pipe", "gssapi"})
-"""The hook's plugin, and those that take no password."""
+"""The supported authentication plugins: the hook's own, and those without a password."""
 _BUILT_IN: Final = _COMPATIBLE | {"mysql_old_password"}
 _MOST_FAILED_LOGINS: Final = 16
-"""More than a call and its retries cause in a row."""
+"""An upper bound on the consecutive failed logins that a call and its retries cause."""
 
 
 @dataclass(slots=True, repr=False)
 class _Inspection:
-    """What the hook found out about the account, and how it connects."""
+    """The account's state as the hook has read it, and the settings for connecting."""
 
     server: Server
     timeout_s: float
     settings: list[list[str]] = field(default_factory=list)
     account: Account | None = None
-    """None: it cannot be read."""
+    """The account's authentication rules, or None if the hook cannot read them."""
     other_hosts: dict[str, Account] = field(default_factory=dict)
     """The entries with the same user name, if mysql.global_priv can be read."""
     control: login.Login = login.NO_CREDENTIAL
@@ -103,7 +103,10 @@ class _Inspection:
 
 
 async def change(server: Server, call: HookCall, timeout_s: float) -> HookResult:
-    """Carry out a call. Raises HookFailed; neither its text nor a statement has a password."""
+    """Perform one hook action on the server.
+
+    Raises HookFailed. No error message or SQL statement contains a password.
+    """
     if call.action in {HookAction.RETIRE, HookAction.ROLLBACK}:
         return await _revoke(server, call, timeout_s)
     password = text_of(call.new)
@@ -111,8 +114,8 @@ async def change(server: Server, call: HookCall, timeout_s: float) -> HookResult
     found = await _inspect(server, timeout_s, in_use)
     if call.action is HookAction.PREPARE:
         _check_setup(found, call)
-        existing = found.account.rules if found.account else [rule_of(one) for one in in_use]
-        added = [rule_of(one) for one in (*passwords_of([call.previous]), password)]
+        existing = found.account.rules if found.account else [rule_of(old) for old in in_use]
+        added = [rule_of(valid) for valid in (*passwords_of([call.previous]), password)]
         await found.set_rules([rule for rule in (*existing, *added) if rule != NO_PASSWORD])
     elif found.account is not None and rule_of(password) not in found.account.rules:
         raise CredentialRefused(f"account {server.account} no longer has the new password")
@@ -137,7 +140,7 @@ async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
 
 
 async def _inspect(server: Server, timeout_s: float, passwords: Sequence[str]) -> _Inspection:
-    """Read the account; the first of `passwords` that logs in is the control."""
+    """Read the account's state, and try `passwords` in turn to get a working reference login."""
     found = _Inspection(server, timeout_s)
     found.settings = await found.execute(_SETTINGS) or []
     entries = await found.execute(_ENTRIES.format(name=found.name))
@@ -229,7 +232,7 @@ async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResul
         if call.action is HookAction.RETIRE:
             raise
         return login.not_checked(error.message)  # `prepare` stopped at this, before its change
-    revoked, valid = rule_of(password), [rule_of(one) for one in retained]
+    revoked, valid = rule_of(password), [rule_of(other) for other in retained]
     if found.account is None:
         if call.action is HookAction.ROLLBACK and _was_refused_unchanged(found, call):
             return login.judge_revoked_login(
@@ -265,7 +268,7 @@ async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResul
 
 
 def _was_refused_unchanged(found: _Inspection, call: HookCall) -> bool:
-    """Return whether `prepare` stops before it changes this account, which cannot be read."""
+    """Return whether `prepare` would refuse this unreadable account before changing it."""
     try:
         _check_setup(found, call)
     except CredentialRefused:
@@ -288,7 +291,7 @@ def _name_other_rules(
 
 
 def _add_blind_spots(found: _Inspection, result: HookResult) -> HookResult:
-    """Add to the reason why nothing was checked what else the hook could not see."""
+    """Extend an unchecked result's reason with the risks that the hook could not rule out."""
     reason = result.not_checked_reason
     if found.account is None:
         reason += (

@@ -1,4 +1,4 @@
-"""Reads and writes how a MariaDB account authenticates: a list of rules, any of which admits.
+"""Parses and formats a MariaDB account's authentication rules. Any one rule allows a login.
 
 ALTER USER replaces the whole list, so a change must start from the list as it is.
 """
@@ -32,9 +32,9 @@ class Rule:
 
 
 NO_PASSWORD: Final = Rule(NATIVE)
-"""Admits everybody; the first password replaces it."""
+"""The rule of an account without a password. Setting the first password replaces it."""
 _NO_LOGIN: Final = Rule(NATIVE, "invalid")
-"""Admits nobody: MariaDB's placeholder for a password."""
+"""The rule with MariaDB's placeholder password, which allows no login."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ def parse_definition(output: str) -> Account:
 
 
 def quote_account(account: str) -> str:
-    """Return an account of a description as SQL."""
+    """Return `NAME` or `NAME@HOST` as a quoted SQL account name."""
     name, _at, host = account.partition("@")
     return f"'{name}'@'{host or '%'}'"
 

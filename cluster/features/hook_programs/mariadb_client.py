@@ -1,4 +1,4 @@
-"""Runs MariaDB's client, as the hook's user or as the account. Passwords go by a file in memory."""
+"""Runs MariaDB's client as the hook's user or the account, with passwords in a memory file."""
 
 import asyncio
 import re
@@ -30,7 +30,7 @@ _DENIED: Final = frozenset({1045, 1130, 1251, 1275, 1524, 1698, 2059, 4150})
 
 
 class NotMariaDb(CredentialRefused):
-    """The server lacks a variable that the hook reads before any change."""
+    """The server is MySQL or an old MariaDB: it lacks a variable that the hook reads first."""
 
 
 async def execute(server: Server, script: str, timeout_s: float) -> list[list[str]] | None:

@@ -37,23 +37,23 @@ from strongroom.cluster.protocol.postgresql_login import ROLE_SUFFIX_SIZE
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _LONGEST_NAME: Final = 63
-"""PostgreSQL truncates longer names."""
+"""The maximum length of a role name. PostgreSQL truncates longer names."""
 _ROLE_NAME: Final = re.compile(r"[\w.%:/@-]+", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class _Inspection:
-    """What the hook found out about the account, and how it connects."""
+    """The account's state as the hook has read it, and the settings for connecting."""
 
     server: Server
     timeout_s: float
     database: str
-    """Where logins are checked."""
+    """The database to which test logins connect."""
     can_log_in: bool
     is_expired: bool
     may_have_password: bool
     version_roles: list[str]
-    """The roles of versions that can log in."""
+    """The roles that were created for secret versions and can still log in."""
     sessions: dict[str, int]
 
     @property
@@ -76,7 +76,10 @@ class _Inspection:
 
 
 async def change(server: Server, call: contract.HookCall, timeout_s: float) -> contract.HookResult:
-    """Carry out a call. Raises HookFailed; neither its text nor a statement has a password."""
+    """Perform one hook action on the server.
+
+    Raises HookFailed. No error message or SQL statement contains a password.
+    """
     found = await _inspect(server, timeout_s)
     revokes = call.action in {contract.HookAction.RETIRE, contract.HookAction.ROLLBACK}
     if server.type == ONE_ROLE:
@@ -118,7 +121,7 @@ class VersionRoles:
         return [role for role in roles if _ROLE_NAME.fullmatch(role)]
 
     async def revoke_role(self, role: str, timeout_s: float) -> int:
-        """Revoke one of `list_roles`, and return its open sessions. Raises HookFailed."""
+        """Revoke a role and return the number of its open sessions. Raises HookFailed."""
         found = await _inspect(self._server, timeout_s)
         await found.commit(sql.REMOVE_ROLE.format(account=self.account, role=role))
         after = await _inspect(self._server, timeout_s)
@@ -127,7 +130,7 @@ class VersionRoles:
         return after.sessions.get(role, 0)
 
     def find_role(self, value: SecretBytes) -> str:
-        """Return the name of a value's role, or "" if it names none."""
+        """Return the role name derived from a value, or "" if it is no generated password."""
         passwords = passwords_of([contract.Credential(VersionNumber(0), value)])
         return next((_role_of(self._server, password) for password in passwords), "")
 
@@ -180,7 +183,10 @@ async def _add_role(found: _Inspection, call: contract.HookCall) -> contract.Hoo
 
 
 async def _check_not_ordinary_password(found: _Inspection, current: contract.Credential) -> None:
-    """Raise CredentialRefused if the clients use the whole value, as the account's password."""
+    """Raise CredentialRefused if the current value is the account's own password.
+
+    Its clients would be locked out by a separate role for each version.
+    """
     account = found.server.account
     for password in passwords_of([current]):
         if (
@@ -201,7 +207,7 @@ async def _check_not_ordinary_password(found: _Inspection, current: contract.Cre
 async def _revoke_role(found: _Inspection, call: contract.HookCall) -> contract.HookResult:
     server, retained = found.server, passwords_of(call.retained)
     value = revoked_password(call)
-    role, valid_roles = _role_of(server, value), {_role_of(server, one) for one in retained}
+    role, valid_roles = _role_of(server, value), {_role_of(server, other) for other in retained}
     results = []
     if role and role not in valid_roles:
         await found.commit(sql.REMOVE_ROLE.format(account=server.account, role=role))
@@ -230,7 +236,7 @@ async def _revoke_role(found: _Inspection, call: contract.HookCall) -> contract.
 async def _check_not_account_password(
     found: _Inspection, revoked: contract.Credential, value: str
 ) -> contract.HookResult:
-    """Check a value that was set by hand, for which no role was made."""
+    """Verify that a revoked value, which was set by hand and has no role, cannot log in."""
     account = found.server.account
     login = await found.log_in(account, value)
     if login.has_valid_password:
@@ -262,7 +268,7 @@ async def _log_in_as_version(found: _Inspection, values: list[str]) -> Login:
 
 
 def _role_of(server: Server, value: str) -> str:
-    """Return the name of a value's role, or "" if it names none."""
+    """Return the role name derived from a value, or "" if it is no generated password."""
     name = f"{server.account}_{value[:ROLE_SUFFIX_SIZE]}"
     return name[:_LONGEST_NAME] if GENERATED.fullmatch(value) else ""
 

@@ -1,4 +1,4 @@
-"""Runs psql, as the hook's user or as a client. Passwords go by a file in memory.
+"""Runs psql, as the hook's user or as a client. Passwords are passed in a memory file.
 
 psql shows no SQLSTATE for a refused connection, and the server may write in any language. So logins
 are told apart mostly by libpq's own messages, which are English in an empty environment.

@@ -25,16 +25,16 @@ from strongroom.cluster.protocol.errors import HookFailed
 
 @dataclass(frozen=True, slots=True, repr=False)
 class _State:
-    """The account and its server."""
+    """The Redis user's flags and passwords, and the server's INFO fields."""
 
     flags: list[str]
     digests: list[str]
-    """Of the account's passwords, in the server's order."""
+    """The digests of the user's passwords, in the server's order."""
     info: dict[str, str]
 
 
 async def change(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
-    """Carry out a call. Raises HookFailed, whose text has no password."""
+    """Perform one hook action on the server. Raises HookFailed, never with a password."""
     state = await _fetch_state(server)
     if call.action in {HookAction.RETIRE, HookAction.ROLLBACK}:
         return _mention_replicas(state, await _revoke(server, call, state))
@@ -44,7 +44,7 @@ async def change(server: Server, call: HookCall, _timeout_s: float) -> HookResul
         was_rotated = _was_rotated(call, state)
         # Also before the change: a server that cannot save must not be changed.
         await save_users(server, state.info, was_rotated=was_rotated)
-        rules = [f"#{_digest(one)}" for one in (*passwords_of([call.previous]), password)]
+        rules = [f"#{_digest(valid)}" for valid in (*passwords_of([call.previous]), password)]
         await redis_client.execute(server, ("ACL", "SETUSER", server.account, *rules))
         await save_users(server, state.info, was_rotated=was_rotated)
     elif not _is_among(_digest(password), state.digests):
@@ -127,12 +127,12 @@ def _check_setup(server: Server, call: HookCall, state: _State) -> None:
 
 async def _revoke(server: Server, call: HookCall, state: _State) -> HookResult:
     password = revoked_password(call)
-    digest, retained = _digest(password), [_digest(one) for one in passwords_of(call.retained)]
+    digest, retained = _digest(password), [_digest(other) for other in passwords_of(call.retained)]
     was_accepted = _is_among(digest, state.digests)
     if was_accepted:
         restored = passwords_of([call.previous]) if call.action is HookAction.ROLLBACK else []
         # Removing a password that another manager has just removed would be an error.
-        rules = [*(f"#{_digest(one)}" for one in restored), f"#{digest}", f"!{digest}"]
+        rules = [*(f"#{_digest(other)}" for other in restored), f"#{digest}", f"!{digest}"]
         await redis_client.execute(server, ("ACL", "SETUSER", server.account, *rules))
     try:
         await save_users(server, state.info, was_rotated=_was_rotated(call, state))
@@ -168,7 +168,7 @@ def _name_other_passwords(server: Server, state: _State, known: set[str]) -> tup
 
 
 async def _count_sessions(server: Server) -> int | None:
-    """Return the account's connections; None without the right `+client|list`."""
+    """Count the user's connections. Returns None without the right `+client|list`."""
     (clients,) = await redis_client.attempt(server, ("CLIENT", "LIST"))
     if not isinstance(clients, str):
         return None
@@ -190,7 +190,11 @@ async def _log_in_as_control(server: Server, call: HookCall) -> login.Login:
 
 def _was_rotated(call: HookCall, state: _State) -> bool:
     """Return whether the server has the password of a version that a rotation generated."""
-    rotated = [one for one in (call.new, call.previous, *call.active) if one.version > 1]
+    rotated = [
+        credential
+        for credential in (call.new, call.previous, *call.active)
+        if credential.version > 1
+    ]
     return any(
         GENERATED.fullmatch(password) and _is_among(_digest(password), state.digests)
         for password in passwords_of(rotated)

@@ -24,7 +24,7 @@ _REASONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class ErrorResponse:
-    """An error's first word; the rest can quote a command, and is discarded."""
+    """A Redis error, reduced to its first word because the rest can quote a command."""
 
     code: str
 
@@ -34,12 +34,12 @@ Response: TypeAlias = "str | list[Response] | ErrorResponse | None"
 
 
 async def execute(server: Server, *commands: Command) -> list[Response]:
-    """Return the responses, as the hook's user. Raises HookFailed if one is an error."""
+    """Run commands as the hook's user. Raises HookFailed if any response is an error."""
     return [_require_success(server, response) for response in await attempt(server, *commands)]
 
 
 async def attempt(server: Server, *commands: Command) -> list[Response]:
-    """Return the responses, errors included. Raises HookFailed if the hook cannot log in."""
+    """Run commands and return all responses, even errors. Raises HookFailed without a login."""
     encoded = [[part.encode() for part in command] for command in commands]
     if server.password is None:
         return await _exchange(server, None, encoded)
@@ -61,7 +61,9 @@ async def log_in(server: Server, password: str) -> Login:
 
 def strings_of(response: Response) -> list[str]:
     """Return the strings in an array."""
-    return [one for one in response if isinstance(one, str)] if isinstance(response, list) else []
+    return (
+        [item for item in response if isinstance(item, str)] if isinstance(response, list) else []
+    )
 
 
 def fields_of(response: Response) -> dict[str, Response]:

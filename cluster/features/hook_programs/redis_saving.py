@@ -1,4 +1,4 @@
-"""Saves the users of Redis, so that it starts again, and with the same passwords.
+"""Saves Redis's users to disk, so that Redis can restart and still has the new passwords.
 
 With an aclfile that is ACL SAVE. Without one, CONFIG REWRITE copies every user and module into the
 main configuration file, and Redis refuses to start if an included file or an argument defines one
@@ -28,7 +28,7 @@ _DIRECTIVE: Final = re.compile(
 )
 _INCLUDE_DEPTH: Final = 4
 _BUILT_IN_MODULES: Final = frozenset({"vectorset", "lua"})
-"""Redis 8 and Valkey 9 list these, although no directive loads them."""
+"""The modules that Redis 8 and Valkey 9 list although no directive loads them."""
 _USE_ACLFILE: Final = (
     "move its users to an aclfile, with every line of `ACL LIST`: Redis then ignores requirepass, "
     "and without the line of user default it lets everybody in"
@@ -47,9 +47,10 @@ async def save_users(server: Server, info: Mapping[str, str], *, was_rotated: bo
 
 
 async def check_saving(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> str:
-    """Raise CredentialRefused if `save_users` would; return a warning if it may do harm, or "".
+    """Test whether users can be saved, and return a warning if that may do harm, or "".
 
-    Redis has no dry run. So this saves, unless it warns or this machine shows that it would work.
+    Raises CredentialRefused where `save_users` would. Redis has no dry run, so this really saves,
+    unless it returns a warning or local file permissions show that saving would work.
     """
     command, file = await _choose_command(server, info, was_rotated=was_rotated)
     is_allowed = command == _REWRITE and "config_rewrite" in server.allowed
@@ -67,7 +68,7 @@ async def check_saving(server: Server, info: Mapping[str, str], *, was_rotated: 
 
 
 def _can_replace(process_id: str, file: Path) -> bool:
-    """Return whether a process of Redis, with the same mounts as ours, can rename onto a file."""
+    """Return whether a local Redis process that shares our mounts can replace a file."""
     with suppress(OSError, ValueError):
         process = Path("/proc", str(int(process_id)))
         mounts = (process / "mountinfo").read_text()
@@ -160,7 +161,7 @@ async def _explain_harm(
 
 
 async def _count_modules_of_start(server: Server, info: Mapping[str, str]) -> int:
-    """Return how many modules a file or an argument has loaded, of those that a rewrite saves.
+    """Count the modules loaded at startup that CONFIG REWRITE would write to the file.
 
     INFO names a module, but not its path, so modules can only be counted.
     """
@@ -183,7 +184,10 @@ def _read_main_file(server: Server, file: Path) -> _Directives | None:
 
 
 def _read_directives(path: Path) -> _Directives | None:
-    """Return a file's lines that `_DIRECTIVE` names, with their first word; None if unreadable."""
+    """Return a file's `user`, `include` and `loadmodule` lines, or None if it is unreadable.
+
+    Each line is returned as (directive, first argument).
+    """
     with suppress(OSError, ValueError):
         if path.is_file() and path.stat().st_size <= _CONFIG_BYTES:
             lines = _DIRECTIVE.findall(path.read_text(errors="replace"))
@@ -202,9 +206,10 @@ def _includes_users(directives: _Directives, depth: int) -> bool:
 
 
 async def _has_users_from_elsewhere(server: Server, in_file: set[str]) -> bool:
-    """Return whether more users are missing from the main file than ACL SETUSER can have created.
+    """Return whether some users must have been defined outside the main configuration file.
 
-    Redis overwrites its command line, so this is the only trace of `--user` arguments.
+    That is so if the file lacks more users than ACL SETUSER can have created. Redis overwrites its
+    command line, so this is the only trace of `--user` arguments.
     """
     users, requirepass, statistics = await redis_client.execute(
         server, ("ACL", "LIST"), ("CONFIG", "GET", "requirepass"), ("INFO", "commandstats")

@@ -40,7 +40,7 @@ NO_MYSQL: Final = "MySQL has no built-in hook; see docs/how-to/hooks.md#write-a-
 GENERATED: Final = re.compile(r"[\w-]{24,}", re.ASCII)
 """What a value of `--generate password` looks like."""
 _NAME: Final = re.compile(r"[\w.%:/-]{1,63}(@[\w.%:/-]{1,255})?", re.ASCII)
-"""Accounts and users: nothing that SQL or a connection string would have to quote."""
+"""Matches the account and user names that need no quoting in SQL or connection strings."""
 _LAST_PORT: Final = 65_535
 _LINE: Final = 200
 
@@ -63,7 +63,7 @@ class Server:
     client_certificate: tuple[Path, Path] | None = None
     """The files with the certificate and the key that the hook presents."""
     database: str = ""
-    """PostgreSQL: where logins are checked; empty: the hook chooses."""
+    """The PostgreSQL database for test logins, or "" to let the hook choose."""
     allowed: frozenset[str] = frozenset()
     """The fields that are set to "allow"."""
 
@@ -84,7 +84,7 @@ class Server:
 
 
 def read_server(description: Path, fields: dict[str, str]) -> Server:
-    """Return the server in a description. Raises HookFailed, naming the field."""
+    """Parse the server settings in a hook's description file. Raises HookFailed."""
     if fields["type"] not in PORTS:
         hint = f"; {NO_MYSQL}" if fields["type"].lower() == "mysql" else ""
         raise HookFailed(f"type of {description.name} takes {', '.join(PORTS)}{hint}")
@@ -129,7 +129,7 @@ def explain_own_account(account: str) -> str:
 
 
 def passwords_of(credentials: Iterable[Credential]) -> list[str]:
-    """Return the passwords of those versions that are still stored and are passwords."""
+    """Return the credentials as text, skipping any that is destroyed or not a valid password."""
     passwords = []
     for credential in credentials:
         with suppress(HookFailed):
@@ -198,7 +198,10 @@ def _password(directory: Path, fields: dict[str, str]) -> SecretBytes | None:
 
 
 def _read_authorities(description: Path, fields: dict[str, str], host: str) -> str | None:
-    """Return the certificates in ca_file; without TLS, only this machine is trusted unasked."""
+    """Return the certificates in `ca_file`, or None for a connection without TLS.
+
+    For a remote host, doing without TLS requires an explicitly empty `ca_file`.
+    """
     if fields.get("ca_file"):
         return read_ca_file(description.parent / fields["ca_file"])
     if "ca_file" not in fields and not _is_local(host):

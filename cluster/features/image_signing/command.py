@@ -182,14 +182,20 @@ def _list(args: Namespace) -> None:
         request = api.list_image_signatures(
             digest=part, signer=args.signer or "", withdrawn=args.withdrawn
         )
-        by_id |= {one["id"]: one for one in connection.send(request)["signatures"]}
+        by_id |= {
+            signature["id"]: signature for signature in connection.send(request)["signatures"]
+        }
     signatures = list(by_id.values())
     print_rows(args, signatures, (*_COLUMNS, *_WITHDRAWN_COLUMNS) if args.withdrawn else _COLUMNS)
-    counting = [one for one in signatures if not one.get("waits_for_admission")]
+    counting = [signature for signature in signatures if not signature.get("waits_for_admission")]
     if len(counting) < len(signatures):
         warn("some of these count only once they are admitted; see `strongroom backup rights ls`")
-    left = (one for one in counting if one.get("teams_left") and not one.get("withdrawn_at"))
-    for signer in sorted({one["signer"] for one in left}):
+    left = (
+        signature
+        for signature in counting
+        if signature.get("teams_left") and not signature.get("withdrawn_at")
+    )
+    for signer in sorted({signature["signer"] for signature in left}):
         warn(
             f"{signer} has left a team that they signed for; their signatures count until you run "
             f"`strongroom image withdraw --signer {signer}`"
@@ -235,8 +241,8 @@ def _withdraw(args: Namespace) -> int:
         raise
     selected = preview["signatures"]
     lines = [
-        *(f"to withdraw: {_describe(one)}" for one in selected),
-        *(f"still counts: {_describe(one)}" for one in preview["remaining"]),
+        *(f"to withdraw: {_describe(signature)}" for signature in selected),
+        *(f"still counts: {_describe(signature)}" for signature in preview["remaining"]),
         *(signing_preview.describe_impact(preview) or [signing_preview.NO_IMPACT]),
     ]
     if services := signing_preview.name_services(preview):
@@ -261,9 +267,12 @@ def _withdraw_previewed(
         part = api.Withdrawal(ids=ids[start : start + WITHDRAWALS_PER_REQUEST])
         done = connection.send(api.withdraw_signatures(body=part))["signatures"]
         withdrawn += done
-        for one in done if args.format != "json" else ():
+        for signature in done if args.format != "json" else ():
             print_result(
-                args, one, f"signature {cell(one.get('id'))} withdrawn", name=one.get("id")
+                args,
+                signature,
+                f"signature {cell(signature.get('id'))} withdrawn",
+                name=signature.get("id"),
             )
     if args.format == "json":
         print_json({**preview, "signatures": withdrawn})

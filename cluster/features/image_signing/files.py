@@ -34,7 +34,10 @@ def read_signature(file: str) -> str:
 
 
 def _read_file(file: str, what: str) -> bytes:
-    """Return one byte more than the limit at most. Errors do not quote `file`: it may be a key."""
+    """Read a file, up to one byte more than the size limit.
+
+    Errors do not quote `file`, because the user may have passed a key in place of a path.
+    """
     if file == "-":
         return sys.stdin.buffer.read(MAX_SIGNATURE_BYTES + 1)
     try:

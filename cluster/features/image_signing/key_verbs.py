@@ -64,7 +64,9 @@ def _list(args: Namespace) -> None:
 def _remove(args: Namespace) -> None:
     connection = connect(args)
     keys = connection.send(api.list_signing_keys())["keys"]
-    key = next((one for one in keys if args.key in {one.get("fingerprint"), one.get("id")}), None)
+    key = next(
+        (known for known in keys if args.key in {known.get("fingerprint"), known.get("id")}), None
+    )
     if key is None:
         raise NotFound("there is no such signing key; see `strongroom operator signing-key ls`")
     response = connection.send(api.remove_signing_key(key["id"]))

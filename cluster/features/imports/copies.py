@@ -8,10 +8,16 @@ from strongroom.cluster.features.imports.patterns import Needle, find_embedded, 
 from strongroom.cluster.protocol.entry_parts import is_part_of
 
 _SEARCHED_BYTES: Final = 2048
-"""Of each value. Every pair of entries is compared, and URLs are shorter."""
+"""How many bytes at the start of each value are searched.
+
+The limit is needed because every pair of entries is compared. URLs are shorter than this.
+"""
 _SHORTEST: Final = 4
 _UNIQUE_LENGTH: Final = 12
-"""A shorter password may also be a user or a host, so only its context makes it a copy."""
+"""The length from which any occurrence of a password counts as a copy.
+
+A shorter password may also be a user or host name, so the surrounding text decides.
+"""
 
 
 def find_copies(entries: Sequence[Entry], attached: Collection[str]) -> Iterator[tuple[Entry, str]]:
@@ -61,7 +67,7 @@ def _find_expanded(entry: Entry, text: str) -> Iterator[str]:
 
 
 def describe_copy(entry: Entry, key: str, *, has_service: bool) -> str:
-    """Return the warning about a copy, with its repair."""
+    """Return the warning that an entry contains a copy of a secret, and how to fix that."""
     repair = "import with --templates" + ("" if has_service else " and --service NAME")
     if all(expansion.key != key for expansion in entry.expansions):
         repair = (

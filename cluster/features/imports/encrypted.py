@@ -11,7 +11,7 @@ class Encryption(NamedTuple):
 
     tool: str
     decrypt_command: str = ""
-    """Prints the plaintext of FILE; empty if the tool has no such command."""
+    """The command that prints the plaintext of FILE, or "" if the tool has none."""
 
     def refusal(self, what: str) -> InvalidRequest:
         """Return the error for `what`: "the file", or "the value in line 3"."""
@@ -32,7 +32,7 @@ _ANYWHERE: Final = {
     SOPS: re.compile(rb"ENC\[AES256_GCM,"),
     _ANSIBLE: re.compile(rb"\$ANSIBLE_VAULT;\d"),
 }
-"""These tools also encrypt single values in a file that stays readable."""
+"""The markers of tools that can encrypt single values inside a readable file."""
 _AT_START: Final = {
     Encryption("age", "age --decrypt --identity KEY FILE"): re.compile(
         rb"age-encryption\.org/v\d|\s*+-----BEGIN AGE ENCRYPTED FILE-----"

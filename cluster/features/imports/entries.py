@@ -1,4 +1,4 @@
-"""What the readers of `secret import` share: an entry, the choice of keys, and JSON documents."""
+"""Types and functions that all file readers of `secret import` share."""
 
 import json
 import re
@@ -16,7 +16,7 @@ _JSON_SPACE: Final = re.compile(r"[ \t\r\n]*")
 
 
 class Expansion(NamedTuple):
-    """The bytes of a value that a variable of its file stands for."""
+    """The byte range of a value that came from expanding the variable `key`."""
 
     key: str
     start: int
@@ -30,21 +30,27 @@ class Entry(NamedTuple):
     key: str
     value: SecretBytes
     namespace: str = ""
-    """Of a Kubernetes Secret; it tells entries with the same key apart in messages."""
+    """The Kubernetes namespace, which messages use to distinguish entries with equal keys."""
     labels: Mapping[str, str] | None = None
-    """Of a secret from `backup export`, whose key is its name as it is; None for other entries."""
+    """The labels of a secret from `backup export`, or None for any other entry.
+
+    The key of such an entry is used unchanged as the secret's name.
+    """
     confined_to: tuple[str, ...] = ()
     """The constraints of a secret from `backup export`."""
     field: str = ""
-    """Its file, if not `key`: a Kubernetes key without the Secret's name, or a template's part."""
+    """The file name in a service, if it differs from `key`.
+
+    It is a Kubernetes key without the Secret's name, or the name of a template's part.
+    """
     expansions: tuple[Expansion, ...] = ()
-    """From left to right; each is followed by those inside it."""
+    """The variables expanded in the value, from left to right, outer before nested."""
     ambiguity: str = ""
-    """What in the value other common readers of the format take for something else."""
+    """Names the syntax in the value that other common parsers read differently, if any."""
 
     @property
     def target(self) -> str:
-        """The name of its file in a service: the name under which its application knows it."""
+        """The entry's file name in a service, which is the name that the application uses."""
         return self.field or self.key
 
 

@@ -1,4 +1,4 @@
-"""Reads for `secret import` what `backup export` wrote: a stream, or a directory with an index.
+"""Reads the output of `backup export`, a stream or a directory, for `secret import`.
 
 These were secrets already, so names and values are taken as they are, also values that look
 encrypted or mistyped. All batches are read before the first secret is stored.

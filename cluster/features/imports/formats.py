@@ -1,4 +1,4 @@
-"""Reads the values of a file or folder to import: `.env`, Kubernetes, Vault, or a file for each.
+"""Reads the values to import from a `.env` file, Kubernetes, Vault, or a folder of files.
 
 Chooses the reader, and refuses what is encrypted or has another format. Only the chosen keys are
 checked. No error quotes the file: even a variable's name may be the next line of an unquoted key.
@@ -33,7 +33,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 FILE_LIMIT: Final = 4 * 1024 * 1024
-"""The most bytes of a file. Its values may have 511,999 each."""
+"""The maximum size of an imported file in bytes. Each value may have 511,999 bytes."""
 ENTRIES_LIMIT: Final = 1000
 
 READERS: Final[Mapping[str, Callable[[str, Collection[str]], Iterator[Entry]]]] = {
@@ -41,7 +41,7 @@ READERS: Final[Mapping[str, Callable[[str, Collection[str]], Iterator[Entry]]]] 
     "kubernetes": read_kubernetes,
     "vault": read_vault,
 }
-"""Reads each format that `--from` names."""
+"""The reader function for each format that `--from` accepts."""
 
 _JSON: Final = re.compile(r"\s*+(?:\[\s*+)?\{")
 _YAML_START: Final = re.compile(r"""(?:\s|#[^\n]*|---[^\n]*)*+(?:- +)?["']?(\w+)["']?\s*:""")

@@ -26,17 +26,20 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 NODES_LIMIT: Final = 400_000
-"""A node takes some 400 bytes of memory, and can have two in the file."""
+"""The maximum number of YAML nodes in a file.
+
+Two bytes of input can make a node, which takes about 400 bytes of memory.
+"""
 
 _LOADER: Final = yaml.CSafeLoader if yaml.__with_libyaml__ else yaml.SafeLoader
-"""libyaml is ten times faster and bounds the depth."""
+"""The YAML loader. libyaml is preferred: it is ten times faster and limits nesting."""
 _TEXT: Final = "tag:yaml.org,2002:str"
 _NULL: Final = "tag:yaml.org,2002:null"
 _MERGE: Final = "tag:yaml.org,2002:merge"
 _NODE_COST: Final = 16
-"""What visiting a node counts against `EXPANDED_LIMIT`, besides its text."""
+"""The bytes charged against `EXPANDED_LIMIT` for each visited node, besides its text."""
 _ITEM_KINDS: Final = {"SecretList": "Secret", "SealedSecretList": "SealedSecret"}
-"""The API omits the kind of the items in these lists."""
+"""The kind of the items in each kind of list, which the Kubernetes API omits."""
 _NAMESPACE: Final = re.compile(r"[a-z0-9-]{1,63}")
 _JSON_STRING: Final = re.compile(r'"(?:[^"\\]|\\.)*+"')
 _NOT_PLAIN: Final = re.compile(r'[^ -~]|["\\]')
@@ -53,7 +56,10 @@ def read_kubernetes(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
 
 
 def _split_documents(text: str) -> Iterator[tuple[str, int]]:
-    """Yield YAML texts with their first lines: one for each JSON document, or else the text."""
+    """Yield each JSON document as YAML text, with the number of its first line.
+
+    Input that is not JSON is yielded whole.
+    """
     try:
         places = [place for _, place in islice(read_json_documents(text), NODES_LIMIT)]
     except InvalidRequest:
@@ -73,7 +79,7 @@ def _as_yaml_string(found: re.Match[str]) -> str:
     text = json.loads(found[0])
     if _SURROGATE.search(text):
         return '!invalid ""'
-    return '"' + _NOT_PLAIN.sub(lambda one: f"\\U{ord(one[0]):08x}", text) + '"'
+    return '"' + _NOT_PLAIN.sub(lambda match: f"\\U{ord(match[0]):08x}", text) + '"'
 
 
 def _compose(text: str, first_line: int) -> list[yaml.Node]:

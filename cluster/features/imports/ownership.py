@@ -23,14 +23,14 @@ def explain_conflicting_labels(present: Mapping[str, str], given: Mapping[str, s
 
 
 def explain_commands(name: str, spec: ServiceSpec, wanted: Iterable[ReferenceDraft]) -> str:
-    """Return why a service gets no further secret or config: its commands would read them."""
+    """Return a refusal if the service's commands could read the new files, or ""."""
     commands = [
         words
         for words, part in (("health", spec.get("health")), ("on-change", spec.get("on_change")))
         if part is not None and part.get("command")
     ]
     present = set(map(_content_of, spec["references"])) if commands else set()
-    new = [one for one in wanted if _wanted_content(one) not in present]
+    new = [reference for reference in wanted if _wanted_content(reference) not in present]
     if not commands or not new:
         return ""
     flags = " ".join(dict.fromkeys(map(_flag_for, new)))
@@ -41,17 +41,22 @@ def explain_commands(name: str, spec: ServiceSpec, wanted: Iterable[ReferenceDra
     )
 
 
-def _content_of(one: Reference) -> tuple[object, ...]:
-    return one.get("config", False), one["source"], str(one["version"]), one.get("previous", False)
+def _content_of(reference: Reference) -> tuple[object, ...]:
+    return (
+        reference.get("config", False),
+        reference["source"],
+        str(reference["version"]),
+        reference.get("previous", False),
+    )
 
 
-def _wanted_content(one: ReferenceDraft) -> tuple[object, ...]:
-    return one.config, one.source, str(one.version), one.previous
+def _wanted_content(reference: ReferenceDraft) -> tuple[object, ...]:
+    return reference.config, reference.source, str(reference.version), reference.previous
 
 
-def _flag_for(one: ReferenceDraft) -> str:
-    fields = [f"target={one.target}"] if one.target else []
-    fields += [f"version={one.version}"] if one.version != "primary" else []
-    fields += ["previous"] if one.previous else []
-    text = ",".join((f"source={one.source}", *fields)) if fields else one.source
-    return f"--{'config' if one.config else 'secret'}-add {text}"
+def _flag_for(reference: ReferenceDraft) -> str:
+    fields = [f"target={reference.target}"] if reference.target else []
+    fields += [f"version={reference.version}"] if reference.version != "primary" else []
+    fields += ["previous"] if reference.previous else []
+    text = ",".join((f"source={reference.source}", *fields)) if fields else reference.source
+    return f"--{'config' if reference.config else 'secret'}-add {text}"

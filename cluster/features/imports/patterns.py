@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 PLACEHOLDER: Final = "moved-to-strongroom"
-"""Stands for a removed value where the text must not be empty."""
+"""The text that replaces a removed value where an empty text is not allowed."""
 
 _CREDENTIAL: Final = re.compile(
     r"(?:PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|APIKEY|AUTHKEY|REQUIREPASS|MASTERAUTH|CLI_AUTH"
@@ -20,7 +20,7 @@ _NO_CREDENTIAL: Final = re.compile(
 _SETTING: Final = re.compile(
     r"(?i:true|false|yes|no|on|off|none|null|[01])|(?:file://|/run/|\./)\S*|(?:/[a-z0-9_.-]+){2,}"
 )
-"""A switch or a path, whatever the variable is called."""
+"""Matches booleans and paths, which are never credentials, whatever their name."""
 _URL_PASSWORD: Final = re.compile(r"://[^\s:/@]*:([^\s/]+)@")
 _KEY_VALUE: Final = re.compile(
     r"""(?<![\w.-])([\w.-]++)(?:=|(?<=requirepass)\s+)(?:"([^"]+)"|'([^']+)'|([^\s;&"']+))"""
@@ -41,11 +41,14 @@ _SUSPECT_TEXT: Final = re.compile(
 _LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{12,}")
 _CHANGE_OF_CLASS: Final = re.compile(r"[0-9](?=[A-Za-z])|[A-Za-z](?=[0-9])|[a-z](?=[A-Z].?[A-Z])")
 _RANDOM_CHANGES: Final = 3
-"""Names such as `utf8mb4` are shorter, or change between digits and letters less often."""
+"""How often a long word must switch between kinds of characters to look random.
+
+Names such as `utf8mb4` are shorter, or switch between digits and letters less often.
+"""
 _CONTEXT: Final = 80
-"""Characters before a value that can say what it is."""
+"""How many characters before a value are searched for a hint such as `password=`."""
 _START: Final = 16
-"""The first characters of a value, by which `Needles` looks it up."""
+"""The length of the prefix by which `Needles` indexes each value."""
 
 
 class Embedded(NamedTuple):
@@ -58,18 +61,24 @@ class Embedded(NamedTuple):
 
 
 def is_credential_name(name: str) -> bool:
-    """Return whether a variable or flag is called like a credential."""
+    """Return whether the name of a variable or flag suggests a credential."""
     upper = re.sub(r"[.-]", "_", name.upper())
     return bool(_CREDENTIAL.search(upper)) and not _NO_CREDENTIAL.search(upper)
 
 
 def is_credential_value(value: str) -> bool:
-    """Return whether a credential's name stands before a value, and not a switch or a path."""
+    """Return whether a value can be a credential.
+
+    Empty values, booleans, paths and values with `PLACEHOLDER` cannot.
+    """
     return bool(value) and PLACEHOLDER not in value and not _SETTING.fullmatch(value)
 
 
 def looks_secret(name: str, text: str) -> bool:
-    """Return whether a text may be or contain a credential: enough to name it, not to move it."""
+    """Return whether a text may be or contain a credential.
+
+    The guess is good enough for a warning, but not for moving the value.
+    """
     if _SETTING.fullmatch(text) or _NO_CREDENTIAL.search(name.upper()):
         return False
     is_suspect = _SUSPECT_NAME.search(name) and not _SETTING_NAME.search(name)
@@ -100,7 +109,10 @@ class Needle:
 
     value: str = field(repr=False)
     is_word: bool
-    """Whether it is also a name, such as `postgres`: then only its context makes it count."""
+    """Whether the value could be an ordinary word, such as `postgres`.
+
+    Such a value matches only after a hint such as `password=`.
+    """
 
     def spellings(self) -> list[str]:
         """Return the value as it is, and as URLs, compose files and quotes escape it."""
@@ -128,7 +140,7 @@ class Needle:
 
 
 class Needles:
-    """Many values to search for, in a time that depends on the text and not on their number."""
+    """An index of values to search for. Search time does not grow with their number."""
 
     def __init__(self, needles: Iterable[Needle]) -> None:
         self._needles = list(needles)
@@ -139,7 +151,7 @@ class Needles:
         self._sizes = {len(start) for start in self._by_start}
 
     def select(self, text: str) -> list[Needle]:
-        """Return, in their order, those that may be in `text`; `Needle.find` decides."""
+        """Return the needles that may occur in `text`, in order. `Needle.find` confirms each."""
         parts = (text[at : at + size] for size in self._sizes for at in range(len(text) - size + 1))
         starts = self._by_start.keys() & parts
         numbers = {number for start in starts for number in self._by_start[start]}

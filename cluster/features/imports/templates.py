@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.entry_parts import part_target
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _STEM_LENGTH: Final = 52
-"""Leaves room in a name for the digest and the number of a part."""
+"""The maximum length of a name before the digest and the part number are appended."""
 _URL_LOGIN: Final = re.compile(rb"://([^\s/?#@]*+)@")
 _URL_SAFE: Final = re.compile(rb"[\w.~-]*")
 
@@ -30,7 +30,7 @@ class Template(NamedTuple):
     text: str
     variables: frozenset[str]
     parts: Mapping[str, Entry]
-    """By the names of their secrets."""
+    """The pieces of text between the variables, by the name of the secret for each."""
 
 
 def split_entry(name: str, entry: Entry, secret_keys: Container[str]) -> Template:
@@ -65,7 +65,11 @@ def is_template_of(name: str, config: str) -> bool:
 
 
 def _format_of(value: bytes, expansion: Expansion) -> str:
-    """Encode the login of a URL if that changes no byte now: the next password may have a `/`."""
+    """Return the `url` filter for a variable in the user or password of a URL, or "".
+
+    The next password may contain a `/`. The filter is added only if it leaves the current value
+    unchanged.
+    """
     _, start, end = expansion
     is_login = any(
         login.start(1) <= start and end <= login.end(1) for login in _URL_LOGIN.finditer(value)

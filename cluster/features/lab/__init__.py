@@ -1,4 +1,4 @@
-"""`strongroom lab`: the way into the package `strongroom.lab`, which goes with this feature.
+"""`strongroom lab`: the entry point of the package `strongroom.lab`, a part of this feature.
 
 Needs the features `dev` and `ui`.
 """

@@ -59,7 +59,7 @@ class Metrics(RequestCounters):
         )
         # Cached because the lookup by labels costs more than the counting. The cache stays small:
         # there are few templates and statuses.
-        self._answered: dict[tuple[str, str, str, int], tuple[Counter, Histogram]] = {}
+        self._request_metrics: dict[tuple[str, str, str, int], tuple[Counter, Histogram]] = {}
         self._refused = counter(
             "strongroom_refused",
             "Connections and requests refused before any work, by reason.",
@@ -92,12 +92,12 @@ class Metrics(RequestCounters):
         )
 
     def request(self, listener: str, method: str, route: str, status: int, took_s: float) -> None:
-        """Count an answered request; `route` is a template, or empty where no route matched."""
+        """Count a completed request; `route` is a template, or empty where no route matched."""
         known = method if method in METHODS and route else "other"
         key = (listener, known, route, status)
-        counted = self._answered.get(key)
+        counted = self._request_metrics.get(key)
         if counted is None:
-            counted = self._answered[key] = (
+            counted = self._request_metrics[key] = (
                 self._requests.labels(listener, known, route, str(status)),
                 self._request_s.labels(listener, known, route),
             )
@@ -122,7 +122,7 @@ class Metrics(RequestCounters):
         self._barrier_s.labels(outcome).observe(took_s)
 
     def delivered(self) -> None:
-        """Count a receipt that this manager recorded."""
+        """Count a version that this manager sent to a node."""
         self._deliveries.inc()
 
     def acknowledged(self, took_s: float) -> None:

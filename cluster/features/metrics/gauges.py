@@ -63,23 +63,23 @@ class Receipts:
     def follow(self) -> None:
         """Read the existing receipts, and subscribe to changes."""
         for stored in self.store.view.receipts.intact():
-            self._note(stored.record.id, stored.record)
+            self._track_receipt(stored.record.id, stored.record)
         self.store.view.subscribe(self._on_change)
 
     def unacknowledged(self) -> dict[NodeId, OpenReceipts]:
         """Return the nodes with unacknowledged receipts, without evicted nodes."""
         found: dict[NodeId, OpenReceipts] = {}
         for node_id, issued_at in self._waiting.values():
-            one = found.get(node_id)
-            if one is None:
+            pending = found.get(node_id)
+            if pending is None:
                 found[node_id] = OpenReceipts(1, issued_at)
             else:
-                one.receipts += 1
-                one.oldest_at = min(one.oldest_at, issued_at)
+                pending.receipts += 1
+                pending.oldest_at = min(pending.oldest_at, issued_at)
         nodes = self.store.view.nodes
         return {
-            node_id: one
-            for node_id, one in found.items()
+            node_id: pending
+            for node_id, pending in found.items()
             if (node := nodes.get(node_id)) is not None and node.record.revoked_at is None
         }
 
@@ -87,11 +87,11 @@ class Receipts:
         for kind, record_id, before, after in change.changed:
             if kind is not Kind.RECEIPT:
                 continue
-            self._note(record_id, after if isinstance(after, ReceiptRecord) else None)
+            self._track_receipt(record_id, after if isinstance(after, ReceiptRecord) else None)
             if isinstance(after, ReceiptRecord) and after.issued_by == self.manager_id:
                 self._count(before if isinstance(before, ReceiptRecord) else None, after)
 
-    def _note(self, record_id: str, record: ReceiptRecord | None) -> None:
+    def _track_receipt(self, record_id: str, record: ReceiptRecord | None) -> None:
         if record is None or record.acked_at is not None or record.dropped_at is not None:
             self._waiting.pop(record_id, None)
         else:
@@ -118,28 +118,36 @@ class Gauges:
     certificate_end_s: Callable[[], float]
     """When this manager's own certificate expires, in Unix seconds."""
     audit_links: Callable[[], int]
-    """The number of audit links since the checkpoint, which the holder of the duties counts."""
+    """Returns the number of audit records since the last trim. Only the duty holder counts."""
     _slow: tuple[float, tuple[Gauge, ...]] | None = None
 
     async def read(self) -> list[Gauge]:
-        """Return all gauges; without those of the engine if it does not answer, and those that
-        need a damaged record."""
-        gauges = list(self._own())
+        """Return all gauges that can be read.
+
+        A gauge is omitted if it needs a damaged record, or an engine that does not respond.
+        """
+        gauges = list(self._read_own_gauges())
         groups = (
             self._members, self._deliveries, self._certificates, self._audit, self._backups,
-            self._of_secrets,
+            self._read_secret_gauges,
         )  # fmt: skip
         for read_group in groups:
             with suppress(IntegrityError):
                 gauges += tuple(read_group())
         return gauges + await self._engine()
 
-    def _own(self) -> Iterator[Gauge]:
-        yield _one("writable", "Whether a record can be written.", not self.writability.reason)
+    def _read_own_gauges(self) -> Iterator[Gauge]:
+        yield _make_gauge(
+            "writable", "Whether a record can be written.", not self.writability.reason
+        )
         faults = len({fault.kind for fault in self.store.view.faults})
-        yield _one("integrity_faults", "Kinds of records that failed their check.", faults)
-        yield _one("sessions", "Agents connected to this manager.", self.presence.connected())
-        yield _one("refusals_waiting", "Refusals not yet in the audit.", self.refusals.waiting())
+        yield _make_gauge("integrity_faults", "Kinds of records that failed their check.", faults)
+        yield _make_gauge(
+            "sessions", "Agents connected to this manager.", self.presence.connected()
+        )
+        yield _make_gauge(
+            "refusals_waiting", "Refusals not yet in the audit.", self.refusals.waiting()
+        )
 
     def _members(self) -> Iterator[Gauge]:
         view = self.store.view
@@ -151,11 +159,11 @@ class Gauges:
         )
         nodes = {state.value: float(states[state.value]) for state in NodeState}
         yield Gauge("strongroom_nodes", "Nodes by state, without evicted ones.", nodes, "state")
-        yield _one("services", "Services.", len(view.services))
+        yield _make_gauge("services", "Services.", len(view.services))
         rollouts = Counter(
-            one.record.state.value
-            for one in view.rollouts.values()
-            if one.record.finished_at is None
+            rollout.record.state.value
+            for rollout in view.rollouts.values()
+            if rollout.record.finished_at is None
         )
         known = {state: float(rollouts[state]) for state in ("running", "paused", "rolling_back")}
         yield Gauge("strongroom_rollouts_open", "Unfinished rollouts by state.", known, "state")
@@ -164,33 +172,39 @@ class Gauges:
         self.store.view.receipts.check()
         behind = self.receipts.unacknowledged()
         now_s = self.clock.now_s()
-        receipts = sum(one.receipts for one in behind.values())
-        oldest_at = min((one.oldest_at for one in behind.values()), default=now_s)
-        yield _one("receipts_unacknowledged", "Issued versions without acknowledgement.", receipts)
-        yield _one("nodes_behind", "Nodes with unacknowledged versions.", len(behind))
-        yield _one(
+        receipts = sum(pending.receipts for pending in behind.values())
+        oldest_at = min((pending.oldest_at for pending in behind.values()), default=now_s)
+        yield _make_gauge(
+            "receipts_unacknowledged", "Issued versions without acknowledgement.", receipts
+        )
+        yield _make_gauge("nodes_behind", "Nodes with unacknowledged versions.", len(behind))
+        yield _make_gauge(
             "receipt_oldest_seconds",
             "Age of the oldest unacknowledged version.",
             max(0.0, now_s - oldest_at),
         )
         # Sorted by age, as the alert is, so that a node that triggers it is always included.
-        shown = heapq.nsmallest(NODES, behind.items(), key=lambda one: (one[1].oldest_at, one[0]))
+        shown = heapq.nsmallest(
+            NODES, behind.items(), key=lambda item: (item[1].oldest_at, item[0])
+        )
         yield Gauge(
             "strongroom_node_receipts_unacknowledged",
             f"Issued versions without acknowledgement, for the {NODES} nodes behind for longest.",
-            {node_id: float(one.receipts) for node_id, one in shown},
+            {node_id: float(pending.receipts) for node_id, pending in shown},
             "node",
         )
         yield Gauge(
             "strongroom_node_receipt_oldest_seconds",
             f"Age of the oldest unacknowledged version, for the {NODES} nodes behind for longest.",
-            {node_id: max(0.0, now_s - one.oldest_at) for node_id, one in shown},
+            {node_id: max(0.0, now_s - pending.oldest_at) for node_id, pending in shown},
             "node",
         )
 
     def _certificates(self) -> Iterator[Gauge]:
-        """Yield the shortest remaining validity for each kind of owner. Of the nodes, only
-        connected ones count: `strongroom_nodes` reports the others as down."""
+        """Yield the time until the first certificate expires, for each kind of owner.
+
+        Only connected nodes count: `strongroom_nodes` reports the others as down.
+        """
         view, now_s = self.store.view, self.clock.now_s()
         ends: dict[str, list[float]] = {
             "manager": [self.certificate_end_s()],
@@ -202,10 +216,12 @@ class Gauges:
                 and status.record.state is NodeState.READY
             ],
             "operator": [
-                one.record.not_after
-                for one in view.operators.values()
-                # Who signs on gets a new one each day.
-                if one.record.removed_at is None and one.record.serials and not one.record.person
+                operator.record.not_after
+                for operator in view.operators.values()
+                # People who use sign-on get a new certificate each day.
+                if operator.record.removed_at is None
+                and operator.record.serials
+                and not operator.record.person
             ],
             "authority": [ends.timestamp() for _role, ends in authority_ends(view)],
         }
@@ -219,44 +235,52 @@ class Gauges:
         )
 
     def _audit(self) -> Iterator[Gauge]:
-        yield _one("audit_chains", "Audit chains in the store.", len(self.store.view.audit_streams))
+        yield _make_gauge(
+            "audit_chains", "Audit chains in the store.", len(self.store.view.audit_streams)
+        )
         checkpoint = checkpoint_of(self.store)
         if checkpoint is not None:
-            yield _one(
+            yield _make_gauge(
                 "audit_checkpoint_timestamp_seconds", "Time of the last export.", checkpoint.at
             )
 
     def _backups(self) -> Iterator[Gauge]:
         """Yield the gauges of scheduled backups, the same from every manager."""
         found = [
-            one.record.backup
-            for one in self.store.view.managers.values()
-            if one.record.state is ManagerState.ACTIVE and one.record.backup is not None
+            manager.record.backup
+            for manager in self.store.view.managers.values()
+            if manager.record.state is ManagerState.ACTIVE and manager.record.backup is not None
         ]
-        overdue = sum(one.is_overdue(self.clock.now_s()) for one in found)
-        yield _one("backups_overdue", "Managers whose last scheduled backup is too old.", overdue)
+        overdue = sum(backup.is_overdue(self.clock.now_s()) for backup in found)
+        yield _make_gauge(
+            "backups_overdue", "Managers whose last scheduled backup is too old.", overdue
+        )
         if found:
-            newest = max(one.good_at for one in found)
-            yield _one("backup_timestamp_seconds", "Time of the last scheduled backup.", newest)
+            newest = max(backup.good_at for backup in found)
+            yield _make_gauge(
+                "backup_timestamp_seconds", "Time of the last scheduled backup.", newest
+            )
 
-    def _of_secrets(self) -> tuple[Gauge, ...]:
+    def _read_secret_gauges(self) -> tuple[Gauge, ...]:
         now_s = self.clock.monotonic_s()
         if self._slow is None or now_s - self._slow[0] >= SLOW_S:
-            self._slow = now_s, tuple(self._slowly())
+            self._slow = now_s, tuple(self._compute_secret_gauges())
         return self._slow[1]
 
-    def _slowly(self) -> Iterator[Gauge]:
+    def _compute_secret_gauges(self) -> Iterator[Gauge]:
         view = self.store.view
-        yield _one("secrets", "Secrets.", len(view.secrets))
+        yield _make_gauge("secrets", "Secrets.", len(view.secrets))
         exposed = sum(bool(must_rotate(stored.record)) for stored in view.secrets.values())
-        yield _one("secrets_exposed", "Secrets to rotate after an eviction or a theft.", exposed)
-        yield _one(
+        yield _make_gauge(
+            "secrets_exposed", "Secrets to rotate after an eviction or a theft.", exposed
+        )
+        yield _make_gauge(
             "on_change_failing",
             "Tasks whose programs were not notified of new files.",
             not_notified(view),
         )
         failing = failing_rotations(view)
-        yield _one("rotations_failing", "Secrets whose scheduled rotation fails.", failing)
+        yield _make_gauge("rotations_failing", "Secrets whose scheduled rotation fails.", failing)
 
     async def _engine(self) -> list[Gauge]:
         try:
@@ -264,31 +288,35 @@ class Gauges:
                 status = await self.engine.status()
                 holders = await self.engine.holders()
         except (ClusterError, TimeoutError):
-            return [_one("engine_up", "Whether the engine answers.", 0)]
+            return [_make_gauge("engine_up", "Whether the engine answers.", 0)]
         own = self.presence.manager_id
         alive = live_managers(holders)
         active = [
-            one.record.id
-            for one in self.store.view.managers.intact()
-            if one.record.state is ManagerState.ACTIVE
+            manager.record.id
+            for manager in self.store.view.managers.intact()
+            if manager.record.state is ManagerState.ACTIVE
         ]
         up = len([manager_id for manager_id in active if manager_id in alive])
         holds = holders.get(DUTY) == own
-        links = _one(
+        audit_gauge = _make_gauge(
             "audit_links",
             "Audit links since the last trim; only from the holder of the duties.",
             self.audit_links(),
         )
         return [
-            *([links] if holds else []),
-            _one("engine_up", "Whether the engine answers.", 1),
-            _one("engine_has_leader", "Whether the engine has a leader.", bool(status.leader)),
-            _one("engine_size_bytes", "Size of the engine's data.", status.size_bytes),
-            _one("engine_quota_bytes", "Limit of that size; 0: no limit.", status.quota_bytes),
-            _one("engine_alarms", "The engine's active alarms.", len(status.alarms)),
-            _one("engine_revision", "The engine's revision.", status.revision),
-            _one("duty_holder", "Whether this manager holds the duties.", holds),
-            _one("duty_held", "Whether any manager holds the duties.", DUTY in holders),
+            *([audit_gauge] if holds else []),
+            _make_gauge("engine_up", "Whether the engine answers.", 1),
+            _make_gauge(
+                "engine_has_leader", "Whether the engine has a leader.", bool(status.leader)
+            ),
+            _make_gauge("engine_size_bytes", "Size of the engine's data.", status.size_bytes),
+            _make_gauge(
+                "engine_quota_bytes", "Limit of that size; 0: no limit.", status.quota_bytes
+            ),
+            _make_gauge("engine_alarms", "The engine's active alarms.", len(status.alarms)),
+            _make_gauge("engine_revision", "The engine's revision.", status.revision),
+            _make_gauge("duty_holder", "Whether this manager holds the duties.", holds),
+            _make_gauge("duty_held", "Whether any manager holds the duties.", DUTY in holders),
             Gauge(
                 "strongroom_managers",
                 "The cluster's managers: ready, or down (or locked).",
@@ -304,12 +332,12 @@ def state_gauges(state: State, *, ready: bool) -> list[Gauge]:
         Gauge(
             "strongroom_manager_state",
             "State of this manager: 1 for the current one, 0 for the others.",
-            {one.value: float(one is state) for one in State},
+            {candidate.value: float(candidate is state) for candidate in State},
             "state",
         ),
-        _one("ready", "Result of /readyz.", ready),
+        _make_gauge("ready", "Result of /readyz.", ready),
     ]
 
 
-def _one(name: str, help_text: str, value: float) -> Gauge:
+def _make_gauge(name: str, help_text: str, value: float) -> Gauge:
     return Gauge(f"strongroom_{name}", help_text, {"": float(value)})

@@ -25,11 +25,11 @@ class PrometheusMonitor(Monitor):
     _gauges: Gauges | None = None
 
     def measure(self, engine: Engine) -> Engine:
-        """Return an engine that measures this one."""
+        """Wrap a storage engine so that its transactions and barriers are timed."""
         return measured(engine, self.counters, self.clock)
 
     def follow(self, parts: MonitoredParts) -> None:
-        """Count the deliveries of this manager, and read the gauges from it."""
+        """Start counting the unlocked manager's deliveries, and set up its gauges."""
         cases, store = parts.cases, parts.cases.requests.store
         receipts = Receipts(store, cases.manager_id, self.counters)
         receipts.follow()
@@ -42,7 +42,7 @@ class PrometheusMonitor(Monitor):
             receipts=receipts,
             clock=self.clock,
             certificate_end_s=parts.certificate_end_s,
-            audit_links=parts.audit_links,
+            audit_links=parts.count_audit_records,
         )
 
     async def read(self, state: State = State.SERVING) -> bytes:

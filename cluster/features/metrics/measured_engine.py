@@ -1,4 +1,4 @@
-"""An engine that measures another's transactions and barriers."""
+"""A wrapper that times a storage engine's transactions and barriers."""
 
 from collections.abc import Sequence
 from typing import cast
@@ -17,12 +17,12 @@ from strongroom.cluster.host.system import Clock
 
 
 def measured(engine: Engine, metrics: Metrics, clock: Clock) -> Engine:
-    """Return an engine that measures this one."""
+    """Wrap a storage engine so that its transactions and barriers are timed."""
     return cast("Engine", _Measured(engine, metrics, clock))
 
 
 class _Measured:
-    """Measures two calls, and passes the others on."""
+    """Times `transact` and `barrier`, and forwards other calls to the wrapped engine."""
 
     def __init__(self, engine: Engine, metrics: Metrics, clock: Clock) -> None:
         self._engine = engine
@@ -35,19 +35,19 @@ class _Measured:
     async def transact(
         self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
     ) -> Outcome:
-        """Measure a transaction, by outcome."""
+        """Run a transaction, and record its duration and outcome."""
         started_s = self._clock.monotonic_s()
         outcome = "failed"
         try:
-            answer = await self._engine.transact(request_id, compares, operations)
-            outcome = _NAMES[type(answer)]
+            result = await self._engine.transact(request_id, compares, operations)
+            outcome = _NAMES[type(result)]
         finally:
             took_s = self._clock.monotonic_s() - started_s
             self._metrics.transaction(outcome, len(operations), took_s)
-        return answer
+        return result
 
     async def barrier(self) -> int:
-        """Measure a barrier."""
+        """Run a barrier, and record its duration and outcome."""
         started_s = self._clock.monotonic_s()
         outcome = "failed"
         try:

@@ -29,7 +29,7 @@ from strongroom.cluster.store.view import View
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """One source of rights, as a principal that has only this one."""
+    """One source of an operator's rights, modelled as a principal with only those rights."""
 
     rights: Principal
     by: Literal["role", "scope", "team"]
@@ -51,7 +51,7 @@ class _Subject:
 
 @dataclass(frozen=True, slots=True)
 class AccessReport:
-    """Operators' query on the access to a secret."""
+    """Reports who has access to a secret."""
 
     requests: Requests
 
@@ -66,23 +66,25 @@ class AccessReport:
 def secret_access(
     view: View, caller: Principal, secret: SecretRecord, now_s: float
 ) -> SecretAccess:
-    """Return the access to a secret; services outside the caller's reach are not named."""
+    """Return who has access to a secret. Services hidden from the caller are only counted."""
     holding = list(holding_services(view, SecretId(secret.id)))
     visible, others = services_in_reach(caller, holding)
     names = {service.id: service.name for service in visible}
-    services = [(names.get(one.id, ""), one.spec.labels) for one in holding]
-    services.sort(key=lambda one: one[0])
+    services = [(names.get(service.id, ""), service.spec.labels) for service in holding]
+    services.sort(key=lambda service: service[0])
     subjects = (*_operators(view, now_s), *_groups(view))
     return {
         "name": secret.name,
         "labels": secret.labels,
-        "access": [way for one in subjects for way in _ways(one, secret.labels, services)],
+        "access": [
+            way for subject in subjects for way in _list_access(subject, secret.labels, services)
+        ],
         "services": [_show_service(view, service) for service in visible],
         "other_services": others,
     }
 
 
-def _ways(
+def _list_access(
     subject: _Subject, labels: Mapping[str, str], services: Sequence[tuple[str, Mapping[str, str]]]
 ) -> list[Access]:
     ways: list[Access] = []
@@ -95,7 +97,7 @@ def _ways(
             is_in_force |= not source.is_suspended
     if is_in_force:
         return ways
-    # A service that kept the secret still runs their commands, and they read its log.
+    # A service that still has the secret still runs their commands, and they read its log.
     for source in subject.sources:
         controlled = dict.fromkeys(
             name for name, own in services if policy.level_on(source.rights, own) is Level.CONTROL
@@ -122,14 +124,16 @@ def _show(subject: _Subject, source: _Source) -> Access:
 
 def _operators(view: View, now_s: float) -> Iterator[_Subject]:
     waiting = _waiting_teams(view)
-    for operator in sorted((one.record for one in view.operators.values()), key=lambda o: o.id):
+    for operator in sorted(
+        (stored.record for stored in view.operators.values()), key=lambda o: o.id
+    ):
         if operator.removed_at is not None and not operator.waits:
             continue
         rights = operator_rights(view, operator)
         own = Principal(None, "", rights.role, rights.labels)
         sources = [_Source(own, "scope" if own.role is Role.DEPLOYER else "role", own.labels)]
         if operator.role in TEAM_ROLES:
-            sources += _grants((one.record for one in teams_of(view, operator)), operator)
+            sources += _grants((team.record for team in teams_of(view, operator)), operator)
             sources += _grants(waiting, operator, is_suspended=True)
         yield _Subject("operator", operator.id, _obstacle(operator, now_s), sources)
 
@@ -160,7 +164,7 @@ def _groups(view: View) -> Iterator[_Subject]:
 
 
 def _waiting_teams(view: View) -> list[TeamRecord]:
-    """Return teams that have just the members and groups which wait for admission."""
+    """Return copies of the teams with only the members and groups that await admission."""
     return [
         replace(team, members=team.waiting_members, groups=team.waiting_groups)
         for team in (with_parked_memberships(view, stored.record) for stored in view.teams.values())
@@ -171,7 +175,7 @@ def _waiting_teams(view: View) -> list[TeamRecord]:
 def _grants(
     teams: Iterable[TeamRecord], operator: OperatorRecord, *, is_suspended: bool = False
 ) -> Iterator[_Source]:
-    """Yield each grant that an operator has, once for each way in which they are in its team."""
+    """Yield an operator's team grants, once for each direct or group membership."""
     for team in teams:
         memberships = {
             name: replace(team, members={}, groups={name: team.groups[name]})

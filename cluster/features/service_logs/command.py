@@ -60,7 +60,7 @@ def _tail(text: str) -> int:
 
 def _logs(args: Namespace) -> None:
     log = _Log(args)
-    for line in log.followed() if args.follow else log.poll():
+    for line in log.follow() if args.follow else log.poll():
         _show(args, line)
 
 
@@ -72,7 +72,7 @@ class _Log:
         self._cursors: dict[str, float] = {}
         self._complained: dict[str, str] = {}
 
-    def followed(self) -> Iterator[api.LogLine]:
+    def follow(self) -> Iterator[api.LogLine]:
         """Yield lines without end; keep trying if managers fail or are busy."""
         lost_at: float | None = None
         while True:
@@ -96,7 +96,7 @@ class _Log:
         connection = connection or connect(self._args)
         response = connection.send(self._request())
         lines = self._take_lines(response)
-        for address, nodes in sorted(_elsewhere(response).items()):
+        for address, nodes in sorted(_group_nodes_by_manager(response).items()):
             if not address:
                 self._complain(nodes, "it is not connected to any manager")
                 continue
@@ -118,8 +118,8 @@ class _Log:
 
     def _take_lines(self, response: api.Logs) -> list[api.LogLine]:
         self._cursors |= {node: float(cursor) for node, cursor in response["cursors"].items()}
-        for one in response["silent"]:
-            self._complain([cell(one.get("node"))], cell(one.get("reason")))
+        for entry in response["silent"]:
+            self._complain([cell(entry.get("node"))], cell(entry.get("reason")))
         return response["lines"]
 
     def _complain(self, nodes: list[str], reason: str) -> None:
@@ -130,11 +130,11 @@ class _Log:
                 warn(f"no output from {node}: {reason}")
 
 
-def _elsewhere(response: api.Logs) -> dict[str, list[str]]:
-    """Return the nodes whose sessions other managers have, by the manager's address."""
+def _group_nodes_by_manager(response: api.Logs) -> dict[str, list[str]]:
+    """Return the nodes that are connected to other managers, by the manager's address."""
     found: dict[str, list[str]] = {}
-    for one in response["elsewhere"]:
-        found.setdefault(one.get("manager") or "", []).append(cell(one.get("node")))
+    for entry in response["elsewhere"]:
+        found.setdefault(entry.get("manager") or "", []).append(cell(entry.get("node")))
     return found
 
 

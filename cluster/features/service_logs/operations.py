@@ -24,11 +24,11 @@ from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.records.services import ServiceRecord, TaskState
 
 MAX_CONCURRENT: Final = 8
-"""Requests that one manager answers at the same time."""
+"""The maximum number of log requests that one manager serves at the same time."""
 RESERVED: Final = 2
-"""Of them, reserved for admins."""
+"""How many of the `MAX_CONCURRENT` slots are reserved for admins."""
 RECORDED_S: Final = 600.0
-"""A caller who follows a log is audited once in this time, not for each request."""
+"""The minimum time between audit entries for a caller who follows a log."""
 MAX_RECORDED: Final = 1_000
 
 
@@ -40,7 +40,7 @@ class ServiceLogs:
         self._source = source
         self._places = FairSlots(MAX_CONCURRENT, RESERVED)
         self._recorded: dict[tuple[str, str], float] = {}
-        """By caller and service: when the read was audited last."""
+        """The time of the last audited read, by caller and service."""
 
     async def read(
         self,
@@ -93,7 +93,7 @@ class ServiceLogs:
     async def _read(
         self, service: ServiceRecord, tail: int, after: Mapping[str, float], names: Sequence[str]
     ) -> Logs:
-        placed = self._placed(service, names)
+        placed = self._find_nodes(service, names)
         here = [node_id for node_id in placed if self._source.is_here(node_id)]
         requested = here[:LOG_NODES]
         chunks: dict[NodeId, LogChunk] = {}
@@ -116,13 +116,13 @@ class ServiceLogs:
             for node_id in requested:
                 group.create_task(fetch(node_id))
         return {
-            "lines": _merged({placed[node_id]: chunk for node_id, chunk in chunks.items()}),
+            "lines": _merge_lines({placed[node_id]: chunk for node_id, chunk in chunks.items()}),
             "cursors": {node_id: chunk.cursor_s for node_id, chunk in chunks.items()},
-            "elsewhere": self._elsewhere([i for i in placed if i not in here]),
+            "elsewhere": self._find_managers([i for i in placed if i not in here]),
             "silent": [{"node": placed[i], "reason": reason} for i, reason in silent.items()],
         }
 
-    def _placed(self, service: ServiceRecord, names: Sequence[str]) -> dict[NodeId, str]:
+    def _find_nodes(self, service: ServiceRecord, names: Sequence[str]) -> dict[NodeId, str]:
         """Return the names by id of the nodes that run the service now."""
         view = self._requests.store.view
         found: dict[NodeId, str] = {}
@@ -132,7 +132,7 @@ class ServiceLogs:
                 found[stored.record.node_id] = node.record.name
         return {i: name for i, name in found.items() if not names or name in names}
 
-    def _elsewhere(self, node_ids: Sequence[NodeId]) -> list[NodeElsewhere]:
+    def _find_managers(self, node_ids: Sequence[NodeId]) -> list[NodeElsewhere]:
         """Return the managers to which the other nodes are connected, "" where unknown."""
         view = self._requests.store.view
         found: list[NodeElsewhere] = []
@@ -145,18 +145,18 @@ class ServiceLogs:
         return found
 
 
-def _merged(chunks: Mapping[str, LogChunk]) -> list[LogLine]:
+def _merge_lines(chunks: Mapping[str, LogChunk]) -> list[LogLine]:
     """Return the lines of several nodes in the order of their own clocks."""
     lines = [(line.time_s, node, line) for node, chunk in chunks.items() for line in chunk.lines]
     # Sorting is stable: lines of one node with equal times keep their order.
-    lines.sort(key=lambda one: one[:2])
+    lines.sort(key=lambda entry: entry[:2])
     return [
-        {"node": node, "at": _moment(time_s), "stream": line.stream, "text": line.text}
+        {"node": node, "at": _format_time(time_s), "stream": line.stream, "text": line.text}
         for time_s, node, line in lines
     ]
 
 
-def _moment(time_s: float) -> str | None:
+def _format_time(time_s: float) -> str | None:
     """Return a time that a node reported, or None if it is no valid time."""
     try:
         return iso_time(time_s)

@@ -1,7 +1,8 @@
-"""Gives a certificate to a person who signed on, at a provider or at a directory.
+"""Issues a certificate to a person who signed on at an identity provider or a directory.
 
-The certificate lasts for hours and is not renewed: who is removed at the provider loses access with
-it. The transaction requires the settings with which the person was checked. Source: ADR 0025.
+The certificate lasts for hours and is never renewed, so a person who is removed at the provider
+loses access when it expires. The transaction commits only if the sign-on settings have not changed
+since the person was checked. Source: ADR 0025.
 """
 
 import hmac
@@ -32,7 +33,10 @@ from strongroom.cluster.store.view import Stored, View
 MACHINES: Final = 8
 """On how many machines a person may be signed on; each has a key and a certificate."""
 MOST_TAKEN: Final = 32
-"""How often a person may sign on while the first of the proofs would still be valid."""
+"""The maximum number of used, unexpired sign-on proofs for one person.
+
+Used proofs are stored to prevent replay, so this limits how often a person can sign on.
+"""
 _NONE: Final = (
     "no identity provider is connected; an admin connects one with `strongroom sign-on set`, or "
     "adds an operator with `strongroom operator add`"
@@ -166,12 +170,17 @@ def check_requirements(sign_on: cluster.SignOnRecord, who: SignedOn) -> None:
 
 
 def _name_for_audit(view: View, who: SignedOn) -> str:
-    """Return the person's own operator, and not another one to whose name their claim shortens."""
+    """Return the operator name under which this person's login is audited.
+
+    It prefers the person's own operator, since their claim may shorten to somebody else's name.
+    """
     try:
         found = find_operator(view, who)
     except PermissionDenied:
         known = (
-            one.record.id for one in view.operators.values() if one.record.person == who.person
+            stored.record.id
+            for stored in view.operators.values()
+            if stored.record.person == who.person
         )
         return next(known, who.name)
     return choose_name(view, who) if found is None else found.record.id
@@ -180,9 +189,12 @@ def _name_for_audit(view: View, who: SignedOn) -> str:
 def _take_proof(
     operator: members.OperatorRecord, who: SignedOn, now_s: float
 ) -> tuple[members.TakenIdToken, ...]:
-    """Return the proofs that cannot be used again, with this one."""
-    taken = tuple(one for one in operator.taken if now_s < one.until)
-    if any(hmac.compare_digest(one.digest, who.digest) for one in taken):
+    """Return the operator's used, unexpired proofs with this sign-on's proof added.
+
+    Raises PermissionDenied if the proof was used before, or if there are too many.
+    """
+    taken = tuple(proof for proof in operator.taken if now_s < proof.until)
+    if any(hmac.compare_digest(proof.digest, who.digest) for proof in taken):
         raise PermissionDenied(
             "the proof of this sign-on was used before; run `strongroom operator login` again"
         )

@@ -1,4 +1,4 @@
-"""The CA certificates in the settings of a provider or directory: what is stored, and shown."""
+"""Filters the CA certificates of a provider or directory before they are stored or shown."""
 
 from typing import Final
 
@@ -6,7 +6,10 @@ from strongroom.cluster.pki.ca_files import read_authorities
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 STORED_BYTES: Final = 400 * 1024
-"""One transaction holds them twice: in the settings, and in the response for a repeated request."""
+"""The maximum size of the stored CA certificates.
+
+One transaction holds them twice: in the settings, and in the response saved for a retry.
+"""
 
 
 def select_certificates(content: bytes, what: str) -> str:
@@ -26,5 +29,8 @@ def check_authorities(authorities: str) -> str:
 
 
 def without_private_keys(stored: str) -> str:
-    """Return `authorities` for a response. Older managers store whatever a request has."""
+    """Return the stored CA certificates without any private key, for a response.
+
+    Older managers stored the uploaded file unfiltered.
+    """
     return check_authorities(stored) if "PRIVATE KEY" in stored else stored

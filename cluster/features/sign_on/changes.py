@@ -21,7 +21,7 @@ _LONGEST_SUBJECT: Final = 255
 
 
 def list_demotions(view: View, sign_on: SignOnRecord) -> list[Step]:
-    """Return the steps that make members of the admins who are not in the admin group."""
+    """Return the writes that demote each admin outside the admin group to the role `member`."""
     return [
         Replace(stored, replace(stored.record, role=OperatorRole.MEMBER))
         for stored in _list_people(view)
@@ -30,20 +30,20 @@ def list_demotions(view: View, sign_on: SignOnRecord) -> list[Step]:
 
 
 def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) -> list[str]:
-    """Return what an admin who replaces the settings may not expect."""
+    """Return warnings about side effects of replacing the sign-on settings."""
     people = [stored.record for stored in _list_people(view)]
     warnings = []
-    if demoted := [one.id for one in people if _is_demoted(one, after)]:
+    if demoted := [operator.id for operator in people if _is_demoted(operator, after)]:
         warnings.append(f"no longer admins, as they are not in the admin group: {_join(demoted)}")
     if after.directory is None:  # a directory is asked instead
         warnings += _warn_of_requirements(people, after)
-    unproven = [one for one in people if _needs_admission(one, before, after)]
-    if names := [one.id for one in unproven if _can_claim_match(one, after)]:
+    unproven = [operator for operator in people if _needs_admission(operator, before, after)]
+    if names := [operator.id for operator in unproven if _can_claim_match(operator, after)]:
         warnings.append(
             "these operators have no verified claim that recognises them if their subject changes; "
             f"hand them over with `strongroom operator admit NAME`: {_join(names)}"
         )
-    if names := [one.id for one in unproven if not _can_claim_match(one, after)]:
+    if names := [operator.id for operator in unproven if not _can_claim_match(operator, after)]:
         warnings.append(
             "these operators are not named from an email address, so their people would get new "
             f"operators; before they log in, {_advise_hand_over('NAME')}: {_join(names)}"
@@ -69,7 +69,7 @@ def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) 
 def hand_over(
     view: View, stored: Stored[OperatorRecord], subject: str
 ) -> Decision[AdmittedOperator]:
-    """Return the decision that gives an operator, with their teams, to a person at the provider.
+    """Return the decision that transfers an operator and their teams to another identity.
 
     Without `subject`, that is the next person who signs on with the operator's claim, verified or
     not. Raises Conflict for an operator who needs no hand-over, or whose claim nobody can have.
@@ -91,7 +91,7 @@ def hand_over(
     if not subject.isprintable() or len(subject) > _LONGEST_SUBJECT:
         raise InvalidRequest("this is no subject; copy it from the refused login")
     person = Person(sign_on.record.issuer, subject or ANY_SUBJECT)
-    for other in (one.record for one in view.operators.values()):
+    for other in (existing.record for existing in view.operators.values()):
         if subject and other.person == person and other.id != name:
             is_removed = other.removed_at is not None and not other.waits
             removal = "" if is_removed else f"`strongroom operator rm {other.id}`, then "
@@ -113,7 +113,7 @@ def hand_over(
 
 
 def _warn_of_requirements(people: Sequence[OperatorRecord], after: SignOnRecord) -> Iterator[str]:
-    """Yield who lacks a required group or domain, as far as their last login shows."""
+    """Yield a warning about operators whose last login lacked a required group or domain."""
 
     def is_refused(operator: OperatorRecord) -> bool:
         claim, domains = operator.claim, after.required_domains
@@ -121,8 +121,12 @@ def _warn_of_requirements(people: Sequence[OperatorRecord], after: SignOnRecord)
         has_other_domain = bool(domain and domains) and domain not in domains
         return has_other_domain or not admission.has_required_group(after, operator.groups)
 
-    known = [one for one in people if one.person and one.person.issuer == after.issuer]
-    if names := [one.id for one in known if is_refused(one)]:
+    known = [
+        operator
+        for operator in people
+        if operator.person and operator.person.issuer == after.issuer
+    ]
+    if names := [operator.id for operator in known if is_refused(operator)]:
         yield (
             "with these settings, operators lose access when their login expires (it had no "
             f"required group or domain): {_join(names)}"
@@ -131,12 +135,12 @@ def _warn_of_requirements(people: Sequence[OperatorRecord], after: SignOnRecord)
 
 def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterator[str]:
     """Yield the warnings for a change from a directory to a provider, or the other way."""
-    if any(one.serials for one in people):
+    if any(operator.serials for operator in people):
         yield (
             "earlier logins stay valid until they expire, and no directory check ends them; if "
             "somebody leaves before that, run `strongroom operator rm NAME`"
         )
-    if teams := [one.record.id for one in view.teams.intact() if one.record.groups]:
+    if teams := [team.record.id for team in view.teams.intact() if team.record.groups]:
         yield (
             "a directory and a provider usually name groups differently; replace those of these "
             f"teams with `strongroom team update TEAM --group NEW --no-group OLD`: {_join(teams)}"
@@ -158,7 +162,7 @@ def _advise_hand_over(name: str) -> str:
 
 
 def _list_people(view: View) -> Iterator[Stored[OperatorRecord]]:
-    """Return the operators who sign on, with those who wait after a restore."""
+    """Yield the operators who use sign-on, including those suspended after a restore."""
     for stored in view.operators.intact():
         operator = stored.record
         if operator.person is not None and (operator.removed_at is None or operator.waits):

@@ -1,4 +1,4 @@
-"""Reads who signs on from the claims of a checked ID token and of the userinfo endpoint. Pure.
+"""Extracts a person's identity from a verified ID token and from userinfo claims. Pure.
 
 Source: OpenID Connect Core 1.0 sections 3.1.3.8, 5.1 and 5.3.2.
 """
@@ -17,7 +17,7 @@ from strongroom.cluster.store.records.members import NameClaim, Person
 Claims: TypeAlias = Mapping[str, object]
 _GOOGLE: Final = "https://accounts.google.com"
 _HASHES: Final = ("sha256", "sha384", "sha512")
-"""`at_hash` is made with the hash function of the token's signature."""
+"""The hash functions that `at_hash` may use. It depends on the token's signature."""
 
 
 class IdToken(NamedTuple):
@@ -25,13 +25,19 @@ class IdToken(NamedTuple):
 
     claims: Claims
     digest: str
-    """Hex SHA-256 of what the signature covers; the signature itself may have several forms."""
+    """The hex SHA-256 of the token's signed part.
+
+    The signature is left out because one signature can have several encodings.
+    """
     until_s: float
-    """When the token is too old for every manager's clock."""
+    """The Unix time after which every manager rejects the token, despite clock skew."""
 
 
 def find_claim(claims: Claims, path: str) -> object:
-    """Return a claim or None. `realm_access.roles` is nested; a name may contain dots itself."""
+    """Return the claim at a dotted path such as `realm_access.roles`, or None.
+
+    A claim whose own name contains dots is found too.
+    """
     if path in claims:
         return claims[path]
     for dot in (index for index, character in enumerate(path) if character == "."):
@@ -50,15 +56,15 @@ def lacks_claims(token: IdToken, sign_on: SignOnRecord) -> bool:
 
 
 def is_issued_with(token: IdToken, access_token: str) -> bool:
-    """Return whether an access token is the ID token's own, as far as the ID token tells.
+    """Return whether the access token matches the ID token's `at_hash`, if there is one.
 
-    One for another client may lead to claims that the owner of that client chose.
+    Another client's access token could yield claims that the owner of that client chose.
     """
     stated = token.claims.get("at_hash")
     if stated is None:
         return True
     digests = (hashlib.new(name, access_token.encode()).digest() for name in _HASHES)
-    halves = (urlsafe_b64encode(one[: len(one) // 2]).rstrip(b"=") for one in digests)
+    halves = (urlsafe_b64encode(digest[: len(digest) // 2]).rstrip(b"=") for digest in digests)
     given = str(stated).encode(errors="replace").rstrip(b"=")
     return any(hmac.compare_digest(half, given) for half in halves)
 
@@ -73,8 +79,10 @@ def with_userinfo(token: IdToken, userinfo: Claims) -> IdToken:
     own = {name: value for name, value in token.claims.items() if value is not None}
     claims = {**userinfo, **own}
     # `email_verified` speaks only of the address that came with it.
-    verdicts = (one.get("email_verified") for one in (own, userinfo) if _same_email(one, claims))
-    claims["email_verified"] = next((one for one in verdicts if one is not None), None)
+    verdicts = (
+        source.get("email_verified") for source in (own, userinfo) if _same_email(source, claims)
+    )
+    claims["email_verified"] = next((verdict for verdict in verdicts if verdict is not None), None)
     return token._replace(claims=claims)
 
 
@@ -83,7 +91,7 @@ def _same_email(claims: Claims, other: Claims) -> bool:
 
 
 def read_person(token: IdToken, sign_on: SignOnRecord) -> SignedOn:
-    """Return who signs on. Raises PermissionDenied with the reason."""
+    """Return the identity in an ID token. Raises PermissionDenied with the reason."""
     claims = token.claims
     return SignedOn(
         Person(issuer=sign_on.issuer, subject=str(claims["sub"])),
@@ -150,5 +158,7 @@ def _read_groups(claims: Claims, path: str) -> tuple[str, ...]:
     if not isinstance(listed, list):
         return ()
     return tuple(
-        dict.fromkeys(one for one in listed if one and isinstance(one, str) and one.isprintable())
+        dict.fromkeys(
+            group for group in listed if group and isinstance(group, str) and group.isprintable()
+        )
     )

@@ -1,4 +1,4 @@
-"""The client that an admin registered at the provider: its requests, and what refusals mean.
+"""The OAuth client: sends requests to the identity provider and interprets its errors.
 
 A person's machine uses it without a secret, and a manager with one. An ID token is bound to the
 machine's key by its nonce. Blocking. Source: RFC 6749, RFC 7636, RFC 8628.
@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretText
 
 LOOPBACK: Final = "127.0.0.1"
 PATH: Final = "/signed-on"
-"""Where on `LOOPBACK` the browser returns."""
+"""The path on `LOOPBACK` to which the provider redirects the browser."""
 _SCOPES: Final = ("email", "profile")
 _LONGEST_REASON: Final = 300
 _TEMPORARY: Final = frozenset(
@@ -39,7 +39,7 @@ _RECIPES: Final = "docs/how-to/sign-on.md#recipes-for-identity-providers"
 _COMPARE: Final = f"an admin compares the client's settings there with {_RECIPES}"
 
 
-class _Answer(msgspec.Struct, frozen=True):
+class _Response(msgspec.Struct, frozen=True):
     error: str = ""
     error_description: str = ""
 
@@ -47,8 +47,8 @@ class _Answer(msgspec.Struct, frozen=True):
         return f"{type(self).__name__}(error={self.error!r})"
 
 
-class TokenAnswer(_Answer, frozen=True):
-    """The answer of a token endpoint. A refresh token is not read."""
+class TokenResponse(_Response, frozen=True):
+    """The response of a token endpoint. A refresh token is not read."""
 
     id_token: str = ""
     access_token: str = ""
@@ -59,17 +59,17 @@ class TokenAnswer(_Answer, frozen=True):
         return self.error in {"authorization_pending", "slow_down", "expired_token"}
 
 
-class _DeviceAnswer(_Answer, frozen=True):
+class _DeviceResponse(_Response, frozen=True):
     device_code: str = ""
     user_code: str = ""
     verification_uri: str = ""
     verification_url: str = ""
-    """Google's name for it."""
+    """Google's name for `verification_uri`."""
     expires_in: float = 300.0
     interval: float = 5.0
 
 
-A = TypeVar("A", bound=_Answer)
+A = TypeVar("A", bound=_Response)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,32 +84,34 @@ class Client:
     nonce: str
     """Hex SHA-256 of the public key that gets the certificate."""
     scopes: Sequence[str] = ()
-    """Empty: those for `claims` that the provider lists."""
+    """The scopes to request. If empty, they are chosen from those the provider supports."""
     secret: SecretText | None = None
     secret_in_form: bool = False
     """Whether the secret goes in the form even if the provider offers HTTP Basic."""
 
-    def asked(self) -> dict[str, str]:
-        """Return the parameters of both kinds of requests for a sign-on."""
+    def build_parameters(self) -> dict[str, str]:
+        """Return the request parameters that browser and device-code sign-on share."""
         known = self.provider.scopes_supported
         wanted = (*_SCOPES, *self.claims)
-        scopes = self.scopes or ([one for one in wanted if one in known] if known else _SCOPES)
-        asked = {
+        scopes = self.scopes or (
+            [scope for scope in wanted if scope in known] if known else _SCOPES
+        )
+        parameters = {
             "client_id": self.client_id,
             "scope": " ".join(dict.fromkeys(("openid", *scopes))),
             "nonce": self.nonce,
         }
         if self.provider.claims_parameter_supported:
             # Some providers put claims into an ID token only if they are asked for by name.
-            outer = [one.partition(".")[0] for one in self.claims if "://" not in one]
+            outer = [claim.partition(".")[0] for claim in self.claims if "://" not in claim]
             verified = ["email_verified"] if "email" in self.claims else []
             names = dict.fromkeys([*self.claims, *outer, *verified])
-            asked["claims"] = json.dumps({"id_token": names})
-        return asked
+            parameters["claims"] = json.dumps({"id_token": names})
+        return parameters
 
-    def ask(self, grant: Mapping[str, str]) -> TokenAnswer:
-        """Return the answer of the token endpoint, which may be an error."""
-        return self._post(self.provider.token_endpoint, grant, TokenAnswer)
+    def request_tokens(self, grant: Mapping[str, str]) -> TokenResponse:
+        """Send a grant to the token endpoint and return its response, which may be an error."""
+        return self._post(self.provider.token_endpoint, grant, TokenResponse)
 
     def start_device(self, code_challenge: str) -> DeviceCode:
         """Return a new device code, or raise the provider's refusal."""
@@ -119,7 +121,7 @@ class Client:
                 "the provider has no device codes; sign on without --device"
             )
         pkce = {"code_challenge": code_challenge, "code_challenge_method": "S256"}
-        code = self._post(endpoint, {**self.asked(), **pkce}, _DeviceAnswer)
+        code = self._post(endpoint, {**self.build_parameters(), **pkce}, _DeviceResponse)
         if code.error or not code.device_code:
             raise refusal(code.error, code.error_description)
         return {
@@ -148,14 +150,14 @@ class Client:
         takes_only_form = "client_secret_post" in methods and "client_secret_basic" not in methods
         if self.secret_in_form or takes_only_form:
             credentials = {"client_id": self.client_id, "client_secret": secret}
-            answer = self.web.post(url, {**fields, **credentials}, shape)
+            response = self.web.post(url, {**fields, **credentials}, shape)
         else:
-            answer = self.web.post(url, fields, shape, {"authorization": f"Basic {basic}"})
+            response = self.web.post(url, fields, shape, {"authorization": f"Basic {basic}"})
         # The description goes to a caller without a certificate, and may quote the request.
-        description = answer.error_description
+        description = response.error_description
         for form in (basic, quote(secret, safe=""), quote_plus(secret), secret):
             description = description.replace(form, "<redacted>")
-        return msgspec.structs.replace(answer, error_description=description)
+        return msgspec.structs.replace(response, error_description=description)
 
 
 def code_grant(code: str, redirect_uri: str, verifier: str) -> dict[str, str]:
@@ -177,11 +179,11 @@ def device_grant(device_code: str, verifier: str) -> dict[str, str]:
     }
 
 
-def check_tokens(answer: TokenAnswer) -> None:
-    """Raise the error in an answer, if it has no ID token."""
-    if answer.error:
-        raise refusal(answer.error, answer.error_description)
-    if not answer.id_token:
+def check_tokens(response: TokenResponse) -> None:
+    """Raise an error if the response reports a failure or has no ID token."""
+    if response.error:
+        raise refusal(response.error, response.error_description)
+    if not response.id_token:
         raise errors.InvalidRequest(
             "the provider gave no ID token; enable OpenID Connect for the client"
         )

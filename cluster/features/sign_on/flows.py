@@ -34,8 +34,8 @@ T = TypeVar("T")
 # code that is worth nothing without the verifier, which stays in this process. `state` ties it to
 # this run. Source: RFC 7636, RFC 8252 section 7.3.
 
-PATIENCE_S: Final = 300.0
-"""How long a person has in the browser."""
+TIMEOUT_S: Final = 300.0
+"""How long to wait for the person to sign on in the browser."""
 _PAGE: Final = """<!doctype html>
 <html lang="en"><meta charset="utf-8"><title>Strongroom</title>
 <p>{}</p></html>
@@ -47,15 +47,15 @@ _STRANGE: Final = "This is not the answer that Strongroom waits for. Go on in th
 def by_browser(
     client: Client, port: int, entropy: Entropy, open_page: Callable[[str], None]
 ) -> dict[str, str]:
-    """Return the grant of the person who signs on at the page that `open_page` shows.
+    """Let a person sign on in a browser, and return the resulting code grant.
 
     Raises Conflict if the port is in use or nobody signs on, PermissionDenied if they refuse.
     """
     verifier, challenge = _new_pkce(entropy)
-    state = _text(entropy.token(16))
+    state = _encode_base64url(entropy.token(16))
     with _Redirect(port, state) as redirect:
-        asked = {
-            **client.asked(),
+        parameters = {
+            **client.build_parameters(),
             "response_type": "code",
             "redirect_uri": redirect.uri,
             "state": state,
@@ -63,15 +63,15 @@ def by_browser(
             "code_challenge_method": "S256",
         }
         address = client.provider.authorization_endpoint
-        open_page(f"{address}{'&' if '?' in address else '?'}{urlencode(asked)}")
-        answer = redirect.wait()
-    if "error" in answer or "code" not in answer:
-        raise refusal(answer.get("error", ""), answer.get("error_description", ""))
-    return code_grant(answer["code"], redirect.uri, verifier)
+        open_page(f"{address}{'&' if '?' in address else '?'}{urlencode(parameters)}")
+        response = redirect.wait()
+    if "error" in response or "code" not in response:
+        raise refusal(response.get("error", ""), response.get("error_description", ""))
+    return code_grant(response["code"], redirect.uri, verifier)
 
 
-def read_answer(target: str, state: str) -> Mapping[str, str] | None:
-    """Return the parameters of a request, or None if it is not the answer to this run."""
+def parse_redirect(target: str, state: str) -> Mapping[str, str] | None:
+    """Return a redirect's query parameters, or None if its path or `state` is wrong."""
     try:
         url = urlsplit(target)
         found = dict(parse_qsl(url.query))
@@ -89,7 +89,7 @@ class _Redirect(ThreadingTCPServer):
 
     def __init__(self, port: int, state: str) -> None:
         self.state = state
-        self.answers: queue.Queue[Mapping[str, str]] = queue.Queue()
+        self.redirects: queue.Queue[Mapping[str, str]] = queue.Queue()
         try:
             super().__init__((LOOPBACK, port), _Page)
         except OSError as error:
@@ -105,10 +105,10 @@ class _Redirect(ThreadingTCPServer):
     def wait(self) -> Mapping[str, str]:
         """Return the parameters with which the browser came back."""
         try:
-            return self.answers.get(timeout=PATIENCE_S)
+            return self.redirects.get(timeout=TIMEOUT_S)
         except queue.Empty:
             raise Conflict(
-                f"nobody signed on within {PATIENCE_S / 60:.0f} minutes; if the provider showed an "
+                f"nobody signed on within {TIMEOUT_S / 60:.0f} minutes; if the provider showed an "
                 "error, tell an admin, and otherwise run the command again"
             ) from None
         finally:
@@ -119,14 +119,14 @@ class _Redirect(ThreadingTCPServer):
 
 
 class _Page(BaseHTTPRequestHandler):
-    """Answers the browser; shows nothing that came with the request."""
+    """Handles the browser's redirect. The response never echoes any part of the request."""
 
     server: _Redirect
-    timeout = PATIENCE_S
+    timeout = TIMEOUT_S
 
     def do_GET(self) -> None:
-        """Take the parameters, if they belong to this run."""
-        found = read_answer(self.path, self.server.state)
+        """Pass on the redirect's parameters if they belong to this sign-on."""
+        found = parse_redirect(self.path, self.server.state)
         page = _PAGE.format(_STRANGE if found is None else _SEEN).encode()
         self.send_response(404 if found is None else 200)
         self.send_header("content-type", "text/html; charset=utf-8")
@@ -136,7 +136,7 @@ class _Page(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(page)
         if found is not None:
-            self.server.answers.put(found)
+            self.server.redirects.put(found)
 
     def log_message(self, *_arguments: object) -> None:
         """Log nothing: the address holds the code."""
@@ -144,11 +144,11 @@ class _Page(BaseHTTPRequestHandler):
 
 def _new_pkce(entropy: Entropy) -> tuple[str, str]:
     """Return a code verifier and its challenge."""
-    verifier = _text(entropy.token(32))
-    return verifier, _text(sha256(verifier.encode()).digest())
+    verifier = _encode_base64url(entropy.token(32))
+    return verifier, _encode_base64url(sha256(verifier.encode()).digest())
 
 
-def _text(raw: bytes) -> str:
+def _encode_base64url(raw: bytes) -> str:
     return urlsafe_b64encode(raw).rstrip(b"=").decode()
 
 
@@ -167,10 +167,10 @@ def by_device_code(
     entropy: Entropy,
     show: Callable[[str, str], None],
 ) -> T:
-    """Return the result of `redeem`, once a person has entered the code that `show` gets.
+    """Show a device code, poll until a person has entered it, and return the result.
 
-    `start` takes the code challenge. `redeem` takes the grant, and until then returns the
-    provider's error code.
+    `start` takes the code challenge and returns the device code. `redeem` takes the grant, and
+    returns the result, or the provider's error code while the sign-on is pending.
     """
     verifier, challenge = _new_pkce(entropy)
     code = start(challenge)

@@ -33,15 +33,21 @@ ALGORITHMS: Final = (
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512",
     "EdDSA", "Ed25519",
 )  # fmt: skip
-"""Signatures only: whoever knows the secret of a MAC can make tokens too."""
+"""The accepted signature algorithms.
+
+MACs are excluded, because anybody who knows a MAC's secret can create tokens.
+"""
 LEEWAY_S: Final = 60
 """How far the clocks of provider and manager may differ."""
 LONGEST_AGE_S: Final = 600
-"""A command sends the token as soon as it has it."""
+"""The maximum age of an ID token. It is short because clients send a token at once."""
 _UNREADABLE: Final = (JoseError, ValueError, TypeError, KeyError, RecursionError, OverflowError)
-"""What joserfc raises for keys and tokens that are none."""
+"""The exceptions that joserfc raises for malformed keys and tokens."""
 _ALGORITHM_NAME: Final = re.compile(r"none|dir|[A-Z][A-Za-z0-9+-]{1,19}")
-"""Anybody can send a token, and its refusal is audited, so no other text is quoted."""
+"""Matches the algorithm names that an error may quote.
+
+Anybody can send a token, and the refusal is audited, so arbitrary text must not be quoted.
+"""
 CHECK_KEYS: Final = "an admin compares the client's signing key there with those at its `jwks_uri`"
 _CLOCKS: Final = "compare the clocks of this manager and of the provider"
 _CLAIMS: Final = {
@@ -61,9 +67,9 @@ class UnknownKey(Exception):  # noqa: N818  # the caller fetches the keys again
 def read_keys(described: Sequence[Mapping[str, object]]) -> KeySet:
     """Return the keys of a provider, without those of unknown kinds. Raises Unavailable."""
     found: list[Key] = []
-    for one in described:
+    for jwk in described:
         try:
-            found.append(JWKRegistry.import_key(dict(one)))  # type: ignore[arg-type]  # of any kind
+            found.append(JWKRegistry.import_key(dict(jwk)))  # type: ignore[arg-type]  # of any kind
         except _UNREADABLE:
             continue
     if not found:
@@ -74,7 +80,7 @@ def read_keys(described: Sequence[Mapping[str, object]]) -> KeySet:
 def read_id_token(
     text: str, keys: KeySet, sign_on: SignOnRecord, key_digest: str, now_s: float
 ) -> IdToken:
-    """Return a token that was issued for the public key of this digest.
+    """Verify an ID token, including that it was issued for the key with `key_digest`.
 
     Raises UnknownKey, and PermissionDenied with the reason.
     """
@@ -92,7 +98,7 @@ def read_id_token(
 
 
 def signed_claims(text: str, keys: KeySet) -> dict[str, object]:
-    """Return what a token says, if one of the keys signed it."""
+    """Verify a token's signature with these keys, and return its claims."""
     _check_algorithm(text)
     registry = JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)
     try:
@@ -105,7 +111,10 @@ def signed_claims(text: str, keys: KeySet) -> dict[str, object]:
 
 
 def _check_algorithm(text: str) -> None:
-    """Name an algorithm that is refused. This only explains: the registry enforces the list."""
+    """Raise a helpful error if the token uses an algorithm that is not accepted.
+
+    This only improves the message: `JWSRegistry` enforces the list.
+    """
     # Not `urlsafe_b64decode`, which from Python 3.15 on warns of a `+` that anybody can send.
     header = text.partition(".")[0].replace("-", "+").replace("_", "/")
     try:

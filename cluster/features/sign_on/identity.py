@@ -1,4 +1,4 @@
-"""Decides which operator a person who signed on is. Pure.
+"""Finds the operator record for a person who has signed on. Pure.
 
 A person is an issuer and a subject. A name is only made from a claim, and several claims may
 shorten to the same name, so a name alone never leads to an operator:
@@ -24,7 +24,7 @@ from strongroom.cluster.store.records.members import NameClaim, OperatorRecord, 
 from strongroom.cluster.store.view import Stored, View
 
 ANY_SUBJECT: Final = ""
-"""The subject of an operator whom `operator admit` has opened for a hand-over."""
+"""A wildcard subject, set by `operator admit` so that a new identity can take over."""
 _NOT_IN_NAMES: Final = re.compile(r"[^a-z0-9._-]+")
 _NOT_AT_ENDS: Final = "-._"
 _NAME_LENGTH: Final = 64
@@ -33,15 +33,18 @@ _SUFFIX_LENGTH: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class SignedOn:
-    """What a provider or a directory has proven of a person."""
+    """A person's identity, as verified by a provider or a directory."""
 
     person: Person
     claim: NameClaim
     groups: tuple[str, ...]
     digest: str
-    """Hex SHA-256 that identifies the proof, so that it is taken once. Never from a password."""
+    """A hex SHA-256 that identifies this sign-on, to prevent replay.
+
+    It is never derived from a password.
+    """
     until_s: float
-    """When the proof is too old for every manager's clock."""
+    """The Unix time after which every manager rejects the proof, despite clock skew."""
     domain: str = ""
     """The domain of their verified email address, in lower case; "": none is proven."""
 
@@ -52,27 +55,32 @@ class SignedOn:
 
 
 def find_operator(view: View, who: SignedOn) -> Stored[OperatorRecord] | None:
-    """Return the record of a person, or None for a new one.
+    """Return a person's operator record, or None if they are new.
 
-    Raises PermissionDenied for a person who was removed, or who may or may not be an operator.
+    Raises PermissionDenied if the operator was removed, or if it is unclear whether an existing
+    operator is the same person.
     """
     operators = list(view.operators.values())
     for stored in operators:
         if stored.record.person == who.person:
-            return _unless_removed(stored)
+            return _require_not_removed(stored)
     former = [stored for stored in operators if _is_from_former_provider(stored.record, who)]
     proven = [stored for stored in former if _is_proven(stored.record, who)]
     if len(proven) == 1:
-        return _unless_removed(proven[0])
+        return _require_not_removed(proven[0])
     names = {who.name, _name_with_suffix(who)}
     named = [stored for stored in operators if stored.record.id.lower() in names]
     for stored in (*former, *named):
         if _is_opened_for(stored.record, who):
-            return _unless_removed(stored)
+            return _require_not_removed(stored)
     alike = [stored for stored in former if _has_claim_like(stored.record, who)]
-    unclear = [one for one in named if one.record.claim is None or _has_claim_like(one.record, who)]
+    unclear = [
+        stored
+        for stored in named
+        if stored.record.claim is None or _has_claim_like(stored.record, who)
+    ]
     if doubtful := [*proven, *alike, *unclear]:
-        raise _refusal(_unless_removed(doubtful[0]).record, who)
+        raise _refusal(_require_not_removed(doubtful[0]).record, who)
     return None
 
 
@@ -128,7 +136,7 @@ def _has_claim_like(operator: OperatorRecord, who: SignedOn) -> bool:
     return operator.claim is not None and operator.claim.value.lower() == who.claim.value.lower()
 
 
-def _unless_removed(stored: Stored[OperatorRecord]) -> Stored[OperatorRecord]:
+def _require_not_removed(stored: Stored[OperatorRecord]) -> Stored[OperatorRecord]:
     name = stored.record.id
     if stored.record.removed_at is not None:
         state = "is suspended since a restore" if stored.record.waits else "was removed"

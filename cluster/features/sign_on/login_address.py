@@ -14,7 +14,7 @@ _FORM: Final = re.compile(r"([^@]+)@sha256:([0-9a-f]{64})")
 
 
 class LoginAddress(NamedTuple):
-    """A manager's join address, and what proves its cluster."""
+    """A manager's join address, with the digest that authenticates its cluster."""
 
     address: str
     """host:port."""

@@ -1,7 +1,8 @@
-"""`strongroom operator login`: gets a certificate for hours from a provider or a directory.
+"""`strongroom operator login`: gets a short-lived certificate through single sign-on.
 
-The key is made on this machine and stays here. The cluster proves itself by its root's digest: from
-the address that an admin gave, later from the context.
+The private key is generated on this machine and never leaves it. The cluster is authenticated by
+the digest of its root certificate. The first login takes that digest from the address that an admin
+gave, and later logins from the context.
 """
 
 import shlex
@@ -40,8 +41,8 @@ def login(
     """
     files = context_files.ContextFiles(context_files.read_settings())
     place = _given_place(addresses) if addresses else _known_place(files, name)
-    wanted, operator = _context(files, place, name if addresses else files.chosen(name).name)
-    cluster = _proven(place)
+    wanted, operator = _choose_context(files, place, name if addresses else files.chosen(name).name)
+    cluster = _authenticate_cluster(place)
     offer = cluster.send(api.read_login_offer())
     key_pem = files.pending_key(wanted)
     csr = signing_request(key_pem)
@@ -74,10 +75,10 @@ def login(
 
 
 def _given_place(addresses: Sequence[LoginAddress]) -> context_files.SignOnPlace:
-    digests = {one.root_digest for one in addresses}
+    digests = {manager.root_digest for manager in addresses}
     if len(digests) > 1:
         raise errors.InvalidRequest(f"the addresses belong to different clusters; {_ASK}")
-    return context_files.SignOnPlace(tuple(one.address for one in addresses), digests.pop())
+    return context_files.SignOnPlace(tuple(manager.address for manager in addresses), digests.pop())
 
 
 def _known_place(files: context_files.ContextFiles, name: str | None) -> context_files.SignOnPlace:
@@ -95,7 +96,7 @@ def _known_place(files: context_files.ContextFiles, name: str | None) -> context
     return context.sign_on
 
 
-def _context(
+def _choose_context(
     files: context_files.ContextFiles, place: context_files.SignOnPlace, name: str | None
 ) -> tuple[str, str]:
     """Return the name of the context to write, and its operator if it exists."""
@@ -111,7 +112,7 @@ def _context(
     return wanted, context.operator
 
 
-def _proven(place: context_files.SignOnPlace) -> ProvenCluster:
+def _authenticate_cluster(place: context_files.SignOnPlace) -> ProvenCluster:
     addresses = dict.fromkeys((*place.managers, *list_loopback_addresses(place.managers)))
     try:
         return ProvenCluster.prove(tuple(addresses), place.root_digest)

@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import InvalidRequest, OutcomeUnknown, PayloadTooLarge
 
 TRIES: Final = 3
-"""How often a request is sent if the response is lost; the manager repeats it."""
+"""The number of attempts if a response is lost. A retry gets the same response."""
 
 R = TypeVar("R")
 
@@ -71,7 +71,7 @@ class _Exchange:
         return self._send(api.start_device_login(body=body))
 
     def redeem(self, grant: Mapping[str, str]) -> api.LoginEnrolment | str:
-        """Return the manager's reply, or the provider's word for why there is none yet."""
+        """Redeem a grant. Returns the enrolment, or the provider's error code while pending."""
         if self.offer.get("has_client_secret"):
             body = api.CodeLogin(
                 csr=self.csr,
@@ -81,7 +81,7 @@ class _Exchange:
             )
             progress = self._send(api.redeem_login_code(body=body))
             return progress["enrolment"] or progress["state"]
-        tokens = self.client.ask(grant)
+        tokens = self.client.request_tokens(grant)
         if tokens.is_unfinished:
             return tokens.error
         check_tokens(tokens)
@@ -106,7 +106,7 @@ class _Exchange:
 
 
 def _opener(*, opens: bool) -> Callable[[str], None]:
-    """Return what shows the provider's page."""
+    """Return a function that prints the provider's URL, and opens a browser if `opens`."""
 
     def open_page(address: str) -> None:
         if opens:

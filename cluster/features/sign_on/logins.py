@@ -25,7 +25,7 @@ from strongroom.cluster.features.sign_on.client import (
     LOOPBACK,
     PATH,
     Client,
-    TokenAnswer,
+    TokenResponse,
     check_tokens,
     code_grant,
     device_grant,
@@ -41,15 +41,21 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.view import Stored
 
 CALLS_AT_ONCE: Final = 4
-"""Calls to the provider have threads of their own, so that they delay no other work."""
+"""The number of threads for calls to the provider.
+
+They form a separate pool, so that a slow provider delays no other work.
+"""
 LONGEST_WAIT_S: Final = 25.0
-"""For a call, with its wait for a thread; less than a command waits for the manager."""
+"""The timeout for a call to the provider, including the wait for a thread.
+
+It is shorter than the client's timeout for the manager.
+"""
 
 T = TypeVar("T")
 
 
 class Logins:
-    """Sign-ons at the provider, on one manager."""
+    """Handles OpenID Connect sign-on requests on one manager."""
 
     def __init__(self, requests: Requests, admission: Admission) -> None:
         self._requests = requests
@@ -62,12 +68,12 @@ class Logins:
         try:
             await self._keys.current(sign_on)
             if sign_on.client_secret:
-                # A provider checks the client before the code, which here is none.
+                # A provider checks the client before the code, so a dummy code suffices.
                 client = await self._client(sign_on, "")
                 grant = code_grant("none", _redirect_uri(sign_on.port), "0" * 43)
-                answer = await self._call(lambda: client.ask(grant))
-                if answer.error in {"invalid_client", "unauthorized_client"}:
-                    raise refusal(answer.error, answer.error_description)
+                response = await self._call(lambda: client.request_tokens(grant))
+                if response.error in {"invalid_client", "unauthorized_client"}:
+                    raise refusal(response.error, response.error_description)
         except errors.Unavailable as error:
             # A wrong address, more often than an outage: other managers need not be asked too.
             raise errors.InvalidRequest(error.message) from None
@@ -78,7 +84,7 @@ class Logins:
         A repeated request gets the same reply. Raises PermissionDenied with the reason, which the
         audit has too, NotFound without a provider, and Unavailable if it does not respond.
         """
-        tokens = TokenAnswer(id_token=body.id_token, access_token=body.access_token)
+        tokens = TokenResponse(id_token=body.id_token, access_token=body.access_token)
         return await self._admit(self._get(has_secret=False), tokens, Request.of(body.csr), peer_ip)
 
     async def start_device(self, body: api.DeviceLogin) -> api.DeviceCode:
@@ -100,7 +106,7 @@ class Logins:
         else:
             grant = code_grant(body.code, _redirect_uri(body.port), body.code_verifier)
         client = await self._client(stored.record, request.digest)
-        tokens = await self._call(lambda: client.ask(grant))
+        tokens = await self._call(lambda: client.request_tokens(grant))
         if is_device and tokens.is_unfinished:
             return {"state": tokens.error, "enrolment": None}
         try:
@@ -138,15 +144,18 @@ class Logins:
     async def _admit(
         self,
         stored: Stored[SignOnRecord],
-        tokens: TokenAnswer,
+        tokens: TokenResponse,
         request: Request,
         peer_ip: str,
         proof: str = "",
     ) -> api.LoginEnrolment:
-        """`proof` identifies a repeated request, if the ID token does not."""
+        """Verify the tokens and issue the person's certificate.
+
+        `proof`, if given, replaces the ID token's digest as the way to recognise a retry.
+        """
         try:
             token = await self._keys.read(tokens.id_token, stored.record, request.digest)
-            token, warning = await self._complete(token, tokens.access_token, stored.record)
+            token, warning = await self._add_userinfo(token, tokens.access_token, stored.record)
             who = claims.read_person(token._replace(digest=proof or token.digest), stored.record)
         except errors.PermissionDenied as error:
             self._note_refusal(peer_ip, reason_of(error))
@@ -154,7 +163,7 @@ class Logins:
         reply = await self._admission.certify(stored, who, request, peer_ip)
         return {**reply, "warning": warning} if warning else reply
 
-    async def _complete(
+    async def _add_userinfo(
         self, token: claims.IdToken, access_token: str, sign_on: SignOnRecord
     ) -> tuple[claims.IdToken, str]:
         """Return the token with the claims of userinfo, and a warning if they are missing."""
@@ -170,7 +179,7 @@ class Logins:
         except errors.ClusterError as error:
             # It may be on a host that managers never had to reach. The ID token alone gives no
             # more rights, so it serves unless it would be refused for what it lacks.
-            if not _suffices(token, sign_on):
+            if not _has_required_claims(token, sign_on):
                 raise
             return token, f"userinfo was not read, so groups may be missing: {error.message}"
         return claims.with_userinfo(token, userinfo), ""
@@ -207,7 +216,7 @@ def list_claims(sign_on: SignOnRecord) -> list[str]:
     return [sign_on.name_claim, sign_on.groups_claim, *(["email"] if needs_email else [])]
 
 
-def _suffices(token: claims.IdToken, sign_on: SignOnRecord) -> bool:
+def _has_required_claims(token: claims.IdToken, sign_on: SignOnRecord) -> bool:
     try:
         check_requirements(sign_on, claims.read_person(token, sign_on))
     except errors.PermissionDenied:

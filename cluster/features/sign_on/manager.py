@@ -22,7 +22,7 @@ FINDINGS: Final = (directory_findings,)
 
 
 async def check_directory(holder: DutyHolder) -> None:
-    """Perform the duty of `ldap/check.py`, which is imported once it has work."""
+    """Run the periodic directory check, importing its code only when it is needed."""
     await _wait_for_directory(holder.store.view)
     from strongroom.cluster.features.sign_on.ldap.check import DirectoryDuty
 

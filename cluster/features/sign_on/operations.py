@@ -1,6 +1,6 @@
-"""What admins decide about single sign-on: the provider, and who may return or is handed over.
+"""The admin operations of single sign-on: configuring it, and admitting operators.
 
-Whoever was removed here stays out until an admin admits them. Source: ADR 0025.
+A removed operator cannot sign on until an admin admits them again. Source: ADR 0025.
 """
 
 import re
@@ -34,7 +34,10 @@ from strongroom.cluster.store.view import View
 SHORTEST_TTL_S: Final = 300.0
 LONGEST_TTL_S: Final = 24 * 3600.0
 DEMOTIONS_PER_WRITE: Final = 10
-"""Few, because the record of a person with many groups is large."""
+"""How many admins one transaction demotes.
+
+The number is small because the record of a person with many groups is large.
+"""
 _SCOPE: Final = re.compile(r"[!#-\[\]-~]{1,200}")
 _DOMAIN: Final = re.compile(r"[a-z0-9-]+(\.[a-z0-9-]+)*")
 _SECRET: Final = re.compile(rb"[ -~]{0,4096}")
@@ -42,7 +45,7 @@ _RESOURCE: Final = Resource(Kind.SIGN_ON.value)
 
 
 class SignOn:
-    """The connection to the provider, and the operators who sign on there."""
+    """Manages the identity provider's settings and the operators who sign on there."""
 
     def __init__(self, requests: Requests, issuer: Issuer) -> None:
         self._requests = requests
@@ -70,7 +73,7 @@ class SignOn:
         *,
         dry_run: bool = False,
     ) -> Result[api.SignOnSettings]:
-        """Put checked settings of a provider or directory in force, and warn of `findings`."""
+        """Store validated sign-on settings. `findings` are added to the response's warnings."""
 
         def decide(view: View) -> Decision[api.SignOnSettings]:
             require_format(view, FORMAT_2, "single sign-on")
@@ -94,7 +97,10 @@ class SignOn:
         return result
 
     async def _finish_demotions(self, principal: Principal) -> None:
-        """Demote those who did not fit into one transaction, or who signed on just before it."""
+        """Demote the remaining admins who are outside the new admin group.
+
+        They did not fit into the first transaction, or signed on just before it.
+        """
 
         def decide(view: View) -> Decision[dict[str, bool]]:
             stored = view.sign_on.get(SIGN_ON_ID)
@@ -122,7 +128,7 @@ class SignOn:
         return _settings_response(view, get_sign_on(view).record)
 
     def offer(self) -> api.LoginOffer:
-        """Return what a machine needs to sign on; anybody may know it. Raises NotFound."""
+        """Return the public settings that a client needs to sign on. Raises NotFound."""
         sign_on = get_sign_on(self._requests.store.view).record
         return {
             "issuer": sign_on.issuer,
@@ -141,7 +147,7 @@ class SignOn:
     async def admit(
         self, context: RequestContext, name: str, *, subject: str = ""
     ) -> Result[api.AdmittedOperator]:
-        """Let a removed operator sign on again, and give up their name until then.
+        """Let a removed operator sign on again. Their name is free until they do.
 
         After a restore, a person retains their record, so that nobody else gets their name and the
         memberships that are admitted for it. An operator who is not removed is handed over.
@@ -170,7 +176,7 @@ class SignOn:
 
 
 def check_ttl(ttl_s: float) -> None:
-    """Raise InvalidRequest for a life that certificates from a sign-on may not have."""
+    """Raise InvalidRequest unless this is an allowed lifetime for sign-on certificates."""
     if not SHORTEST_TTL_S <= ttl_s <= LONGEST_TTL_S:
         raise InvalidRequest("the certificate of a person who signs on lives 5 minutes to 24 hours")
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def add_verbs(verbs: Verbs) -> None:
-    """Add both verbs."""
+    """Add `operator admit` and `operator login`."""
     admit = verbs.add_parser(
         "admit",
         help="allow an operator who was removed, or who used a former provider, to log in through "

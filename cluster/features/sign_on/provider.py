@@ -1,8 +1,8 @@
-"""Calls the identity provider over HTTPS: directly, or through the proxy of the environment.
+"""Calls the identity provider over HTTPS, directly or through the environment's proxy.
 
-Each answer has a limit of size and time, and no redirect is followed. Errors never contain what was
-sent or received, except the reason that a provider gives for people. Blocking. Source: OpenID
-Connect Discovery 1.0, RFC 6749.
+Each response is limited in size and time, and no redirect is followed. Errors never quote a request
+or response, except for the provider's human-readable reason. Blocking. Source: OpenID Connect
+Discovery 1.0, RFC 6749.
 """
 
 import re
@@ -19,7 +19,7 @@ from strongroom.cluster.protocol import https_client
 from strongroom.cluster.protocol.errors import ClusterError, InvalidRequest, Unavailable
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
-ANSWER_BYTES: Final = 256 * 1024
+MAX_RESPONSE_BYTES: Final = 256 * 1024
 TIMEOUT_S: Final = 10.0
 _HTTPS_PORT: Final = 443
 _OK: Final = 200
@@ -28,13 +28,13 @@ _TEXT: Final = re.compile(r"[!-~]{1,500}")
 _PERMANENT: Final = re.compile(
     r"does not verify|\[SSL|not known|too large|not (an )?HTTP|status 4|must read|malformed"
 )
-"""Reasons that only another setting ends: of TLS, the host name, the response, or the proxy."""
+"""Matches failures that a retry cannot fix: of TLS, host name, response or proxy."""
 
 T = TypeVar("T")
 
 
 class Provider(msgspec.Struct, frozen=True):
-    """What a provider says of itself; only the fields that are used."""
+    """The fields that are used from a provider's discovery document."""
 
     issuer: str
     authorization_endpoint: str
@@ -51,12 +51,12 @@ class Web:
     """Requests to a provider's servers."""
 
     def __init__(self, authorities: str, clock: Clock) -> None:
-        """`authorities`: PEM certificates that prove the servers; "": those of the system."""
+        """Trust the PEM certificates in `authorities`, or the system's if it is empty."""
         self._authorities = authorities
         self._clock = clock
 
     def find(self, issuer: str) -> Provider:
-        """Return the provider's description. Raises InvalidRequest for another issuer's."""
+        """Fetch the discovery document. Raises InvalidRequest if it names another issuer."""
         found = self.get(issuer.rstrip("/") + _WELL_KNOWN, Provider)
         if found.issuer != issuer:
             # Its ID tokens would be refused; and another issuer must not pass for this one.
@@ -81,7 +81,7 @@ class Web:
         shape: type[T],
         headers: Mapping[str, str] | None = None,
     ) -> T:
-        """Send a form, and return the answer, whatever its status."""
+        """Send a form, and return the decoded response, whatever its status."""
         headers = {"content-type": "application/x-www-form-urlencoded", **(headers or {})}
         return _read(self._call("POST", url, urlencode(fields).encode(), headers)[1], shape)
 
@@ -95,8 +95,8 @@ class Web:
         reasons: list[str] = []
         try:
             with self._connect(address, wait, reasons) as connection:
-                answer = https_client.exchange_over(connection, method, path, headers, body, wait)
-                return answer.status, _limited(answer)
+                response = https_client.exchange_over(connection, method, path, headers, body, wait)
+                return response.status, _read_limited_body(response)
         except TimeoutError:
             reasons.append(f"{host}: no answer in time")
         except ClusterError as error:
@@ -112,7 +112,7 @@ class Web:
     def _connect(
         self, address: str, wait: https_client.Deadline, reasons: list[str]
     ) -> socket.socket:
-        """Return a connection; add to `reasons` why the proxy gave none."""
+        """Connect through the proxy or else directly. A proxy failure is added to `reasons`."""
         # urllib takes memory, which managers without single sign-on do not need.
         from strongroom.cluster.features.sign_on.proxy import find_proxy, open_tunnel
 
@@ -121,7 +121,7 @@ class Web:
             try:
                 return open_tunnel(proxy, address, context, https_client.CONNECT_TIMEOUT_S)
             except Unavailable as error:
-                # A proxy that is set for the internet often cannot reach a provider in the house.
+                # A proxy that is set for the internet often cannot reach an internal provider.
                 reasons.append(f"through HTTPS_PROXY: {error.message}")
         return https_client.connect_any([address], context, None, wait)[0]
 
@@ -149,11 +149,11 @@ def https_target(url: str) -> tuple[str, str, str]:
     return f"{name}:{port or _HTTPS_PORT}", host, path
 
 
-def _limited(answer: https_client.LineStream) -> bytes:
+def _read_limited_body(response: https_client.LineStream) -> bytes:
     body = bytearray()
-    for chunk in answer.chunks():
+    for chunk in response.chunks():
         body += chunk
-        if len(body) > ANSWER_BYTES:
+        if len(body) > MAX_RESPONSE_BYTES:
             raise Unavailable("its answer is too large")
     return bytes(body)
 

@@ -1,4 +1,4 @@
-"""The provider's description and the keys of its ID tokens, as one manager knows them.
+"""Caches the identity provider's discovery document and signing keys on a manager.
 
 They are fetched in a thread, one fetch at a time, and seldom: whoever sends tokens with invented
 keys must not make a manager call the provider each time, nor hold up its other work.
@@ -19,8 +19,8 @@ from strongroom.cluster.store.records.cluster import SignOnRecord
 if TYPE_CHECKING:
     from joserfc.jwk import KeySet
 
-KEPT_S: Final = 3600.0
-"""A key that the provider withdraws is accepted for so long."""
+CACHE_TTL_S: Final = 3600.0
+"""How long keys are cached, and so how long a withdrawn key is still accepted."""
 PAUSE_S: Final = 10.0
 """The least time between two fetches, also after one that failed."""
 
@@ -37,8 +37,8 @@ class ProviderKeys:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._fetching = asyncio.Lock()
-        self._of = ("", "")
-        """The issuer and the authorities that the rest is about."""
+        self._cache_key = ("", "")
+        """The issuer and CA certificates for which the cached data was fetched."""
         self._known: tuple[Provider, KeySet] | None = None
         self._failure = ""
         self._fetched_s = 0.0
@@ -53,7 +53,7 @@ class ProviderKeys:
         )
 
         cached = self._known
-        for oldest_s in (KEPT_S, PAUSE_S):
+        for oldest_s in (CACHE_TTL_S, PAUSE_S):
             keys = await self.current(sign_on, oldest_s)
             try:
                 return read_id_token(id_token, keys, sign_on, key_digest, self._clock.now_s())
@@ -67,34 +67,41 @@ class ProviderKeys:
         )
 
     async def current(self, sign_on: SignOnRecord, oldest_s: float = 0.0) -> "KeySet":
-        """Return the keys, fetched again if they are older. Raises Unavailable."""
+        """Return the keys, fetching them if they are older than `oldest_s`.
+
+        Raises Unavailable.
+        """
         return (await self._get(sign_on, oldest_s))[1]
 
     async def describe(self, sign_on: SignOnRecord) -> Provider:
         """Return the provider's description. Raises Unavailable."""
-        return (await self._get(sign_on, KEPT_S))[0]
+        return (await self._get(sign_on, CACHE_TTL_S))[0]
 
     async def _get(self, sign_on: SignOnRecord, oldest_s: float) -> "tuple[Provider, KeySet]":
-        of = (sign_on.issuer, sign_on.authorities)
+        cache_key = (sign_on.issuer, sign_on.authorities)
         async with self._fetching:
             age_s = self._clock.monotonic_s() - self._fetched_s
-            if self._of != of or age_s >= (oldest_s if self._known else min(oldest_s, PAUSE_S)):
-                await self._fetch(of)
+            if self._cache_key != cache_key or age_s >= (
+                oldest_s if self._known else min(oldest_s, PAUSE_S)
+            ):
+                await self._fetch(cache_key)
             if self._known is None:
                 raise Unavailable(self._failure)
             return self._known
 
-    async def _fetch(self, of: tuple[str, str]) -> None:
+    async def _fetch(self, cache_key: tuple[str, str]) -> None:
         known, failure = None, ""
         try:
-            known = await asyncio.to_thread(_fetched, *of, self._clock)
+            known = await asyncio.to_thread(_fetch_provider_and_keys, *cache_key, self._clock)
         except ClusterError as error:
             failure = error.message
-        self._of, self._known, self._failure = of, known, failure
+        self._cache_key, self._known, self._failure = cache_key, known, failure
         self._fetched_s = self._clock.monotonic_s()
 
 
-def _fetched(issuer: str, authorities: str, clock: Clock) -> "tuple[Provider, KeySet]":
+def _fetch_provider_and_keys(
+    issuer: str, authorities: str, clock: Clock
+) -> "tuple[Provider, KeySet]":
     from strongroom.cluster.features.sign_on.id_token import read_keys  # as above
 
     web = Web(authorities, clock)

@@ -1,4 +1,4 @@
-"""Opens a TLS connection through the HTTP proxy that `HTTPS_PROXY` names, unless `NO_PROXY` does.
+"""Opens a TLS connection through the proxy in `HTTPS_PROXY`, honouring `NO_PROXY`.
 
 TLS ends at the server, so the proxy learns its name and nothing else. Errors never contain the
 proxy's URL, which may have a password. Blocking. Source: RFC 9110 section 9.3.6.

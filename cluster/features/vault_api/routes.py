@@ -30,8 +30,8 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
     """Return the routes that Vault's command calls for the mount `secret/`."""
     router = Router(in_schema=False)
 
-    async def answer(request: Request) -> Response:
-        """Respond as Vault does, also to errors."""
+    async def respond(request: Request) -> Response:
+        """Handle a request, and return its result or error in Vault's format."""
         try:
             principal = await edge.principal(request)
         except NoQuorum as error:
@@ -44,8 +44,8 @@ def routes(edge: Edge, secrets: Secrets) -> Router:
         return json_response({"data": data}, 200)
 
     methods = ["GET", "POST", "PUT", "PATCH", "DELETE"]
-    router.add_api_route("/v1/secret/{path:path}", answer, methods=methods)
-    router.add_api_route("/v1/sys/internal/ui/mounts/{path:path}", answer, methods=["GET"])
+    router.add_api_route("/v1/secret/{path:path}", respond, methods=methods)
+    router.add_api_route("/v1/sys/internal/ui/mounts/{path:path}", respond, methods=["GET"])
     return router
 
 
@@ -57,7 +57,7 @@ def _read(secrets: Secrets, principal: Principal, method: str, path: str) -> Map
         case "GET", ["sys", *_]:
             raise PermissionDenied("the only mount is secret/")
         case "GET", ["secret", "metadata"]:
-            return {"keys": [one["name"] for one in secrets.list(principal).entries]}
+            return {"keys": [secret["name"] for secret in secrets.list(principal).entries]}
         case "GET", ["secret", "metadata", *name]:
             return _metadata(secrets.inspect(principal, ".".join(name)))
         case _:
@@ -68,17 +68,17 @@ def _metadata(secret: Secret) -> Mapping[str, object]:
     versions = secret["versions"]
     return {
         "versions": {
-            str(one["number"]): {
-                "created_time": one["created_at"],
+            str(version["number"]): {
+                "created_time": version["created_at"],
                 "deletion_time": "",
-                "destroyed": one["value"] == "destroyed",
+                "destroyed": version["value"] == "destroyed",
             }
-            for one in versions
+            for version in versions
         },
         "current_version": next(
-            (one["number"] for one in versions if one["state"] == "primary"), 0
+            (version["number"] for version in versions if version["state"] == "primary"), 0
         ),
-        "oldest_version": min(one["number"] for one in versions),
+        "oldest_version": min(version["number"] for version in versions),
         "created_time": secret["created_at"],
         "updated_time": secret["updated_at"],
         "custom_metadata": secret["labels"],

@@ -211,7 +211,7 @@ TARGETS: Final = (
         "template-base64", partial(_render, b"base64-decode | base64"), (CANARY + b"\n-_8=",),
         words=(b"=", b"\r\n"),
     ),
-    Target("audit-moment", text(routes_audit._moment), (b"2026-01-31T12:00:00+23:59", CANARY)),
+    Target("audit-moment", text(routes_audit._parse_time), (b"2026-01-31T12:00:00+23:59", CANARY)),
     Target("expiry-moment", text(versions._parse_time), (b"0001-01-01", b"9999-12-31", CANARY)),
     Target(
         "terminal-field", text(partial(describe, "ERROR")),

@@ -233,7 +233,7 @@ def _provider_keys(data: bytes) -> None:
 
 
 def _browser_answer(data: bytes) -> None:
-    if flows.read_answer(data.decode("latin-1"), "s") is None:
+    if flows.parse_redirect(data.decode("latin-1"), "s") is None:
         raise InvalidRequest
 
 

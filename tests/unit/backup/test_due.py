@@ -70,7 +70,7 @@ async def test_status_asks_for_a_backup_until_one_with_the_new_keys_is_stored(
 async def test_schedule_writes_one_at_once(lab: BackupLab, monkeypatch: pytest.MonkeyPatch) -> None:
     """The clock stands still, and only the change wakes the schedule."""
     monkeypatch.setattr(schedule, "POLL_S", DAY_S)
-    monkeypatch.setattr(schedule, "SETTLE_S", 0.0)
+    monkeypatch.setattr(schedule, "DEBOUNCE_S", 0.0)
     await due.record_first_keys(lab.founded.store)
     daily = schedule_of(lab)
     backups = scheduled(lab, daily)
@@ -84,7 +84,10 @@ async def test_schedule_writes_one_at_once(lab: BackupLab, monkeypatch: pytest.M
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
     before, after = files(daily)
-    assert verified(before, lab.founded.unlock_key).links < verified(after, key).links
+    assert (
+        verified(before, lab.founded.unlock_key).audit_record_count
+        < verified(after, key).audit_record_count
+    )
     assert not due.list_changed_keys(lab.founded.store)
 
 

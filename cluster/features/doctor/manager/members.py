@@ -1,5 +1,4 @@
-"""The checks that need an unlocked manager: when certificates expire, and whether the managers'
-clocks agree.
+"""Checks certificate expiry and the managers' clocks, which needs an unlocked manager.
 
 Reads the view, and connects to each manager's join listener for its certificate and its time. Uses
 no keys.
@@ -29,9 +28,9 @@ from strongroom.cluster.store.view import View
 
 ASK_S: Final = 5.0
 DATE_STEP_S: Final = 2.0
-"""A server's Date header has whole seconds and is updated once a second."""
+"""How far a Date header can lag: it has whole seconds, and is updated once a second."""
 WRONG_CLOCK_S: Final = 60.0
-"""With a larger difference, new certificates of one manager are not valid yet on another."""
+"""The clock difference above which one manager rejects another's new certificates."""
 DAY_S: Final = 86_400.0
 SOON_S: Final = 7 * DAY_S
 AUTHORITY_SOON_S: Final = 90 * DAY_S
@@ -41,7 +40,7 @@ REPLACE_ROOT: Final = "replace the root before then with `strongroom ca rotate r
 
 @dataclass(frozen=True, slots=True)
 class MemberChecks:
-    """The checks, run by one manager."""
+    """Checks the cluster's certificates and clocks from one manager."""
 
     view: View
     trust_domain: str
@@ -61,27 +60,30 @@ class MemberChecks:
             ),
             key=lambda record: record.name,
         )
-        asked = await asyncio.gather(
-            *(asyncio.to_thread(self._ask, manager, context) for manager in managers)
+        results = await asyncio.gather(
+            *(asyncio.to_thread(self._check_manager, manager, context) for manager in managers)
         )
-        return [*self._recorded(now_s), *(check for checks in asked for check in checks)]
+        return [
+            *self._check_recorded_expiries(now_s),
+            *(check for checks in results for check in checks),
+        ]
 
-    def _recorded(self, now_s: float) -> Iterator[Check]:
+    def _check_recorded_expiries(self, now_s: float) -> Iterator[Check]:
         authorities = authority_ends(self.view)
         for role, ends in authorities:
             # No renewal takes an authority beyond the end of the root.
             advice = REPLACE_ROOT if ("root", ends) in authorities else OVERDUE
             yield expiry_check(f"{role} authority", ends, now_s, AUTHORITY_SOON_S, advice)
         operators = [s.record for s in self.view.operators.values() if s.record.removed_at is None]
-        admins = [one for one in operators if one.role is OperatorRole.ADMIN]
-        if not any(one.not_after > now_s for one in admins):
+        admins = [operator for operator in operators if operator.role is OperatorRole.ADMIN]
+        if not any(admin.not_after > now_s for admin in admins):
             yield Check(
                 "operators",
                 Strength.WEAK,
                 "no admin's certificate is valid; run `strongroom operator renew NAME` here",
             )
         nodes = [s.record for s in self.view.nodes.values() if s.record.revoked_at is None]
-        expired = [one.name for one in nodes if one.not_after <= now_s]
+        expired = [node.name for node in nodes if node.not_after <= now_s]
         if expired:
             yield Check(
                 "nodes",
@@ -90,13 +92,13 @@ class MemberChecks:
                 "see docs/how-to/nodes.md#expired-certificates",
             )
 
-    def _ask(self, manager: ManagerRecord, context: ssl.SSLContext) -> list[Check]:
+    def _check_manager(self, manager: ManagerRecord, context: ssl.SSLContext) -> list[Check]:
         """Check the certificate and the clock of one manager. Blocking."""
         name = f"manager {manager.name}"
         try:
             ends = self._certificate_end(manager, context)
             before_s = self.clock.now_s()
-            answer = request(
+            response = request(
                 [manager.join_address], "GET", "/healthz", context=context,
                 trust_domain=self.trust_domain, timeout_s=ASK_S, monotonic_s=self.clock.monotonic_s,
             )  # fmt: skip
@@ -108,7 +110,7 @@ class MemberChecks:
             return [Check(name, Strength.INSECURE, f"does not answer: {why}")]
         certificate = expiry_check(f"{name} certificate", ends, after_s, SOON_S)
         skew_s = self.clock.skew_s()  # the machines' clocks are compared
-        clock = clock_check(f"{name} clock", answer.headers, before_s + skew_s, after_s + skew_s)
+        clock = clock_check(f"{name} clock", response.headers, before_s + skew_s, after_s + skew_s)
         return [certificate, clock]
 
     def _certificate_end(self, manager: ManagerRecord, context: ssl.SSLContext) -> datetime:
@@ -145,9 +147,9 @@ def expiry_check(
 
 
 def clock_check(name: str, headers: Mapping[str, str], before_s: float, after_s: float) -> Check:
-    """Check another manager's clock by the Date header of its answer.
+    """Check another manager's clock by the Date header of its response.
 
-    `before_s`, `after_s`: this manager's time before the request and after the answer.
+    `before_s`, `after_s`: this manager's time before the request and after the response.
     """
     try:
         remote_s = parsedate_to_datetime(headers["date"]).timestamp()

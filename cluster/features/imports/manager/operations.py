@@ -1,4 +1,4 @@
-"""What `secret import` and `compose adopt` ask of a manager. Source: ADR 0028."""
+"""The manager's operations for `secret import` and `compose adopt`. Source: ADR 0028."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -30,7 +30,10 @@ from strongroom.cluster.store.view import View
 
 _ALL_SECRETS: Final = Resource(Kind.SECRET.value)
 MAX_TARGETS: Final = 500
-"""Tasks in the rollouts of a request with several secrets; others wait while it is decided."""
+"""The limit on tasks in the rollouts that one request with several secrets starts.
+
+Other requests wait while such a request is processed.
+"""
 
 R = TypeVar("R", bound=PrimarySet)
 Merged = TypeVar("Merged", bound=Mapping[str, object])
@@ -46,7 +49,7 @@ class NewVersion(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Imports:
-    """Stores values with marks, and compares marks."""
+    """Stores imported values with their marks (keyed digests), and compares marks."""
 
     requests: Requests
     secrets: Secrets
@@ -58,13 +61,17 @@ class Imports:
 
         Raises the errors of `Secrets.create`.
         """
-        _check_names([one.name for one in secrets], api.CREATED_AT_ONCE)
-        resources = [one.resource for one in secrets]
+        _check_names([secret.name for secret in secrets], api.CREATED_AT_ONCE)
+        resources = [secret.resource for secret in secrets]
         self._check_each(context, Action.SECRET_CREATE, resources)
 
         def decide(view: View) -> Decision[api.SecretsImported]:
-            each = _together(self.secrets.decide_creation(view, context, one) for one in secrets)
-            return _merged(each, {"secrets": [one.response for one in each]})
+            decisions = _collect_for_one_transaction(
+                self.secrets.decide_creation(view, context, secret) for secret in secrets
+            )
+            return _merge_decisions(
+                decisions, {"secrets": [decision.response for decision in decisions]}
+            )
 
         return await self.requests.run_once(
             context, Action.SECRET_CREATE, lambda _view: resources, decide
@@ -77,30 +84,34 @@ class Imports:
 
         Raises the errors of `Secrets.rotate`.
         """
-        _check_names([one.name for one in versions], api.ROTATED_AT_ONCE)
-        for one in versions:
-            check_size(one.value)
+        _check_names([version.name for version in versions], api.ROTATED_AT_ONCE)
+        for version in versions:
+            check_size(version.value)
 
         def resources(view: View) -> list[Resource]:
-            return [SECRETS.resource(view, one.name) for one in versions]
+            return [SECRETS.resource(view, version.name) for version in versions]
 
         self._check_each(context, Action.SECRET_ROTATE, resources(self.requests.store.view))
 
         def decide(view: View) -> Decision[api.VersionsImported]:
-            each = _together(
-                self.secrets.decide_rotation(view, context, one.name, one.value, mark=one.mark)
-                for one in versions
+            decisions = _collect_for_one_transaction(
+                self.secrets.decide_rotation(
+                    view, context, version.name, version.value, mark=version.mark
+                )
+                for version in versions
             )
-            return _merged(each, {"secrets": [one.response for one in each]})
+            return _merge_decisions(
+                decisions, {"secrets": [decision.response for decision in decisions]}
+            )
 
         return await self.requests.run_once(context, Action.SECRET_ROTATE, resources, decide)
 
     async def compare(
         self, context: RequestContext, marks: Sequence[tuple[str, ValueMark]]
     ) -> Result[api.MarksCompared]:
-        """Compare marks, by the secret's name, with those of primary versions.
+        """Compare each mark with the mark of the named secret's primary version.
 
-        The response leaves out secrets of others, as it does those that do not exist.
+        The response omits other people's secrets, just as it omits secrets that do not exist.
         """
         principal = context.principal
         self.requests.check(principal, Action.SECRET_COMPARE, _ALL_SECRETS)
@@ -145,7 +156,7 @@ class Imports:
         require_format(self.requests.store.view, FORMAT_3, "a value with a mark")
 
 
-def _together(decisions: Iterable[Decision[R]]) -> list[Decision[R]]:
+def _collect_for_one_transaction(decisions: Iterable[Decision[R]]) -> list[Decision[R]]:
     """Return the decisions, or raise Conflict if they cannot share a transaction."""
     taken: list[Decision[R]] = []
     changed: set[tuple[Kind, str]] = set()
@@ -158,16 +169,20 @@ def _together(decisions: Iterable[Decision[R]]) -> list[Decision[R]]:
         if targets > MAX_TARGETS or own & changed:
             raise Conflict("these secrets do not fit into one transaction; send each by itself")
         created = (step.record for step in steps if isinstance(step, Create))
-        targets += sum(len(one.targets) for one in created if isinstance(one, RolloutRecord))
+        targets += sum(
+            len(record.targets) for record in created if isinstance(record, RolloutRecord)
+        )
         changed |= own
         taken.append(decision)
     return taken
 
 
-def _merged(each: Sequence[Decision[PrimarySet]], response: Merged) -> Decision[Merged]:
-    steps = [step for one in each for step in one.steps]
-    first, *further = (one.detail for one in each)
-    return Decision(steps, response, each[0].status, detail=first, further_details=further)
+def _merge_decisions(
+    decisions: Sequence[Decision[PrimarySet]], response: Merged
+) -> Decision[Merged]:
+    steps = [step for decision in decisions for step in decision.steps]
+    first, *further = (decision.detail for decision in decisions)
+    return Decision(steps, response, decisions[0].status, detail=first, further_details=further)
 
 
 def _check_names(names: Sequence[str], limit: int) -> None:

@@ -20,13 +20,13 @@ def routes(edge: Edge, imports: Imports) -> Router:
     ) -> Result[api.SecretsImported]:
         secrets = [
             NewSecret.checked(
-                one.name,
-                labels_of(one.labels),
-                SecretBytes(one.value),
-                confine=one.confine,
-                mark=checked_mark(one.mark),
+                secret.name,
+                labels_of(secret.labels),
+                SecretBytes(secret.value),
+                confine=secret.confine,
+                mark=checked_mark(secret.mark),
             )
-            for one in body.secrets
+            for secret in body.secrets
         ]
         return await imports.create(context, secrets)
 
@@ -35,8 +35,8 @@ def routes(edge: Edge, imports: Imports) -> Router:
         context: RequestContext, *, body: api.MarkedValues
     ) -> Result[api.VersionsImported]:
         versions = [
-            NewVersion(one.name, SecretBytes(one.value), checked_mark(one.mark))
-            for one in body.secrets
+            NewVersion(secret.name, SecretBytes(secret.value), checked_mark(secret.mark))
+            for secret in body.secrets
         ]
         return await imports.rotate(context, versions)
 
@@ -44,7 +44,7 @@ def routes(edge: Edge, imports: Imports) -> Router:
     async def compare_marks(
         context: RequestContext, *, body: api.MarkedNames
     ) -> Result[api.MarksCompared]:
-        marks = [(one.name, checked_mark(one.mark)) for one in body.secrets]
+        marks = [(secret.name, checked_mark(secret.mark)) for secret in body.secrets]
         return await imports.compare(context, marks)
 
     return router

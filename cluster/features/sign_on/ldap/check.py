@@ -1,4 +1,4 @@
-"""The duty that compares the operators who signed on at a directory with their entries.
+"""Periodically compares the operators who signed on by LDAP with their directory entries.
 
     the directory shows                              the operator
     other groups                                     gets them, and the role that they give
@@ -42,7 +42,7 @@ from strongroom.cluster.store.view import View
 
 CHECK_S: Final = 60.0
 """The pause between two checks. A change of the settings or of a team ends it."""
-SETTLE_S: Final = 1.0
+DEBOUNCE_S: Final = 1.0
 PEOPLE_PER_CONNECTION: Final = 50
 MAX_DOUBTS: Final = 10
 _MAX_DETAIL: Final = 1_000
@@ -50,7 +50,7 @@ _MAX_DETAIL: Final = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What the directory says of one operator."""
+    """The result of looking up one operator in the directory."""
 
     entry: str = ""
     """The normalised DN; empty if nothing is known."""
@@ -58,11 +58,14 @@ class Verdict:
     why_ended: str = ""
     doubt: str = ""
     state_doubt: str = ""
-    """Why an end of the account would go unnoticed. Unlike `doubt`, it affects no login."""
+    """Why the check could not tell whether the account is disabled or expired.
+
+    Unlike `doubt`, this affects no login.
+    """
 
 
 async def judge(reader: Reader, operator: OperatorRecord) -> Verdict:
-    """Return what the directory says of an operator who signed on there. Raises ServerFailed."""
+    """Look up an operator's account state and groups in the directory. Raises ServerFailed."""
     if operator.person is None or operator.claim is None:
         return Verdict()
     account, last_seen = (
@@ -93,7 +96,7 @@ def apply_verdict(
     verdict: Verdict,
     spellings: Mapping[str, str | None],
 ) -> OperatorRecord:
-    """Return an operator with the rights that a verdict leaves them."""
+    """Return the operator's record, updated with the result of the directory lookup."""
     if not verdict.entry or operator.claim is None:
         return operator
     why_ended = verdict.why_ended
@@ -134,13 +137,13 @@ class DirectoryDuty:
             await store.update(partial(self._write_result, sign_on, failure, doubts))
         while list_expired(store.view, self._holder.clock.now_s()):
             await store.update(self._write_sweep)
-        return reconcile_loop.Pause(CHECK_S, SETTLE_S)
+        return reconcile_loop.Pause(CHECK_S, DEBOUNCE_S)
 
     async def _check_everybody(self, sign_on: SignOnRecord, servers: Servers) -> tuple[str, ...]:
-        """Apply the verdicts, and return the doubts."""
+        """Check and update every operator, and return warnings about unclear results."""
         store = self._holder.store
         people = list_signed_on(store.view)
-        people.sort(key=lambda one: -one.not_after)  # valid certificates first
+        people.sort(key=lambda operator: -operator.not_after)  # valid certificates first
         doubted: dict[str, list[str]] = {}
         # Also without people, so that `status` reports a directory that nobody can sign on at.
         for start in range(0, max(len(people), 1), PEOPLE_PER_CONNECTION):
@@ -211,7 +214,10 @@ class DirectoryDuty:
 
 
 class _DirectoryFailed(Exception):  # noqa: N818  # as the errors of the cluster
-    """The directory is unavailable; a store that is unavailable ends the duty instead."""
+    """The directory is unavailable.
+
+    This is distinct from the store's Unavailable error, which ends the duty.
+    """
 
 
 def list_signed_on(view: View) -> list[OperatorRecord]:

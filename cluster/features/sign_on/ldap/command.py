@@ -120,7 +120,7 @@ def _test(args: Namespace) -> int:
     if args.format == "json" or args.quiet:
         print_object(args, person, name=person["operator"])
     else:
-        fields = {key: one for key, one in person.items() if key not in {"groups", "refusal"}}
+        fields = {key: value for key, value in person.items() if key not in {"groups", "refusal"}}
         refusal = person["refusal"]
         condition = "if the directory agrees" if person.get("doubt") else "with the right password"
         login = f"refused: {refusal}" if refusal else f"allowed, {condition}"

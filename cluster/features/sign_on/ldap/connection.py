@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 CONNECT_S: Final = 4.0
 RESPONSE_S: Final = 5.0
 RESPONSE_BYTES: Final = 1024 * 1024
-"""The limit of all messages that answer one request."""
+"""The maximum total size of the messages in the response to one request."""
 _SEQUENCE: Final = 0x30
 _LONG_FORM: Final = 0x80
 _MAX_LENGTH_BYTES: Final = 4
@@ -88,7 +88,7 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._arrived = asyncio.Event()
         self._why_closed = ""
-        self._has_answered_bind = False
+        self._has_bind_response = False
 
     @classmethod
     async def open(cls, server: Server, context: ssl.SSLContext) -> Self:
@@ -141,7 +141,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, _error: Exception | None) -> None:
         """Fail the request that waits."""
-        hint = "" if self._has_answered_bind else _NO_CLIENT_CERTIFICATE
+        hint = "" if self._has_bind_response else _NO_CLIENT_CERTIFICATE
         self._why_closed = self._why_closed or f"it closed the connection{hint}"
         self._arrived.set()
 
@@ -151,7 +151,7 @@ class Connection(asyncio.Protocol):
             return False  # servers take this for an anonymous bind, and report success
         self._decoder.session.bind_simple(name, password.reveal().decode())
         response = (await self._exchange())[-1]
-        self._has_answered_bind = True
+        self._has_bind_response = True
         if not isinstance(response, sansldap.BindResponse):
             raise searches.ServerFailed(_NOT_LDAP)
         code = response.result.result_code
@@ -168,9 +168,10 @@ class Connection(asyncio.Protocol):
         subtree: bool = True,
         limit: int = 0,
     ) -> list[searches.Entry]:
-        """Return the entries that meet each condition, up to a `limit`; none without `base`.
+        """Return the entries that meet all conditions, or nothing if `base` does not exist.
 
-        Raises SearchFailed if the server did not return them all, as at its size limit.
+        A positive `limit` caps their number. Raises SearchFailed if the server cuts the result
+        short, as at its own size limit.
         """
         self._decoder.session.search_request(
             escape_for_server(base),
@@ -183,7 +184,11 @@ class Connection(asyncio.Protocol):
         *found, done = await self._exchange()
         if not isinstance(done, sansldap.SearchResultDone):
             raise searches.ServerFailed(_NOT_LDAP)
-        entries = [_read_entry(one) for one in found if isinstance(one, sansldap.SearchResultEntry)]
+        entries = [
+            _read_entry(message)
+            for message in found
+            if isinstance(message, sansldap.SearchResultEntry)
+        ]
         code, codes = done.result.result_code, sansldap.LDAPResultCode
         is_enough = 0 < limit <= len(entries) and code == codes.SIZE_LIMIT_EXCEEDED
         if code and code != codes.NO_SUCH_OBJECT and not is_enough:
@@ -219,7 +224,7 @@ class Connection(asyncio.Protocol):
 
 
 def is_filter(text: str) -> bool:
-    """Return whether a text can be the condition of a search."""
+    """Return whether a text is a valid LDAP search filter."""
     try:
         sansldap.LDAPClient().search_request(filter=_make_filter(text))
     except (ValueError, LookupError, RecursionError):
@@ -242,7 +247,8 @@ def _make_test(match: searches.Match) -> sansldap.LDAPFilter:
 
 def _read_entry(message: sansldap.SearchResultEntry) -> searches.Entry:
     return searches.Entry(
-        message.object_name, {one.name.lower(): one.values for one in message.attributes}
+        message.object_name,
+        {attribute.name.lower(): attribute.values for attribute in message.attributes},
     )
 
 

@@ -6,7 +6,7 @@ from strongroom.cluster.features.sign_on.ldap.searches import ANY_ENTRY, Match
 
 
 async def fetch_by_login_name(reader: Reader, typed: str) -> tuple[str, list[Account]]:
-    """Return a typed name without the directory's own domain, and the people who have it."""
+    """Return the login name without the directory's domain, and the matching accounts."""
     found = await reader.fetch_by_name(typed)
     if found or reader.settings.preset != "ad" or not {"@", "\\"} & set(typed):
         return typed, found
@@ -24,7 +24,7 @@ async def fetch_by_login_name(reader: Reader, typed: str) -> tuple[str, list[Acc
 
 
 async def _remove_domain(reader: Reader, typed: str) -> str:
-    """Return the name alone; empty if its domain is not that of the base."""
+    """Return a login name without its domain, or "" if that is not the search base's."""
     if "\\" in typed:
         domain, _, name = typed.partition("\\")
     else:
@@ -35,7 +35,7 @@ async def _remove_domain(reader: Reader, typed: str) -> str:
 
 
 async def _resolve_netbios_name(reader: Reader, name: str) -> list[str]:
-    """Return the DNS name of the domain with this short name, which need not resemble it."""
+    """Look up the DNS name of a domain by its NetBIOS name, which may be quite different."""
     search = reader.connection.search
     roots = await search("", ANY_ENTRY, ["configurationNamingContext"], subtree=False)
     contexts = [dn for root in roots for dn in root.get_texts("configurationNamingContext")]
@@ -43,4 +43,6 @@ async def _resolve_netbios_name(reader: Reader, name: str) -> list[str]:
         return []
     condition = [Match("nETBIOSName", name.encode())]
     found = await search(f"CN=Partitions,{contexts[0]}", [condition], ["nCName"])
-    return [domain_of(normalise_dn(dn) or "") for one in found for dn in one.get_texts("nCName")]
+    return [
+        domain_of(normalise_dn(dn) or "") for entry in found for dn in entry.get_texts("nCName")
+    ]

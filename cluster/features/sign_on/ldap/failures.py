@@ -66,9 +66,10 @@ def count_attempt(view: View, limits: Mapping[str, int], now_s: float) -> Write:
 
 
 def count_success(view: View, address: str, entry: str, counted_at_s: float) -> Write | None:
-    """Return the write that clears an entry's failures, and of an address only this login.
+    """Return the write that updates the failure counts after a successful login.
 
-    Otherwise a caller with one account could guess the passwords of others without end.
+    It clears all failures of the entry, but removes only this attempt from the address's count.
+    Otherwise a caller with one account could guess other people's passwords without limit.
     """
     steps: list[Step] = []
     if (stored := view.failed_logins.get(entry)) is not None:
@@ -82,7 +83,7 @@ def count_success(view: View, address: str, entry: str, counted_at_s: float) -> 
 
 
 def list_expired(view: View, now_s: float) -> list[Step]:
-    """Return the removals of records that limit nothing any more, as many as fit into a write."""
+    """Return steps that delete expired failure counts, as many as fit into one write."""
     expired = (s for s in view.failed_logins.intact() if not _get_recent(view, s.record.id, now_s))
     return [Remove(stored) for stored in islice(expired, _SWEPT_PER_WRITE)]
 

@@ -16,13 +16,16 @@ from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.view import View
 
 UNREAD: Final = "people whom the settings miss: "
-"""Starts a stored doubt that is a warning about the settings. Those have no field of their own, so
-that `status` has them before an upgrade is finished."""
+"""The prefix that marks an item of `Directory.doubts` as a warning about the settings.
+
+These warnings have no field of their own, so that `status` shows them even before an upgrade is
+finished.
+"""
 _MAX_NAMED: Final = 10
 
 
 def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield what the periodic check could not do, whose access it ended, and unusable groups."""
+    """Yield findings on failed or unclear checks, ended access, and unusable groups."""
     stored = view.sign_on.get(SIGN_ON_ID)
     directory = stored.record.directory if stored else None
     if not (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
@@ -36,7 +39,7 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
             f"{directory.failure}, so leavers retain their access until their certificates expire",
             step="`strongroom operator rm NAME` ends it at once",
         )
-    for doubt in (one for one in directory.doubts if not one.startswith(UNREAD)):
+    for doubt in (text for text in directory.doubts if not text.startswith(UNREAD)):
         yield weak(
             Code.DIRECTORY_UNCLEAR,
             f"the directory does not show whether access should end for {doubt}",
@@ -44,7 +47,7 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
             "`strongroom operator rm NAME`",
         )
     yield from _report_leavers(view)
-    for warning in (one for one in directory.doubts if one.startswith(UNREAD)):
+    for warning in (text for text in directory.doubts if text.startswith(UNREAD)):
         yield weak(Code.DIRECTORY_UNCLEAR, warning.removeprefix(UNREAD))
     if names := sorted(name for name, dn in collect_spellings(view).items() if dn is None):
         yield weak(
@@ -55,9 +58,17 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _report_leavers(view: View) -> Iterator[Finding]:
-    """What leavers made outlasts the directory, so this does not depend on the settings."""
-    operators = (one.record for one in view.operators.intact() if one.record.removed_at is None)
-    if ended := sorted(one.id for one in operators if one.claim and one.claim.why_ended):
+    """Yield a finding that names the operators whose access the directory has ended.
+
+    It applies even after the directory is disconnected, because objects that they created may still
+    give access.
+    """
+    operators = (
+        stored.record for stored in view.operators.intact() if stored.record.removed_at is None
+    )
+    if ended := sorted(
+        operator.id for operator in operators if operator.claim and operator.claim.why_ended
+    ):
         yield weak(
             Code.DIRECTORY_ENDED_ACCESS,
             f"the directory ended the access of {list_some(ended)}",

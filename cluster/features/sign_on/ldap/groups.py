@@ -19,5 +19,5 @@ def collect_spellings(view: View) -> dict[str, str | None]:
 
 
 def add_spellings(groups: Collection[str], spellings: Mapping[str, str | None]) -> tuple[str, ...]:
-    """Return normalised groups as an operator's record has them."""
+    """Return the normalised groups together with every spelling that a team uses for them."""
     return tuple(sorted({*groups, *(name for name, dn in spellings.items() if dn in groups)}))

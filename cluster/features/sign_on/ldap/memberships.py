@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from strongroom.cluster.features.sign_on.ldap.connection import Connection
 
 MAX_DEPTH: Final = 10
-"""Levels of groups that count, with the person's own groups as the first."""
+"""The maximum nesting depth of groups. A person's direct groups are level 1."""
 MAX_GROUPS: Final = 1_000
 POSIX_GROUP: Final = Match("objectClass", b"posixGroup")
 RID_BYTES: Final = 4
-"""A security identifier is its domain's, followed by a relative id (RID) in little-endian order."""
+"""The size of the little-endian relative id (RID) that ends a security identifier."""
 _MEMBERS_PER_SEARCH: Final = 50
 
 _Search = tuple[Condition, ...]
@@ -35,7 +35,7 @@ class Memberships:
         self._found: dict[_Search, list[Entry]] = {}
 
     async def fetch(self, entry: Entry, known: Iterable[str] = ()) -> frozenset[str]:
-        """Return the normalised DNs of an entry's groups, of `known`, and of the groups above."""
+        """Return the normalised DNs of an entry's groups, `known`, and all their parents."""
         searches = self._plan_by_dn([entry.dn])
         if self._settings.full_schema:
             searches += [*_plan_by_primary_group(entry), *await self._plan_by_uid(entry)]
@@ -44,7 +44,7 @@ class Memberships:
     async def fetch_above(
         self, known: Iterable[str], first: Sequence[_Search] = ()
     ) -> frozenset[str]:
-        """Return `known`, the groups that the `first` searches find, and the groups above them."""
+        """Return `known`, the groups that the `first` searches find, and all their parents."""
         is_full, groups = self._settings.full_schema, set(known)
         searches = [*first, *self._plan_by_dn(groups)]
         for _ in range(MAX_DEPTH):
@@ -78,7 +78,10 @@ class Memberships:
         return [(matches[start : start + size],) for start in range(0, len(matches), size)]
 
     async def _plan_by_uid(self, entry: Entry) -> list[_Search]:
-        """A `uid` that two people have does not say which of them a group lists."""
+        """Return the searches for groups that list this person by `uid`.
+
+        A `uid` that two people share is skipped, because it is unclear whom a group means.
+        """
         searches: list[_Search] = []
         for uid in entry.get_values("uid"):
             conditions = [*choose_people(self._settings), [Match("uid", uid)]]
@@ -88,7 +91,10 @@ class Memberships:
 
 
 def _list_spellings(dn: str) -> set[str]:
-    """389 compares an `=` in a member's name as it was written: escaped or not."""
+    """Return the spellings of a DN with and without escaped `=` signs.
+
+    389 Directory Server compares an `=` in a member's name exactly as it was written.
+    """
     normal = normalise_dn(dn) or dn
     escaped = escape_for_server(normal)
     return {dn} if escaped == normal else {dn, normal, escaped}

@@ -93,7 +93,10 @@ def _normalise_value(escaped: str) -> str | None:
     except UnicodeError:
         return None
     ends = {0, len(value) - 1}
-    return "".join(_normalise_character(one, at in ends) for at, one in enumerate(value)) or None
+    return (
+        "".join(_normalise_character(character, at in ends) for at, character in enumerate(value))
+        or None
+    )
 
 
 def _unescape(escape: re.Match[bytes]) -> bytes:

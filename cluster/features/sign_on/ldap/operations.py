@@ -46,9 +46,9 @@ from strongroom.cluster.store.view import Stored
 log = structlog.get_logger(__name__)
 
 CALLS_AT_ONCE: Final = 8
-"""Logins that one manager has at the directory at a time; others wait."""
+"""The maximum number of concurrent directory calls for logins on one manager."""
 DEADLINE_S: Final = 25.0
-"""For all calls of one request, so that the client still waits for the response."""
+"""The total time for one request's directory calls. It is below the client's timeout."""
 MAX_NAME: Final = 256
 MAX_PASSWORD_BYTES: Final = 1024
 _REQUEST_TAKEN_S: Final = 600.0
@@ -62,7 +62,7 @@ T = TypeVar("T")
 
 
 class DirectorySignOn:
-    """The connection to the directory, and the operators who sign on there."""
+    """Configures the LDAP directory, and handles password logins against it."""
 
     def __init__(self, requests: Requests, issuer: Issuer, sign_on: SignOn) -> None:
         self._requests = requests
@@ -96,7 +96,10 @@ class DirectorySignOn:
         return await self._sign_on.store(context, record, changes + problems, dry_run=body.dry_run)
 
     async def review_group(self, principal: Principal, group: str) -> api.DirectoryGroup:
-        """Return why a team's group would miss its members. Raises NotFound without a directory."""
+        """Return warnings if a directory group, used in a team, would not match its members.
+
+        Raises NotFound if no directory is connected.
+        """
         self._requests.check(principal, Action.SIGN_ON_TEST, _RESOURCE)
         _, servers = self._get_servers()
         if (dn := normalise_dn(group)) is None:
@@ -111,7 +114,10 @@ class DirectorySignOn:
         return {"warnings": [problem.message for problem in problems]}
 
     async def test(self, principal: Principal, user: str) -> api.DirectoryPerson:
-        """Return what a login would give a person. Raises NotFound, Conflict, Unavailable."""
+        """Return the operator, role and teams that a person would get by logging in.
+
+        Raises NotFound, Conflict or Unavailable.
+        """
         self._requests.check(principal, Action.SIGN_ON_TEST, _RESOURCE)
         _check_name(user)
         sign_on, servers = self._get_servers()
@@ -144,7 +150,7 @@ class DirectorySignOn:
         async with _deadline():
             url, account, state, groups = await servers.read(self._requests.clock.now_s(), look_up)
         who = self._identify(account, groups, b"")
-        operator, refusal = self._predict(sign_on.record, servers, account, who)
+        operator, refusal = self._predict_login(sign_on.record, servers, account, who)
         role = admission.choose_role(sign_on.record, who.groups)
         record = OperatorRecord(id=operator or "", role=role, created_at=0.0, groups=who.groups)
         person: api.DirectoryPerson = {
@@ -161,7 +167,7 @@ class DirectorySignOn:
             person["doubt"] = state.doubt
         return person
 
-    def _predict(
+    def _predict_login(
         self, sign_on: SignOnRecord, servers: Servers, account: Account, who: SignedOn
     ) -> tuple[str | None, str]:
         """Return a person's operator, and why the cluster would refuse their login."""

@@ -17,7 +17,7 @@ class Preset(NamedTuple):
     has_binary_id: bool
     member_attributes: tuple[str, ...]
     person_keys: tuple[str, ...]
-    """With `group_keys`, the attributes that give a membership without a DN."""
+    """A person's attributes that match `group_keys` to give a membership without a DN."""
     group_keys: tuple[str, ...]
 
 
@@ -46,7 +46,7 @@ _PERSON_CLASSES: Final = (b"person", b"posixAccount", b"nsPerson")
 
 
 def choose_people(settings: Directory) -> list[Condition]:
-    """Return the conditions that the entries of people meet."""
+    """Return the search conditions that select people's entries."""
     if settings.person_filter:
         return [settings.person_filter]
     if settings.full_schema and settings.preset == "openldap":

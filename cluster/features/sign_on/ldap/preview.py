@@ -34,7 +34,10 @@ async def preview_changes(
     now_s: float,
 ) -> list[str]:
     """Return a warning for each kind of change, with the operators who have it."""
-    verdicts = {one.id: Verdict(doubt="the directory did not respond in time") for one in operators}
+    verdicts = {
+        operator.id: Verdict(doubt="the directory did not respond in time")
+        for operator in operators
+    }
 
     async def judge_all(reader: Reader) -> None:
         for operator in operators:

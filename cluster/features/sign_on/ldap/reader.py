@@ -2,7 +2,7 @@
 
 All searches run as the reader, an account of the cluster. People are looked up singly and groups
 level by level, so no search needs paging, `memberOf` or Active Directory's chain rule: OpenLDAP
-limits paged searches too, and answers the other two with nothing.
+limits paged searches too, and returns nothing for the other two.
 
 Source: docs/how-to/sign-on.md#connect-ldap-or-active-directory.
 """
@@ -38,10 +38,10 @@ class Account:
 
     entry: searches.Entry
     dn: str
-    """As the server wrote it."""
+    """The distinguished name, spelled as the server returned it."""
     normal_dn: str
     subject: str
-    """From the entry's id, which stays when it is renamed or moved."""
+    """The person's stable identifier, which survives a rename or move of the entry."""
     name: str
     """The entry's own value of the name attribute; empty if the reader sees none."""
     why_disabled: str
@@ -73,11 +73,11 @@ class Reader:
 
     @cached_property
     def full(self) -> "Reader":
-        """The reader that `--full-schema` would give."""
+        """A reader on the same connection, with `--full-schema` enabled."""
         return self.vary(full_schema=True)
 
     async def fetch_by_name(self, name: str) -> list[Account]:
-        """Return the people whom the server takes this name for, or who share that person's id."""
+        """Return the accounts that match a login name, or that share the matched person's id."""
         found = await self.fetch_accounts(
             [searches.Match(self.settings.name_attribute, name.encode())]
         )
@@ -94,7 +94,10 @@ class Reader:
         return found[0] if len(found) == 1 else None
 
     async def _add_twins(self, found: list[Account]) -> list[Account]:
-        """Add another entry with a person's id, even outside the filter: it may be an operator."""
+        """Add any second entry that has the found person's id, so that duplicates are noticed.
+
+        The person filter is ignored, because an excluded entry may still belong to an operator.
+        """
         if not self.settings.id_attribute or len(found) != 1:
             return found
         same_id = [
@@ -148,7 +151,7 @@ class Reader:
         )
 
     async def fetch_groups(self, account: Account, known: Iterable[str] = ()) -> frozenset[str]:
-        """Return the normalised DNs of a person's groups, of `known`, and of the groups above."""
+        """Return the normalised DNs of a person's groups, `known`, and all their parents."""
         return await self._memberships.fetch(account.entry, known)
 
     async def fetch_entry(self, dn: str, attributes: Sequence[str] = ()) -> searches.Entry | None:
@@ -177,7 +180,10 @@ class Reader:
     # still sees others of the same kind, or sees that the unit is empty.
 
     async def proves_person_gone(self, dn: str, groups: Collection[str]) -> bool:
-        """Return whether a person who is not found has left; last seen at `dn`, in `groups`."""
+        """Return whether a missing person is really gone, and not just hidden from the reader.
+
+        `dn` and `groups` are the person's last known entry and groups.
+        """
         unit = names.parent_of(dn)
         if not names.is_within(dn, self.settings.base):
             unit = self.settings.base  # an admin has set another base since
@@ -207,7 +213,7 @@ class Reader:
         return True
 
     async def proves_group_left(self, group: str) -> bool:
-        """Return whether the reader would have found a membership of this group."""
+        """Return whether a missing membership has really ended, and is not just hidden."""
         base = self.settings.group_base
         any_group = [*self._with_members, POSIX_GROUP]
         if not names.is_within(group, base):
@@ -223,7 +229,10 @@ class Reader:
         return await self._sees_any(unit, any_group) or await self._is_empty(unit)
 
     async def _may_search(self, dn: str, attribute: str) -> bool:
-        """Without the right, neither a match nor its negation holds (RFC 4511 §4.5.1.7)."""
+        """Return whether the reader may search an attribute of an entry.
+
+        Without that right, neither a filter nor its negation matches (RFC 4511 §4.5.1.7).
+        """
         return await self.sees(dn, f"(|({attribute}=*)(!({attribute}=*)))")
 
     async def _is_empty(self, unit: str) -> bool:
@@ -245,13 +254,16 @@ class Servers:
 
     @classmethod
     def of(cls, directory: Directory, authorities: str, cached: "Servers | None") -> "Servers":
-        """Return `cached` if it is for these settings, because it knows which server works."""
+        """Return the servers for these settings, reusing `cached` if the settings are equal.
+
+        The cached object remembers which server worked last.
+        """
         if cached and (cached.settings, cached.authorities) == (directory.settings, authorities):
             return cached
         return cls(directory.settings, authorities)
 
     async def read(self, now_s: float, work: Callable[[Reader], Awaitable[T]]) -> T:
-        """Return what `work` reads from the first server that serves it. Raises Unavailable."""
+        """Run `work` on each server in turn until it succeeds. Raises Unavailable."""
         failures = []
         for server in tuple(self._servers):
             try:

@@ -1,4 +1,4 @@
-"""Finds groups that count for nobody, and the people and memberships that `--full-schema` adds."""
+"""Checks LDAP settings for groups that match nobody, and for a missing `--full-schema`."""
 
 import asyncio
 import shlex
@@ -29,10 +29,10 @@ class Problem(NamedTuple):
 
     message: str
     locks_members_out: bool = False
-    """The group has members, and the settings read none of them."""
+    """Whether the group has members, but these settings find none of them."""
 
 
-_Question = Callable[[Reader], Awaitable[Problem | None]]
+_Check = Callable[[Reader], Awaitable[Problem | None]]
 
 
 def list_access_groups(sign_on: SignOnRecord) -> list[str]:
@@ -43,7 +43,7 @@ def list_access_groups(sign_on: SignOnRecord) -> list[str]:
 async def review_groups(servers: Servers, groups: Iterable[str], now_s: float) -> list[Problem]:
     """Return the problems of groups, which are normalised DNs. Raises Unavailable."""
     problems: list[Problem] = []
-    await _ask(servers, [partial(_review_group, group) for group in groups], now_s, problems)
+    await _run_checks(servers, [partial(_review_group, group) for group in groups], now_s, problems)
     return problems
 
 
@@ -54,29 +54,34 @@ async def review_settings(
     operators: Iterable[OperatorRecord],
     now_s: float,
 ) -> list[str]:
-    """Return the warnings about the settings and the teams' groups that are found in time."""
+    """Return the warnings about the settings and teams' groups found within `REVIEW_S`."""
     team_groups = sorted(filter(None, collect_spellings(view).values()))
     groups = dict.fromkeys([*list_access_groups(sign_on), *team_groups])
-    questions: list[_Question] = [partial(_review_group, group) for group in groups]
+    checks: list[_Check] = [partial(_review_group, group) for group in groups]
     if not servers.settings.full_schema:
-        questions.insert(0, _review_people)
+        checks.insert(0, _review_people)
         # The sample of a large group can miss these people.
-        subjects = sorted(one.person.subject for one in operators if one.person and groups)
-        questions += [partial(_review_person, subject, groups) for subject in subjects]
+        subjects = sorted(
+            operator.person.subject for operator in operators if operator.person and groups
+        )
+        checks += [partial(_review_person, subject, groups) for subject in subjects]
     problems: list[Problem] = []
     with suppress(TimeoutError, Unavailable):  # the callers report a directory that fails
         async with asyncio.timeout(REVIEW_S):
-            await _ask(servers, questions, now_s, problems)
+            await _run_checks(servers, checks, now_s, problems)
     return list(dict.fromkeys(problem.message for problem in problems))[:MAX_WARNINGS]
 
 
-async def _ask(
-    servers: Servers, questions: Iterable[_Question], now_s: float, problems: list[Problem]
+async def _run_checks(
+    servers: Servers, checks: Iterable[_Check], now_s: float, problems: list[Problem]
 ) -> None:
-    """Append to `problems`. A question that exceeds a limit stays open, and proves nothing."""
-    waiting = deque(questions)
+    """Run the checks and append their results to `problems`.
 
-    async def ask_waiting(reader: Reader) -> None:
+    A check that exceeds a search limit is skipped.
+    """
+    waiting = deque(checks)
+
+    async def run_waiting(reader: Reader) -> None:
         while waiting:
             try:
                 if problem := await waiting.popleft()(reader):
@@ -87,7 +92,7 @@ async def _ask(
                 return  # a very large group; the others need a new connection
 
     while waiting:
-        await servers.read(now_s, ask_waiting)
+        await servers.read(now_s, run_waiting)
 
 
 async def _review_group(group: str, reader: Reader) -> Problem | None:

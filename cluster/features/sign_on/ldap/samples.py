@@ -17,14 +17,14 @@ SAMPLE_SIZE: Final = 20
 
 @dataclass(slots=True)
 class Sample:
-    """People whom a group or its nested groups name."""
+    """Some members of a group, including members of its nested groups."""
 
     people: list[Account] = field(default_factory=list)
     is_complete: bool = True
 
 
 async def fetch_sample(reader: Reader, group: str) -> Sample:
-    """Return people whom a group names in the forms that the reader reads. Raises ServerFailed."""
+    """Return some members of a group, as found with these settings. Raises ServerFailed."""
     settings, preset, sample = reader.settings, PRESETS[reader.settings.preset], Sample()
     attributes = (*preset.member_attributes, *(preset.group_keys if settings.full_schema else ()))
     queue = [group]
@@ -48,7 +48,10 @@ async def fetch_sample(reader: Reader, group: str) -> Sample:
 
 
 async def _add_members(reader: Reader, group: Entry, sample: Sample) -> list[str]:
-    """Add the members by `uid` and by primary group, and return the first DNs of the others."""
+    """Add a group's members by `uid` and by primary group to the sample.
+
+    Returns up to `SAMPLE_SIZE` further members, which the group lists by DN.
+    """
     matches = [Match("gidNumber", number) for number in group.get_values("gidNumber")]
     rids = (int.from_bytes(sid[-RID_BYTES:], "little") for sid in group.get_values("objectSid"))
     matches += [Match("primaryGroupID", str(rid).encode()) for rid in rids]

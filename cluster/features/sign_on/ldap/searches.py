@@ -1,4 +1,4 @@
-"""What a search in a directory takes and returns, and how it fails."""
+"""The conditions, results and errors of directory searches."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -22,12 +22,15 @@ class Match(NamedTuple):
 
     attribute: str
     value: bytes | None = None
-    """None: any value."""
+    """The value to match, or None to match any value."""
     is_negated: bool = False
 
 
 Condition: TypeAlias = Sequence[Match] | str
-"""Matches of which one has to hold, or a filter (RFC 4515), which must not contain a typed name."""
+"""A search condition: a list of alternative matches, or a filter string (RFC 4515).
+
+A filter string must never contain a name that a user typed.
+"""
 ANY_ENTRY: Final = ((Match("objectClass"),),)
 
 
@@ -37,7 +40,7 @@ class Entry:
 
     dn: str
     attributes: Mapping[str, Sequence[bytes]]
-    """By name in lower case."""
+    """The attribute values, by lower-case attribute name."""
 
     def get_values(self, attribute: str) -> Sequence[bytes]:
         """Return the values of an attribute; none if it is absent or hidden."""

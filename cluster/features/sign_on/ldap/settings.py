@@ -21,8 +21,11 @@ from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 from strongroom.cluster.store.records.directory import Directory
 
 ISSUER: Final = "ldap"
-"""The issuer of all people in a directory. Their subjects come from ids, so that a change of
-servers leaves each person their operator."""
+"""The issuer recorded for everybody who signs on at a directory.
+
+It names no server, and subjects come from entry ids, so people retain their operators when the
+servers change.
+"""
 MAX_SERVERS: Final = 4
 MAX_REQUIRED_GROUPS: Final = 32
 MAX_FILTER: Final = 1024
@@ -65,7 +68,9 @@ def make_record(draft: DirectoryDraft) -> tuple[SignOnRecord, Directory]:
         name_claim=name_attribute,
         groups_claim="",
         admin_group=draft.admin_group and _read_dn(draft.admin_group, "--admin-group"),
-        required_groups=tuple(_read_dn(one, "--require-group") for one in draft.required_groups),
+        required_groups=tuple(
+            _read_dn(group, "--require-group") for group in draft.required_groups
+        ),
         ttl_s=draft.ttl_s,
         authorities=check_authorities(draft.authorities),
         directory=directory,
@@ -134,7 +139,7 @@ async def _verify_entries(sign_on: SignOnRecord, reader: Reader) -> None:
 
 
 async def _advise_on_people(reader: Reader) -> str:
-    """Return the flags with which the reader would find people, if usual ones do."""
+    """Return advice on finding people, after trying the flags that commonly help."""
     by_389_id = reader.vary(id_attribute="nsUniqueId")
     for flags, other in (
         ("--full-schema", reader.full),

@@ -13,9 +13,9 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import pytest
 
-from strongroom.cluster.features.sign_on.client import Client, TokenAnswer, check_tokens
+from strongroom.cluster.features.sign_on.client import Client, TokenResponse, check_tokens
 from strongroom.cluster.features.sign_on.flows import by_browser, by_device_code
-from strongroom.cluster.features.sign_on.provider import ANSWER_BYTES, Web
+from strongroom.cluster.features.sign_on.provider import MAX_RESPONSE_BYTES, Web
 from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import (
     ClusterError,
@@ -41,15 +41,15 @@ def client_of(provider: SigningProvider) -> Client:
     return Client(web, web.find(provider.issuer), "strongroom", CLAIMS, "n" * 64)
 
 
-def tokens_by_browser(client: Client, open_page: Callable[[str], None]) -> TokenAnswer:
-    tokens = client.ask(by_browser(client, 0, Entropy(), open_page))
+def tokens_by_browser(client: Client, open_page: Callable[[str], None]) -> TokenResponse:
+    tokens = client.request_tokens(by_browser(client, 0, Entropy(), open_page))
     check_tokens(tokens)
     return tokens
 
 
-def tokens_by_device(client: Client, show: Callable[[str, str], None]) -> TokenAnswer:
+def tokens_by_device(client: Client, show: Callable[[str, str], None]) -> TokenResponse:
     def redeem(grant):
-        tokens = client.ask(grant)
+        tokens = client.request_tokens(grant)
         return tokens.error if tokens.is_unfinished else tokens
 
     tokens = by_device_code(client.start_device, redeem, Clock(), Entropy(), show)
@@ -72,10 +72,10 @@ def browser(**answer: str) -> Callable[[str], None]:
     """Return what opens the provider's page, and comes back with this answer."""
 
     def come_back(address: str) -> None:
-        asked = dict(parse_qsl(urlsplit(address).query))
-        port = urlsplit(asked["redirect_uri"]).port or 0
-        path = urlsplit(asked["redirect_uri"]).path
-        right = urlencode({"state": asked["state"], **answer})
+        build_parameters = dict(parse_qsl(urlsplit(address).query))
+        port = urlsplit(build_parameters["redirect_uri"]).port or 0
+        path = urlsplit(build_parameters["redirect_uri"]).path
+        right = urlencode({"state": build_parameters["state"], **answer})
         with socket.create_connection(("127.0.0.1", port)):  # in advance, and unused
             for strange in (f"{path}?code=x", f"{path}?code=x&state=x", f"/?{right}", "//["):
                 assert get(port, strange)[0] == 404
@@ -97,13 +97,17 @@ def test_a_code_is_worth_something_only_with_its_verifier(provider: SigningProvi
     provider.replies = [{"id_token": "a.b.c", "access_token": "unread"}]
     token = tokens_by_browser(client_of(provider), open_page)
     assert token.id_token == "a.b.c"
-    asked = dict(parse_qsl(urlsplit(opened[0]).query))
-    assert (asked["scope"], asked["nonce"]) == ("openid email", "n" * 64)
+    build_parameters = dict(parse_qsl(urlsplit(opened[0]).query))
+    assert (build_parameters["scope"], build_parameters["nonce"]) == ("openid email", "n" * 64)
     by_name = {"email": None, "groups": None, "email_verified": None}
-    assert json.loads(asked["claims"]) == {"id_token": by_name}
+    assert json.loads(build_parameters["claims"]) == {"id_token": by_name}
     ((path, sent),) = provider.forms
-    assert (path, sent["code"], sent["redirect_uri"]) == ("/token", "c0de", asked["redirect_uri"])
-    assert asked["code_challenge"] == challenge_of(sent["code_verifier"])
+    assert (path, sent["code"], sent["redirect_uri"]) == (
+        "/token",
+        "c0de",
+        build_parameters["redirect_uri"],
+    )
+    assert build_parameters["code_challenge"] == challenge_of(sent["code_verifier"])
     assert sent["code_verifier"] not in opened[0]
 
 
@@ -139,7 +143,7 @@ def test_refusals_say_what_to_do(
 
 
 def test_only_an_outage_advises_trying_again(provider: SigningProvider) -> None:
-    provider.answers["/large"] = (200, bytes(ANSWER_BYTES + 1))
+    provider.answers["/large"] = (200, bytes(MAX_RESPONSE_BYTES + 1))
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))
         for authorities, url, told in (
@@ -155,8 +159,8 @@ def test_only_an_outage_advises_trying_again(provider: SigningProvider) -> None:
 def test_given_scopes_replace_those_that_the_provider_lists(provider: SigningProvider) -> None:
     provider.described = {"scopes_supported": ["email", "groups"]}
     client = client_of(provider)
-    assert client.asked()["scope"] == "openid email groups"
-    assert replace(client, scopes=("roles", "openid")).asked()["scope"] == "openid roles"
+    assert client.build_parameters()["scope"] == "openid email groups"
+    assert replace(client, scopes=("roles", "openid")).build_parameters()["scope"] == "openid roles"
 
 
 def test_a_client_secret_is_sent_in_the_form_if_the_provider_takes_no_header(
@@ -165,7 +169,7 @@ def test_a_client_secret_is_sent_in_the_form_if_the_provider_takes_no_header(
     provider.described = {"token_endpoint_auth_methods_supported": ["client_secret_post"]}
     provider.replies = [{"error": "invalid_client", "error_description": "not c4n4ry%2B+7"}]
     client = replace(client_of(provider), secret=SecretText(b"c4n4ry+ 7"))
-    answer = client.ask({})
+    answer = client.request_tokens({})
     assert provider.forms == [("/token", {"client_id": "strongroom", "client_secret": "c4n4ry+ 7"})]
     assert "c4n4ry" not in answer.error_description + repr(client)
 

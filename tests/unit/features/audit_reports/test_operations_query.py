@@ -57,7 +57,7 @@ async def test_pages_lose_and_repeat_nothing(
 ) -> None:
     for number in range(7):
         await lab.secret(f"s{number}")
-    monkeypatch.setattr(module, "SCAN_LINKS", scan)
+    monkeypatch.setattr(module, "SCAN_RECORDS", scan)
     found = await read(audit, action="secret", limit=limit, newest=newest)
     expected = [f"secret/s{number}" for number in range(7)]
     assert [entry["resource"] for entry in found] == (expected[::-1] if newest else expected)

@@ -18,11 +18,11 @@ _BLOCKING_FLAGS: Final = {
 }
 _TICKS_PER_S: Final = 10_000_000
 _UNIX_EPOCH_S: Final = 11_644_473_600
-"""Active Directory counts time in ticks since 1601."""
+"""The seconds from 1601, where Active Directory's time begins, to the Unix epoch."""
 
 
 def why_ended(entry: Entry, now_s: float) -> str:
-    """Return why an account has ended; empty if it has not. Raises SearchFailed."""
+    """Return the reason if an account is disabled or expired, or "". Raises SearchFailed."""
     _require(entry, "userAccountControl")
     has_no_hours = any(not any(hours) for hours in entry.get_values("logonHours"))
     if read_number(entry, "userAccountControl") & _ACCOUNT_DISABLE or has_no_hours:
@@ -39,7 +39,7 @@ class ActiveDirectory:
         self._now_s = now_s
 
     async def fetch_why_ended(self, entry: Entry) -> str:
-        """Return nothing, because no policy ends an account."""
+        """Return "", because no Active Directory policy deactivates an account."""
         _require(entry, "accountExpires")
         return ""
 
@@ -64,6 +64,6 @@ class ActiveDirectory:
 
 
 def _require(entry: Entry, attribute: str) -> None:
-    """Raise SearchFailed without an attribute that every account has."""
+    """Raise SearchFailed if the entry lacks an attribute that every account has."""
     if not entry.get_values(attribute):
         raise SearchFailed(f"the reader cannot read {attribute}")

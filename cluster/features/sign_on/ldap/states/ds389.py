@@ -1,4 +1,4 @@
-"""What the account policies and password policies of 389 Directory Server make of an account."""
+"""Evaluates the account and password policies of 389 Directory Server."""
 
 from typing import Final
 

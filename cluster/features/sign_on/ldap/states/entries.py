@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Entries:
-    """Caches what it reads, for the lifetime of a connection."""
+    """Reads directory entries, and caches them for the lifetime of a connection."""
 
     def __init__(self, connection: "Connection") -> None:
         self.connection = connection
@@ -34,7 +34,7 @@ class Entries:
         return self._visible[key]
 
     async def fetch_root(self) -> Entry:
-        """Return what the server says about itself."""
+        """Return the root DSE, the entry in which the server describes itself."""
         return await self.fetch_visible("", ("vendorName", "namingContexts", "subschemaSubentry"))
 
     async def fetch(self, dn: str, attributes: Sequence[str]) -> Entry:

@@ -1,6 +1,6 @@
-"""The marks of an ended account in its own entry, on all servers but Active Directory. Pure.
+"""Detects a disabled or expired account by its attributes, except in Active Directory. Pure.
 
-They count whether or not the server enforces them: those of RFC 2307 are left to its clients.
+The attributes count even if the server does not enforce them: RFC 2307 leaves that to clients.
 """
 
 from typing import Final
@@ -23,7 +23,7 @@ _DAY_S: Final = 86_400
 
 
 def why_ended(entry: Entry, now_s: float) -> str:
-    """Return why an account has ended; empty if its entry does not say so."""
+    """Return the reason if the entry shows a disabled or invalid account, or ""."""
     # Wrong passwords set the present time; only an admin sets the time zero.
     is_locked_by_admin = read_time(entry, "pwdAccountLockedTime") <= 0
     if is_locked_by_admin or read_text(entry, "nsAccountLock").lower() == "true":

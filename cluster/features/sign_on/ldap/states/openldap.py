@@ -1,4 +1,4 @@
-"""What OpenLDAP's password policies make of an account (slapo-ppolicy)."""
+"""Evaluates OpenLDAP's password policies for an account (slapo-ppolicy)."""
 
 from collections.abc import Callable
 from typing import Final

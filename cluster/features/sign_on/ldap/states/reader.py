@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class AccountState(NamedTuple):
-    """Why an account cannot be used, or why that is not known; both empty if it can."""
+    """Why an account is unusable (`reason`), or why its state is unknown (`doubt`).
+
+    Both are empty for a usable account.
+    """
 
     reason: str = ""
     doubt: str = ""
@@ -35,7 +38,10 @@ class Policies(Protocol):
 
 
 class StateReader:
-    """Reads on one connection. Its methods take entries that were read with `attributes`."""
+    """Reads account states over one connection.
+
+    Entries passed to its methods must have been fetched with `self.attributes`.
+    """
 
     def __init__(self, connection: "Connection", settings: Directory, now_s: float) -> None:
         self._entries = Entries(connection)
@@ -78,7 +84,7 @@ class StateReader:
             return AccountState(doubt=end.doubt or str(error))
 
     async def _fetch_policies(self) -> Policies | None:
-        """Return None for a server of another make."""
+        """Detect the server product and return its policies, or None if it is unknown."""
         if self._policies is None:
             root = await self._entries.fetch_root()
             if read_text(root, "vendorName").startswith(("389", "Red Hat")):

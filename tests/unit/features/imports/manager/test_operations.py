@@ -134,9 +134,9 @@ async def test_two_decisions_that_remove_one_record_are_refused(lab):
     """The store would take them for a broken invariant."""
     await create(lab, new("db"))
     removal = Decision([Remove(lab.view.secret_by_name("db"))], {})
-    assert imports._together([removal]) == [removal]
+    assert imports._collect_for_one_transaction([removal]) == [removal]
     with pytest.raises(Conflict):
-        imports._together([removal, removal])
+        imports._collect_for_one_transaction([removal, removal])
 
 
 async def test_a_mark_ends_when_its_version_is_no_longer_primary(lab):

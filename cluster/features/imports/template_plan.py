@@ -1,7 +1,8 @@
-"""`secret import --templates`: which entries become templates, given what their service has.
+"""Decides which entries of `secret import --templates` are stored as templates.
 
-An entry that is a template stays one, also without the flag. A template takes the place of an
-earlier import's file under the rules for any other value: if it is the same, or with `--rotate`.
+An entry that the service already has as a template remains a template, even without the flag. A
+template replaces the file of an earlier import by the same rule as any other value: only if the
+content is the same, or with `--rotate`.
 """
 
 from collections.abc import Mapping
@@ -21,18 +22,18 @@ from strongroom.cluster.protocol.entry_parts import is_part_of
 
 
 @dataclass(slots=True)
-class Linked:
-    """The entries of an import, by the way that they are stored."""
+class TemplatePlan:
+    """The entries of an import, divided into secrets, templates and unchanged files."""
 
     secrets: dict[str, Entry] = field(default_factory=dict)
-    """By name, with the parts of the templates."""
+    """The entries to store as secrets, including the parts of templates, by secret name."""
     templates: list[Template] = field(default_factory=list)
     left: dict[str, Entry] = field(default_factory=dict)
-    """Those whose file stays as it is, by the file's source."""
+    """The entries whose existing file is not replaced, by that file's secret or config."""
 
 
 @dataclass(frozen=True, slots=True)
-class Linker:
+class TemplatePlanner:
     """Plans the templates of one service."""
 
     connection: Connection
@@ -40,55 +41,57 @@ class Linker:
     values: MarkedValues
     replacements: Replacements
 
-    def link(self, named: Mapping[str, Entry], *, adds_templates: bool) -> Linked:
+    def plan(self, named: Mapping[str, Entry], *, adds_templates: bool) -> TemplatePlan:
         """Return how to store the entries, which are in the order of their file."""
-        linked, secret_keys = Linked(), self.service.get_secret_targets()
+        plan, secret_keys = TemplatePlan(), self.service.get_secret_targets()
         for name, entry in named.items():
             file = self.service.get_file(entry.target)
             is_template = file is not None and file.config and is_template_of(name, file.source)
             is_plain = file is None or (not file.config and file.source.lower() == name.lower())
             has_variables = any(expansion.key in secret_keys for expansion in entry.expansions)
             if not entry.value:
-                linked.secrets[name] = entry
+                plan.secrets[name] = entry
             elif not (is_template or (adds_templates and is_plain and has_variables)):
-                linked.secrets[name] = entry
+                plan.secrets[name] = entry
                 secret_keys.add(entry.target)
             else:
                 template = split_entry(name, entry, secret_keys)
-                if self._add(linked, template, file):
+                if self._add(plan, template, file):
                     secret_keys.discard(entry.target)  # no template can insert another
-        return linked
+        return plan
 
-    def _add(self, linked: Linked, template: Template, file: ReferenceDraft | None) -> bool:
-        """Add a template unless its file must stay; return whether it was added."""
+    def _add(self, plan: TemplatePlan, template: Template, file: ReferenceDraft | None) -> bool:
+        """Add a template to the plan if it may replace the file, and return whether it may."""
         replaced: list[Secret] = []
         if file is not None and file.source != template.name:
             files = self.service.get_parts(file.target) if file.config else [file]
             replaced = [self.connection.send(inspect_secret(old.source)) for old in files]
             reason = _explain_restricted(files, replaced)
-            if reason := reason or self._explain_kept(template, file, replaced):
+            if reason := reason or self._explain_not_replaced(template, file, replaced):
                 warn(f"{template.entry.where}: {reason}")
-                linked.left[file.source] = template.entry
+                plan.left[file.source] = template.entry
                 return False
         # The parts have the text of the secrets that they replace, so they get their protection.
         labels = {key: value for secret in replaced for key, value in secret["labels"].items()}
         confined_to = {rule for secret in replaced for rule in secret.get("confined_to", ())}
         for name, part in template.parts.items():
-            linked.secrets[name] = part._replace(
+            plan.secrets[name] = part._replace(
                 labels=labels or None, confined_to=tuple(sorted({*confined_to, *part.confined_to}))
             )
-        linked.templates.append(template)
+        plan.templates.append(template)
         return True
 
-    def _explain_kept(self, template: Template, file: ReferenceDraft, old: list[Secret]) -> str:
-        entry, unlinked = template.entry, []
+    def _explain_not_replaced(
+        self, template: Template, file: ReferenceDraft, old: list[Secret]
+    ) -> str:
+        entry, lost_variables = template.entry, []
         if file.config:
             inserts = self.connection.send(inspect_config(file.source)).get("inserts", ())
             variables = {target for target in inserts if not is_part_of(file.target, target)}
-            unlinked = sorted(variables - template.variables)
+            lost_variables = sorted(variables - template.variables)
         elif not hook_of(old[0]) and self.values.find_unchanged([(old[0], entry.value)]):
             return ""
-        return self.replacements.explain_kept_file(entry, file.source, old, unlinked)
+        return self.replacements.explain_file_not_replaced(entry, file.source, old, lost_variables)
 
 
 def _explain_restricted(files: list[ReferenceDraft], secrets: list[Secret]) -> str:
