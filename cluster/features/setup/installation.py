@@ -23,7 +23,10 @@ COMMANDS: Final = ("strongroom", "strongroom-agent")
 _STAGED: Final = Path("/opt/.strongroom.new")
 _REPLACED: Final = Path("/opt/.strongroom.old")
 _MARKER: Final = "copied-by-setup"
-"""A file with the version. Setup replaces only a directory that has it."""
+"""The file that marks a copy as made by setup, and contains its version.
+
+Setup replaces only a directory that has this file.
+"""
 _PYTHON: Final = f"python{sys.version_info.major}.{sys.version_info.minor}"
 _PACKAGES: Final = Path("lib", _PYTHON, "site-packages")
 _PACKAGING: Final = Path("share/strongroom/packaging")
@@ -60,7 +63,10 @@ class Installation:
         return path.is_symlink() and path.resolve().parent == Path(sys.prefix, "bin").resolve()
 
     def needs_copy(self) -> bool:
-        """Return whether root's copy is missing or differs. Raises Conflict if it must stay."""
+        """Return whether the copy in `PREFIX` is missing or differs from this installation.
+
+        Raises Conflict if that copy must not be replaced.
+        """
         machine.require_only_root_writes(PREFIX, with_content=True)
         if not PREFIX.exists():
             return True
@@ -85,7 +91,7 @@ class Installation:
         )
 
     def copy(self, python: Path) -> None:
-        """Build the copy beside its place, try it, and move it there."""
+        """Build the copy in a staging directory, test it, and move it into place."""
         for leftover in (_STAGED, _REPLACED):
             shutil.rmtree(leftover, ignore_errors=True)
         machine.run(python, "-I", "-m", "venv", "--without-pip", _STAGED)
@@ -148,7 +154,10 @@ def _list_files() -> dict[Path, Path]:
 
 
 def _copy_file(source: Path, target: Path) -> None:
-    """Copy the content, and the time, which keeps bytecode valid; never the owner or an ACL."""
+    """Copy a file's content and times, but never its owner or ACL.
+
+    Preserving the modification time keeps cached bytecode valid.
+    """
     target.parent.mkdir(parents=True, exist_ok=True)
     shutil.copyfile(source, target)
     status = source.stat()

@@ -49,13 +49,16 @@ def fetch_status(choices: Choices) -> admin.LocalStatus:
 
 
 def list_own_addresses(choices: Choices) -> list[str]:
-    """Return where this machine finds its own manager's join listener, also after a move."""
+    """Return the local manager's join addresses: the advertised address, then loopback.
+
+    Loopback still works after the machine's address has changed.
+    """
     advertised = [choices.settings.join_address]
     return [*advertised, *list_loopback_addresses(advertised)]
 
 
 class LocalManager:
-    """The manager, as root reaches it through systemd and the admin socket."""
+    """Controls this machine's manager through systemd and the admin socket."""
 
     def __init__(self, choices: Choices, record: Record) -> None:
         self._choices = choices
@@ -116,7 +119,7 @@ class LocalManager:
             raise errors.Conflict(f"{file.parent} is no writable directory; correct {flag}")
 
     def require_key(self) -> None:
-        """Get the unlock key before a change that needs it; an unlocked manager checks it."""
+        """Load the unlock key before a change that needs it, and verify it if possible."""
         if self._choices.dry_run:
             return
         self._key_text()
@@ -138,7 +141,7 @@ class LocalManager:
         settings_file.write(self._choices.new_settings)
 
     def configure_needrestart(self) -> None:
-        """Exempt a manager that needs a person from the restarts that follow library updates."""
+        """Stop `needrestart` from restarting a manager that a person would have to unlock."""
         if fetch_status(self._choices)["unlocks_by_itself"]:
             NEEDRESTART_FILE.unlink(missing_ok=True)
         else:  # also without needrestart, which an upgrade of the distribution may bring
@@ -159,7 +162,7 @@ class LocalManager:
         warn_if_in_checkout(self._choices.unlock_key_file)
 
     def create_cluster(self) -> None:
-        """Create the cluster with the key as it is read back from its file."""
+        """Create the cluster, using the unlock key read back from its saved file."""
         body = admin.InitRequest(
             unlock_key=self._key_text(),
             engine=self._choices.engine,
@@ -224,7 +227,7 @@ class LocalManager:
             ) from None
 
     def give_key_to_systemd(self) -> None:
-        """Store the key as a credential, and see a restarted manager unlock itself with it."""
+        """Store the unlock key as a systemd credential, and test it by restarting the manager."""
         self.require_key()
         words = ("systemd-creds", "encrypt", "--name=unlock-key", "-", "-")
         sealed = machine.run(*words, stdin=self._key_text())
@@ -240,7 +243,10 @@ class LocalManager:
             self.give_key_to_systemd()
 
     def stop_loading_credential(self) -> None:
-        """Remove the drop-in file; a unit whose credential cannot be decrypted does not start."""
+        """Remove the drop-in file that loads the unlock key's credential.
+
+        A unit does not start if its credential cannot be decrypted.
+        """
         units.require_restart(self._record, units.MANAGER)
         units.remove_file(units.UNLOCK_DROP_IN, self._record)
 

@@ -26,12 +26,12 @@ _SILENT_S: Final = 10.0
 _CONNECT_S: Final = 5.0
 _POLL_S: Final = 0.1
 _PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-"""systemd's own. The caller's PATH may lead to their files."""
+"""systemd's default PATH. The caller's PATH could lead to files that they control."""
 _CONTAINER_BRIDGES: Final = ("docker", "br-", "virbr", "podman", "lxc", "lxd")
 
 
 def require_systemd_and_root() -> None:
-    """Raise an error with the way on, unless setup can work here."""
+    """Raise an error with advice unless setup runs as root on a machine with systemd."""
     if get_dev_directory():
         raise Conflict("this shell belongs to `strongroom dev`; exit it, then run setup")
     if not Path("/run/systemd/system").is_dir():  # as sd_booted(3)
@@ -51,7 +51,10 @@ def require_systemd_and_root() -> None:
 
 @contextmanager
 def only_one_setup() -> Iterator[None]:
-    """Wait for another setup, and for the programs that a killed one has left running."""
+    """Hold a lock so that only one setup runs at a time.
+
+    Child processes inherit the lock, so this also waits for those that a killed setup left running.
+    """
     lock = os.open("/run/strongroom-setup.lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
         os.set_inheritable(lock, True)
@@ -66,12 +69,12 @@ def only_one_setup() -> Iterator[None]:
 
 
 def sudo_finds_commands() -> bool:
-    """Return whether the launchers are on sudo's PATH, which setup has. On RHEL they are not."""
+    """Return whether the PATH inherited from sudo has /usr/local/bin. On RHEL it does not."""
     return "/usr/local/bin" in os.get_exec_path()
 
 
 def with_full_paths(advice: str) -> str:
-    """Return the advice with commands that this machine's sudo finds."""
+    """Rewrite the `sudo strongroom` commands in a text with a full path, if sudo needs it."""
     if sudo_finds_commands():
         return advice
     return advice.replace("sudo strongroom", "sudo /usr/local/bin/strongroom")
@@ -95,7 +98,7 @@ def find_program(name: str) -> Path | None:
 
 
 def run(*words: str | Path, stdin: str = "") -> str:
-    """Run a program and return its output. Raises Conflict with its complaint."""
+    """Run a program and return its output. On failure, raises Conflict with its error text."""
     done = subprocess.run(  # noqa: S603  # the system's programs, and root's installation
         words,
         input=stdin,
@@ -202,7 +205,10 @@ def _can_resolve(host: str) -> bool:
 
 
 def find_own_host(*, allow_leased: bool) -> str:
-    """Return the host to advertise. A leased address may be another one after a reboot."""
+    """Return the address or host name that this machine should advertise.
+
+    `allow_leased`: also accept a DHCP address, which may change after a reboot.
+    """
     if find_program("ip"):
         routes = json.loads(run("ip", "-json", "-4", "route", "show", "default") or "[]")
         devices = json.loads(run("ip", "-json", "-4", "address", "show", "up") or "[]")

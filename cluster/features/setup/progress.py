@@ -1,4 +1,4 @@
-"""Follows a plan step by step."""
+"""Runs or prints the steps of a setup plan."""
 
 from argparse import Namespace
 from collections.abc import Sequence
@@ -10,7 +10,7 @@ from strongroom.cluster.features.setup.record import Record
 
 
 def set_up(args: Namespace) -> None:
-    """Make this machine what the flags ask for."""
+    """Plan the setup that the flags ask for, and run it or, with `--dry-run`, print it."""
     record = Record.load()
     choices = choose(args, record)
     steps = plan.plan_setup(choices, record)
@@ -18,7 +18,7 @@ def set_up(args: Namespace) -> None:
         _show(steps)
         return
     plan.begin(choices, record)
-    _follow(steps)
+    _run_steps(steps)
     plan.finish(record)
     for line in report.describe_result(choices):
         say(machine.with_full_paths(line))
@@ -31,7 +31,7 @@ def remove(*, dry_run: bool) -> None:
     if dry_run:
         _show(steps)
         return
-    _follow(steps)
+    _run_steps(steps)
     say("No unit is left. Data, keys and settings stay; services keep their files until a reboot.")
     say("Run setup to start again, or delete the rest: docs/how-to/install.md#uninstall")
 
@@ -42,7 +42,7 @@ def _show(steps: Sequence[plan.Step]) -> None:
         say(f"  {step.text}")
 
 
-def _follow(steps: Sequence[plan.Step]) -> None:
+def _run_steps(steps: Sequence[plan.Step]) -> None:
     for number, step in enumerate(steps, 1):
         say(f"[{number}/{len(steps)}] {step.text}")
         step.run()

@@ -1,7 +1,7 @@
-"""What one run of setup leaves for the next: only what cannot be seen on the machine itself.
+"""The state that setup saves for its next run, where the machine itself does not show it.
 
-An obligation is saved before the change that causes it, so a killed run loses none. No secret is
-in the file.
+Pending work, such as a restart, is saved before the change that makes it necessary, so a killed run
+loses nothing. The file contains no secret.
 """
 
 import os
@@ -17,7 +17,10 @@ SETTINGS_DIRECTORY: Final = Path("/etc/strongroom")
 _FILE: Final = SETTINGS_DIRECTORY / "setup.json"
 
 Goal = Literal["", "create", "restore", "worker", "manager"]
-"""To create or restore a cluster, or to join one in this role; empty if the machine has one."""
+"""The aim of a setup: create or restore a cluster, or join as a worker or manager.
+
+It is empty if the machine already belongs to a cluster.
+"""
 
 
 class Record(msgspec.Struct):

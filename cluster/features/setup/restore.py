@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """A backup that its key opens."""
+    """The backup files to restore, with a key that is known to decrypt them."""
 
     files: list[Path]
     opening_key: SecretBytes
@@ -27,7 +27,7 @@ class Restore:
 
     @classmethod
     def load(cls, args: Namespace) -> Self:
-        """Return what the flags name. Raises ClusterError unless the key opens the files."""
+        """Read the key that the flags name. Raises ClusterError unless it decrypts the backup."""
         is_recovery_key = args.recovery_key_file is not None
         what = "recovery key" if is_recovery_key else "unlock key"
         text = read_credential(str(args.recovery_key_file or args.unlock_key_file), what)

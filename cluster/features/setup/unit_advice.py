@@ -1,4 +1,4 @@
-"""Names the lines to change in unit files that belong to the user, which setup never writes."""
+"""Advises on changes to the user's own systemd unit files, which setup never edits."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -11,7 +11,10 @@ _RELOAD = "then run `sudo systemctl daemon-reload`"
 
 
 def list_advice(edited: Mapping[Path, bytes], directory: Path = units.DIRECTORY) -> Iterator[str]:
-    """Yield the warnings. `edited` has this release's content of each file that was edited."""
+    """Yield warnings about missing or harmful settings in the user's unit files.
+
+    `edited` maps each file that the user has edited to its content in this release.
+    """
     for path, content in edited.items():
         yield f"{path} differs from this release's, and stays as it is"
         own = _load_with_drop_ins(path)

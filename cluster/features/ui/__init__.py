@@ -6,13 +6,13 @@ It imports no other feature; its audit page calls a route of `audit_reports`.
 
     command    the flags of `strongroom ui`
     server     the sockets and the address of a run
-    guard      who may see an answer: Host, Origin, one-time address, cookie; headers of each answer
+    guard      access checks (Host, Origin, one-time address, cookie) and response headers
     client     requests to the managers, and what the operator's role may not see
     pages      routes, templates, live updates
     commands   the commands that a page shows
     filters    what templates do to values
     listing    search, order and pages of a list
-    views/     one module for each noun: answers of the managers in, the template's values out
+    views/     one module for each noun: the managers' responses in, the template's values out
     forms/     the forms of --edit
     manager/   the routes that managers serve for the page
 """

@@ -1,4 +1,4 @@
-"""Asks the managers for a page, as the operator who started `strongroom ui`.
+"""Fetches a page's data from the managers, as the operator who started `strongroom ui`.
 
 Only reads: it sends no request that writes, and none that fetches a value.
 """
@@ -25,21 +25,21 @@ R = TypeVar("R")
 
 
 class PageClient:
-    """The requests of one page.
+    """Sends the requests that are needed to render one page.
 
     Each page has its own connection, so that a renewed, expired or replaced certificate counts at
     once.
     """
 
-    def __init__(self, args: Namespace, kept: dict[str, Any] | None = None) -> None:
+    def __init__(self, args: Namespace, cache: dict[str, Any] | None = None) -> None:
         self._connection = connect(args)
         self.context = self._connection.context
         self.managers = self._connection.managers
         self.max_bytes = self._connection.max_bytes
         self.hidden: list[str] = []
-        """What the operator's role may not see on this page."""
-        self.kept = kept if kept is not None else {}
-        """What a view keeps for its next drawing, for as long as the command runs."""
+        """The names of this page's sections that the operator's role may not see."""
+        self.cache = cache if cache is not None else {}
+        """Data that views share between renderings, for as long as the command runs."""
 
     @property
     def sees_all(self) -> bool:
@@ -53,7 +53,7 @@ class PageClient:
         return self._connection.send(request)
 
     def send_if_permitted(self, what: str, request: ApiRequest[R]) -> R | None:
-        """Return the response; None if the role may not see it, which the page then says."""
+        """Return the response or, if it is denied, add `what` to `hidden` and return None."""
         try:
             return self.send(request)
         except PermissionDenied:
@@ -63,18 +63,18 @@ class PageClient:
     def send_optional(self, request: ApiRequest[R]) -> R | None:
         """Return the response; None if the operator may not see it, or the managers lack it."""
         key = f"refused {request.target}"
-        if key in self.kept and self.now() < self.kept[key] + REFUSED_FOR:
+        if key in self.cache and self.now() < self.cache[key] + REFUSED_FOR:
             return None
         try:
             return self.send(request)
         except PermissionDenied:
-            self.kept[key] = self.now()
+            self.cache[key] = self.now()
         except NotFound:
             pass
         return None
 
     def each(self, fetch: Callable[[T], R], wanted: Iterable[T]) -> Sequence[R]:
-        """Return `fetch` of each, in order, asked at the same time."""
+        """Call `fetch` for all items concurrently, and return the results in order."""
         with ThreadPoolExecutor(AT_ONCE) as threads:
             return list(threads.map(fetch, wanted))
 

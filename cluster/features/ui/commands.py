@@ -20,8 +20,10 @@ _HARMFUL: Final = re.compile(
     r"| (evict|prune|drain|restore|recover-quorum|accept|discard|--discard|--resume|--force|--yes"
     r"|--abandon-revocation|--signed-by-rm|--give-up|--overlap|--uid|--rotate-every)\b"
 )
-"""Words that delete, cut off or give up a protection. A message may name such a command with its
-condition, but it gets no line of its own to copy."""
+"""Matches commands that delete data, disconnect something or remove a protection.
+
+A message may mention such a command with its condition, but the page never offers it for copying.
+"""
 _INCOMPLETE: Final = re.compile(
     r"strongroom (init|join|operator (add|enrol)|token create|store migrate"
     r"|(secret|config|service|rollout) (inspect|logs|ps|rotate|update|versions))"
@@ -34,7 +36,7 @@ class Commands:
     """Writes commands for the context that `strongroom ui` was started with."""
 
     context: str | None
-    """A name given by --context; None: the one that commands use anyway."""
+    """The name given with `--context`, or None for the default context."""
 
     def command(self, *words: object) -> str:
         """Return a command line. A word `NAME` in capitals stays for the reader to replace."""
@@ -59,7 +61,7 @@ class Commands:
 
 
 def explained(message: str) -> Markup:
-    """Return a message as HTML, with what stands in backquotes as code."""
+    """Return a message as HTML, with text in backquotes formatted as code."""
     parts = _QUOTED.split(printable(message))
     return Markup("").join(
         Markup("<code>{}</code>").format(part) if number % 2 else escape(part)

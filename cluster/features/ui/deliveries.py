@@ -8,12 +8,12 @@ from typing import Final
 from strongroom.cluster.protocol.api.exposure import Receipt
 from strongroom.cluster.protocol.errors import InvalidRequest
 
-KEPT_DAYS: Final = 90
-"""How long receipts are kept after their version has left its secret's record."""
+RETENTION_DAYS: Final = 90
+"""How long receipts are retained after their version is removed from its secret."""
 
 _GONE: Final = frozenset({"evicted", "removed"})
 _ORDER: Final = ("may have", "sent", "mounted", "superseded", "dropped")
-"""The order in a cell: what is in use or in doubt comes first."""
+"""The order of delivery states in a table cell: uncertain and current versions first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class ReceiptWithState(Receipt):
 
 
 def moment(at: str) -> str | None:
-    """Return what a form's field for date and time holds as a time of the managers; "" is now."""
+    """Convert a form's date and time to the API's format. Returns None (now) for ""."""
     if not at:
         return None
     try:
@@ -57,7 +57,10 @@ def known_at(receipts: Iterable[Receipt], at: str | None) -> list[Receipt]:
 
 
 def state_of(receipt: Receipt, newest_confirmed: int) -> str:
-    """Return one of the states above. `newest_confirmed`: of the same node and service; 0: none."""
+    """Return a receipt's delivery state, which is one of `_ORDER`.
+
+    `newest_confirmed`: the newest version confirmed by the same node and service, or 0.
+    """
     if receipt.get("dropped_at"):
         return "dropped"
     if receipt.get("node_state") in _GONE:
@@ -78,7 +81,10 @@ def with_states(receipts: Sequence[Receipt]) -> list[ReceiptWithState]:
 
 
 def by_node(receipts: Sequence[Receipt]) -> dict[str, list[Delivery]]:
-    """Return what each node has of one secret; of versions that were dropped only the newest."""
+    """Return the versions of one secret that each node has.
+
+    For a node that has dropped them all, only the newest dropped version is listed.
+    """
     found: dict[str, set[Delivery]] = {}
     for row in with_states(receipts):
         delivery = Delivery(row["version"], row["delivery"])
@@ -87,8 +93,10 @@ def by_node(receipts: Sequence[Receipt]) -> dict[str, list[Delivery]]:
 
 
 def _visible(deliveries: set[Delivery]) -> list[Delivery]:
-    ordered = sorted(deliveries, key=lambda one: (_ORDER.index(one.state), -one.version))
-    held = [one for one in ordered if one.state != "dropped"]
+    ordered = sorted(
+        deliveries, key=lambda delivery: (_ORDER.index(delivery.state), -delivery.version)
+    )
+    held = [delivery for delivery in ordered if delivery.state != "dropped"]
     return held or ordered[:1]
 
 

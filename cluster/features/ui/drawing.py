@@ -1,9 +1,10 @@
-"""Arranges the live picture. Pure: responses in, rows of cards out.
+"""Lays out the live picture of the cluster as rows of cards. Pure.
 
-Up to a dozen nodes stand above and below the managers, each with its services; what fails comes
-first. Of more, each manager has a group of small squares, one for each of its nodes. The browser
-lays the cards out, so names wrap and are never cut. `picture.css` derives the size of the type from
-`columns` and `lines`, so that the picture fills the screen.
+Up to a dozen nodes are drawn above and below the managers, each with its services, failing nodes
+first. In a larger cluster, each manager gets a grid of small squares, one for each of its nodes.
+
+The browser positions the cards, so names wrap and are never cut. `picture.css` derives the font
+size from `columns` and `lines`, so that the picture fills the screen.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,12 +26,14 @@ LOCKED: Final = "down or locked"
 ALONE: Final = "waits for others"
 MOST_COLUMNS: Final = 4
 LINES: Final = (6, 8, 10, 13, 16, 20, 26)
-"""The heights, in lines of all rows of nodes together, for which the style sheet has a type size.
-The last one fills a screen of 1080 pixels with the smallest type."""
+"""The total heights of the node rows, in lines, for which the CSS has a font size.
+
+The largest fills a screen of 1080 pixels with the smallest font.
+"""
 HEADING_LINES: Final = 2
 NOT_GIVEN_LINES: Final = 3
 LONG_NAME: Final = 22
-"""Names with more letters get a smaller type, so that few of them wrap."""
+"""The name length above which a smaller font is used, so that few names wrap."""
 MOSAIC_SHAPE: Final = 1.5
 """A group of squares is this many times as wide as it is high."""
 FEWEST_IN_ROW: Final = 6
@@ -75,8 +78,8 @@ class Service(NamedTuple):
 
     @property
     def notable(self) -> SentVersion | None:
-        """The version that a single line shows: the highlighted one, or one on its way."""
-        return self.chosen or next((one for one in self.secrets if not one["confirmed"]), None)
+        """The version for the compact view: the highlighted secret's, or an unconfirmed version."""
+        return self.chosen or next((sent for sent in self.secrets if not sent["confirmed"]), None)
 
 
 class Node(NamedTuple):
@@ -93,12 +96,12 @@ class Node(NamedTuple):
     @property
     def failing(self) -> int:
         """The number of its services that fail."""
-        return sum(bool(one.error) for one in self.services)
+        return sum(bool(service.error) for service in self.services)
 
     @property
     def has_chosen(self) -> bool:
         """Whether it has the highlighted secret."""
-        return any(one.chosen for one in self.services)
+        return any(service.chosen for service in self.services)
 
 
 class Group(NamedTuple):
@@ -138,39 +141,43 @@ class Picture(NamedTuple):
 
     @property
     def secret_names(self) -> list[str]:
-        """The secrets that it knows of, to choose from."""
-        services = (one for node in (*self.above, *self.below) for one in node.services)
-        return sorted({v["name"] for one in services for v in one.secrets if not v["config"]})
+        """The names of the secrets in the picture, which the user can choose to highlight."""
+        services = (service for node in (*self.above, *self.below) for service in node.services)
+        return sorted(
+            {v["name"] for service in services for v in service.secrets if not v["config"]}
+        )
 
 
 def picture(
-    managers: Sequence[Manager], topology: Topology, chosen: str = "", *, is_answered: bool = True
+    managers: Sequence[Manager], topology: Topology, chosen: str = "", *, has_response: bool = True
 ) -> Picture:
     """Return the picture of a cluster; `chosen`: the name of the secret to highlight."""
-    voters = [one for one in managers if one.state != "joining"]
-    quorum = Quorum(sum(one.state != LOCKED for one in voters), len(voters))
-    if quorum.is_lost or not is_answered:
+    voters = [manager for manager in managers if manager.state != "joining"]
+    quorum = Quorum(sum(voter.state != LOCKED for voter in voters), len(voters))
+    if quorum.is_lost or not has_response:
         # A manager without a majority still calls itself ready.
         managers = [
-            one._replace(state=ALONE if one.state == READY else one.state, is_leader=False)
-            for one in managers
+            manager._replace(
+                state=ALONE if manager.state == READY else manager.state, is_leader=False
+            )
+            for manager in managers
         ]
     if topology.get("groups") is not None:
-        return _of_groups(managers, quorum, topology)
-    return _of_nodes(managers, quorum, [_node(one, chosen) for one in topology["nodes"]])
+        return _draw_groups(managers, quorum, topology)
+    return _draw_nodes(managers, quorum, [_node(node, chosen) for node in topology["nodes"]])
 
 
 # --- up to a dozen nodes --------------------------------------------------------------------------
 
 
-def _of_nodes(managers: Sequence[Manager], quorum: Quorum, nodes: list[Node]) -> Picture:
-    nodes.sort(key=lambda one: (not one.away, not one.failing))
+def _draw_nodes(managers: Sequence[Manager], quorum: Quorum, nodes: list[Node]) -> Picture:
+    nodes.sort(key=lambda node: (not node.away, not node.failing))
     is_one_row = len(nodes) < MOST_COLUMNS
     columns = max(len(nodes), 1) if is_one_row else min(ceil(len(nodes) / 2), MOST_COLUMNS)
     rows = [nodes[at : at + columns] for at in range(0, len(nodes), columns)]
     is_compact = _height(rows, is_compact=False) > LINES[-1]
     height = _height(rows, is_compact=is_compact)
-    away = [one.name for one in nodes if one.away]
+    away = [node.name for node in nodes if node.away]
     failing: list[FailingTask] = [
         {"service": service.name, "node": node.name, "error": service.error}
         for node in nodes
@@ -194,11 +201,11 @@ def _of_nodes(managers: Sequence[Manager], quorum: Quorum, nodes: list[Node]) ->
 
 
 def _node(node: TopologyNode, chosen: str) -> Node:
-    services = [_service(one, chosen) for one in node["services"]]
+    services = [_service(service, chosen) for service in node["services"]]
     return Node(
         node["name"],
         node.get("manager"),
-        _away(node),
+        _describe_absence(node),
         services,
         node.get("more", 0),
         node.get("not_given"),
@@ -207,11 +214,11 @@ def _node(node: TopologyNode, chosen: str) -> Node:
 
 def _service(service: PlacedService, chosen: str) -> Service:
     secrets = service["secrets"]
-    found = next((one for one in secrets if one["name"] == chosen and not one["config"]), None)
+    found = next((sent for sent in secrets if sent["name"] == chosen and not sent["config"]), None)
     return Service(service["name"], service.get("error", ""), secrets, service["more"], found)
 
 
-def _away(node: TopologyNode) -> str:
+def _describe_absence(node: TopologyNode) -> str:
     state, since = node["state"], node.get("since")
     if state == READY:
         return ""
@@ -221,14 +228,18 @@ def _away(node: TopologyNode) -> str:
 
 
 def _height(rows: Sequence[Sequence[Node]], *, is_compact: bool) -> int:
-    """Return the lines of the highest node of each row, added up."""
+    """Return the total height in lines, counting the tallest node of each row."""
 
-    def of_service(one: Service) -> int:
-        return 1 + bool(one.error) + (0 if is_compact else len(one.secrets) + bool(one.more))
+    def of_service(service: Service) -> int:
+        return (
+            1
+            + bool(service.error)
+            + (0 if is_compact else len(service.secrets) + bool(service.more))
+        )
 
-    def of_node(one: Node) -> int:
-        services = max(sum(map(of_service, one.services)) + bool(one.more), 1)
-        return HEADING_LINES + services + (NOT_GIVEN_LINES if one.not_given else 0)
+    def of_node(node: Node) -> int:
+        services = max(sum(map(of_service, node.services)) + bool(node.more), 1)
+        return HEADING_LINES + services + (NOT_GIVEN_LINES if node.not_given else 0)
 
     return sum(max(map(of_node, row)) for row in rows)
 
@@ -236,14 +247,16 @@ def _height(rows: Sequence[Sequence[Node]], *, is_compact: bool) -> int:
 # --- more nodes -----------------------------------------------------------------------------------
 
 
-def _of_groups(managers: Sequence[Manager], quorum: Quorum, topology: Topology) -> Picture:
-    by_manager = {one.get("manager"): one for one in topology["groups"]}
+def _draw_groups(managers: Sequence[Manager], quorum: Quorum, topology: Topology) -> Picture:
+    by_manager = {group.get("manager"): group for group in topology["groups"]}
     groups = [
-        by_manager.get(one.name, {"manager": one.name, "nodes": 0, "wanted": 0, "reached": 0})
-        for one in managers
+        by_manager.get(
+            manager.name, {"manager": manager.name, "nodes": 0, "wanted": 0, "reached": 0}
+        )
+        for manager in managers
     ]
     # The same grid for all, so that the sizes of the groups can be compared.
-    most = max((one["nodes"] for one in groups), default=0)
+    most = max((group["nodes"] for group in groups), default=0)
     width = max(ceil(sqrt(most * MOSAIC_SHAPE)), FEWEST_IN_ROW)
     height = max(ceil(most / width), 1)
     return Picture(
@@ -255,7 +268,7 @@ def _of_groups(managers: Sequence[Manager], quorum: Quorum, topology: Topology) 
         topology.get("failing_found", 0),
         min(max(len(managers), 1), MOST_COLUMNS + 1),
         LINES[3],
-        groups=[Group(one, width, height, _squares(one, width)) for one in groups],
+        groups=[Group(group, width, height, _squares(group, width)) for group in groups],
     )
 
 
@@ -268,6 +281,6 @@ def _squares(group: NodeGroup, width: int) -> dict[str, str]:
         "idle": range(wanted, group["nodes"]),
     }
     return {
-        state: "".join(f"M{one % width} {one // width}h.8v.8h-.8z" for one in places)
+        state: "".join(f"M{index % width} {index // width}h.8v.8h-.8z" for index in places)
         for state, places in ranges.items()
     }

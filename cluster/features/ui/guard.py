@@ -1,4 +1,4 @@
-"""Decides who may see an answer of `strongroom ui`, and sets the headers of each answer.
+"""Controls access to `strongroom ui`, and sets the security headers of each response.
 
 Any user of the machine can reach a port on loopback, and any web site can make a browser send
 requests to it. So a request needs, in this order:
@@ -60,7 +60,10 @@ class Guard:
         first: str = "/",
         posts: Sequence[str] = (),
     ) -> None:
-        """`first`: where the one-time address leads. `posts`: prefixes of paths that take POST."""
+        """Wrap the pages, and create the one-time address.
+
+        `first`: the page to which that address leads. `posts`: the path prefixes that accept POST.
+        """
         self._posts = tuple(posts)
         self._pages = pages
         self._host = host
@@ -75,18 +78,18 @@ class Guard:
         return f"http://{self._host}{ENTRY}{self._one_time}"
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a request, or pass it on to the pages."""
+        """Respond to a request directly, or pass it on to the pages."""
 
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
                 MutableHeaders(scope=message).update(HEADERS)
             await send(message)
 
-        answer = self._answer(Request(scope)) or self._pages
-        await answer(scope, receive, send_with_headers)
+        handler = self._intercept(Request(scope)) or self._pages
+        await handler(scope, receive, send_with_headers)
 
-    def _answer(self, request: Request) -> Response | None:
-        """Return the answer to a request that the pages must not see, or None."""
+    def _intercept(self, request: Request) -> Response | None:
+        """Return the response to a request that must not reach the pages, or None."""
         if request.headers.getlist("host") != [self._host]:
             return _refused(421, "this is not the address that `strongroom ui` printed")
         is_form = request.method == "POST" and request.url.path.startswith(self._posts)
@@ -125,9 +128,9 @@ class Guard:
                 403, f"this address is wrong or was already used (it works only once); {_AGAIN}"
             )
         self._used = True
-        answer = HTMLResponse(self._entered)
-        answer.set_cookie(COOKIE, self._session, httponly=True, samesite="strict")
-        return answer
+        response = HTMLResponse(self._entered)
+        response.set_cookie(COOKIE, self._session, httponly=True, samesite="strict")
+        return response
 
 
 def _equal(given: str, expected: str) -> bool:

@@ -1,4 +1,4 @@
-"""A list on a page: what its address selects, the rows that match, and the links to other parts.
+"""Filters, sorts and paginates the web page's lists by the URL's query parameters.
 
 The managers search secrets, configs, services and nodes. Short lists, and those of managers that
 have no search, are selected here by the same rules.
@@ -19,13 +19,13 @@ ROWS: Final = 50
 FROM_DIGITS: Final = 7
 OLD_PAGE: Final = 1_000
 OLD_PAGES: Final = 5
-"""How many pages of how many objects are read from a manager that has no search."""
+"""How many pages of `OLD_PAGE` objects are read from a manager without the search API."""
 
 T = TypeVar("T", bound=Mapping[str, Any])
 
 
 def first_row(query: Mapping[str, str]) -> int:
-    """Return how many rows are before the page that `from` in an address selects."""
+    """Return the row offset in the query parameter `from`, or 0."""
     given = query.get("from", "")
     return int(given) if given.isdecimal() and len(given) <= FROM_DIGITS else 0
 
@@ -37,13 +37,13 @@ def label_filters(text: str) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """The search, order and page in an address."""
+    """The filters, sort order and row offset in a list's URL."""
 
     name: str
     label: str
     attention: bool
     sort: str
-    """The name of an order; with a leading "-", reversed."""
+    """The name of the sort key. A leading "-" reverses the order."""
     first: int
 
     @property
@@ -87,14 +87,14 @@ class Searchable(Generic[T]):
     labels_of: Callable[[T], Iterable[tuple[str, str]]] = lambda row: row.get("labels", {}).items()
 
     def select(self, rows: Iterable[T], query: Mapping[str, str]) -> Listing[T]:
-        """Return the page that an address selects; equal rows keep their order."""
+        """Filter, sort and paginate rows locally, by the query parameters. The sort is stable."""
         selection = self._selection(query)
         part, filters = selection.name.lower(), label_filters(selection.label)
         found = [
             row
             for row in rows
             if part in row["name"].lower()
-            and all(self._carries(row, one) for one in filters)
+            and all(self._carries(row, label) for label in filters)
             and (not selection.attention or self.needs_attention(row))
         ]
         keys: Mapping[str, Callable[[T], str | bool]] = {
@@ -113,7 +113,7 @@ class Searchable(Generic[T]):
         query: Mapping[str, str],
         list_page: Callable[..., ApiRequest[Any]],
     ) -> Listing[T]:
-        """Return the page that an address selects of all objects of a kind.
+        """Ask the managers for the page of objects that the query parameters select.
 
         `list_page`: the operation that lists them, for managers without a search.
         """

@@ -2,7 +2,7 @@
 
 A browser that asks for `text/event-stream` at a page's own address gets the page again whenever it
 has changed. Texts of the managers are escaped by the templates, and made printable, so that no
-label can hide or reorder what stands beside it.
+label can hide or reorder the text beside it.
 """
 
 import asyncio
@@ -47,8 +47,10 @@ PAUSE_S: Final = 2.0
 PICTURE_PAUSE_S: Final = 0.5
 OK: Final = 200
 SHARE: Final = 10
-"""A page that updates itself waits this many times as long as its last drawing took, so that
-several open pages load the managers little."""
+"""The pause between live updates, as a multiple of the last rendering's duration.
+
+This limits the load that several open pages put on the managers.
+"""
 READING: Final = SEEING_ALL | {"deployer", "member"}
 """All roles but `backup`, which reads nothing."""
 
@@ -60,7 +62,7 @@ View = Callable[[PageClient, Commands, Query], dict[str, object]]
 
 
 class Shown(NamedTuple):
-    """A view, and where it is."""
+    """A page's definition: its path, template, view function and navigation tab."""
 
     path: str
     template: str
@@ -68,13 +70,13 @@ class Shown(NamedTuple):
     heading: str = ""
     """Its name in the navigation; "" for a view that others link to."""
     pause_s: float = PAUSE_S
-    """The least time between two drawings while it updates itself."""
+    """The minimum time between two renderings during live updates."""
     without_cluster: Callable[[str], dict[str, object]] | None = None
-    """For a page that has content of its own: takes why `view` failed, returns the values."""
+    """A fallback for when `view` fails: takes the error message, returns template values."""
     roles: frozenset[str] = READING
-    """The roles that have its tab. The managers decide what a role gets at its address."""
+    """The roles that see this page's tab. The managers still authorise each request."""
     group: str = ""
-    """Tabs of one group stand together."""
+    """The navigation group. Tabs of the same group are shown together."""
 
 
 VIEWS: Final = (
@@ -123,7 +125,7 @@ class Drawn(NamedTuple):
 
 
 class _Templates(Environment):
-    """Reads the fields of responses for templates, which mypy cannot check."""
+    """A Jinja environment that checks access to response fields, which mypy cannot do."""
 
     def getattr(self, obj: object, attribute: str) -> object:
         """Return a field as it came, or undefined if a manager of another release lacks it.
@@ -153,8 +155,8 @@ class Pages:
     def __init__(self, args: Namespace, clock: Clock) -> None:
         self._args = args
         self._clock = clock
-        self._kept: dict[str, Any] = {}
-        self._tabs = [one for one in VIEWS if one.heading]
+        self._cache: dict[str, Any] = {}
+        self._tabs = [view for view in VIEWS if view.heading]
         self._commands = Commands(getattr(args, "context", None))
         rights = Offers(args, clock)
         self.offers = rights if getattr(args, "edit", False) else None
@@ -162,7 +164,7 @@ class Pages:
             loader=FileSystemLoader(_HERE / "templates"),
             autoescape=True,
             undefined=ChainableUndefined,  # a manager of another release may lack a field
-            finalize=_finalized,
+            finalize=_make_printable,
             trim_blocks=True,
             lstrip_blocks=True,
         )
@@ -185,7 +187,7 @@ class Pages:
     def route(self, shown: Shown) -> Route:
         """Return the route of a view."""
 
-        async def answer(request: Request) -> Response:
+        async def respond(request: Request) -> Response:
             query = {**request.query_params, **request.path_params}
 
             def draw() -> Drawn:
@@ -198,13 +200,13 @@ class Pages:
             drawn = await run_in_threadpool(draw)
             return HTMLResponse(drawn.html, drawn.status)
 
-        return Route(shown.path, answer, methods=["GET"])
+        return Route(shown.path, respond, methods=["GET"])
 
     def draw(self, shown: Shown, query: Query) -> Drawn:
-        """Return a page, or a page that says why there is none and what to do next."""
+        """Render a page or, if that fails, an error page with advice."""
         client: PageClient | None = None
         try:
-            client = PageClient(self._args, self._kept)
+            client = PageClient(self._args, self._cache)
             values = shown.view(client, self._commands, query)
             html = self._html(shown.template, values, client, shown)
             return Drawn(html, OK, bool(values.get("is_outage")))
@@ -236,7 +238,7 @@ class Pages:
         )
 
     def nothing_here(self, _request: Request, _error: Exception) -> Response:
-        """Answer for an address without a page."""
+        """Render the error page for an unknown path."""
         missing = errors.NotFound("there is no such page; choose one above")
 
         def view(*_: object) -> dict[str, object]:
@@ -271,12 +273,12 @@ def application(args: Namespace, clock: Clock, *more: Callable[[Pages], list[Rou
     pages = Pages(args, clock)
     static = Mount("/static", StaticFiles(directory=_HERE / "static"))
     return Starlette(
-        routes=[*map(pages.route, VIEWS), *(one for add in more for one in add(pages)), static],
+        routes=[*map(pages.route, VIEWS), *(route for add in more for route in add(pages)), static],
         exception_handlers={404: pages.nothing_here},
     )
 
 
-def _finalized(value: object) -> object:
+def _make_printable(value: object) -> object:
     """Return what a template shows for a value: no control or bidirectional characters."""
     if isinstance(value, Markup):
         return value

@@ -1,4 +1,4 @@
-"""The view of the live picture: managers, nodes and services as they are, or as they were last."""
+"""The view for the live picture: the current or last known managers, nodes and services."""
 
 import socket
 from collections.abc import Mapping, Sequence
@@ -13,46 +13,46 @@ from strongroom.cluster.protocol.api.topology import Topology, show_topology
 from strongroom.cluster.protocol.errors import NotFound, Unavailable
 
 CONNECT_S: Final = 0.5
-KEPT: Final = "picture"
+CACHE_KEY: Final = "picture"
 SERVICES: Final = 40
 """The most services of each node."""
 _NOTHING_KNOWN: Final[Topology] = {"found": 0, "nodes": []}
 
 
 def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return the live picture; `secret` in the query is highlighted.
+    """Return the template values for the live picture, highlighting the query's `secret`.
 
-    With `not_given` in the query, it also shows the secrets that each node did not receive.
-    While no manager can answer, it shows the nodes as they were last: they keep their secrets then.
+    With `not_given` in the query, it also shows the secrets that each node did not receive. While
+    no manager can respond, it shows the nodes' last known state, since they retain their secrets.
     """
     chosen = query.get("secret", "").strip()
     not_given = bool(query.get("not_given"))
-    seen_at, is_answered = "", True
+    seen_at, has_response = "", True
     managers: list[Manager] = []
     try:
         managers = [
-            Manager(one["name"], one["api_address"], one["state"], one["leader"])
-            for one in client.send(list_managers())["managers"]
+            Manager(manager["name"], manager["api_address"], manager["state"], manager["leader"])
+            for manager in client.send(list_managers())["managers"]
         ]
         topology = _topology(client, chosen, not_given=not_given)
-        client.kept[KEPT] = (managers, topology, client.now())
+        client.cache[CACHE_KEY] = (managers, topology, client.now())
     except Unavailable:
-        is_answered = False
-        if KEPT in client.kept:
-            known, topology, at = client.kept[KEPT]
-            topology, seen_at = _unconnected(topology), at.strftime("%H:%M")
+        has_response = False
+        if CACHE_KEY in client.cache:
+            known, topology, at = client.cache[CACHE_KEY]
+            topology, seen_at = _without_connections(topology), at.strftime("%H:%M")
         else:
-            known, topology = _of_context(client.managers), _NOTHING_KNOWN
+            known, topology = _list_known_managers(client.managers), _NOTHING_KNOWN
         # A manager without a majority lists the managers, but not the nodes.
-        managers = managers or list(client.each(_alone, known))
-    drawn = drawing.picture(managers, topology, chosen, is_answered=is_answered)
+        managers = managers or list(client.each(_probe_manager, known))
+    drawn = drawing.picture(managers, topology, chosen, has_response=has_response)
     return {
         "picture": drawn,
-        "is_outage": drawn.quorum.is_lost or not is_answered,
+        "is_outage": drawn.quorum.is_lost or not has_response,
         "topology": topology,
         "chosen": chosen,
         "shows_not_given": not_given,
-        "is_answered": is_answered,
+        "has_response": has_response,
         "seen_at": seen_at,
     }
 
@@ -66,13 +66,13 @@ def _topology(client: PageClient, chosen: str, *, not_given: bool) -> Topology:
         ) from None
 
 
-def _of_context(endpoints: Sequence[str]) -> list[Manager]:
-    """Return the managers before any has answered: only their addresses are known."""
+def _list_known_managers(endpoints: Sequence[str]) -> list[Manager]:
+    """Return the managers by address alone, for use before any of them has responded."""
     return [Manager(endpoint, endpoint, drawing.LOCKED) for endpoint in endpoints]
 
 
-def _alone(manager: Manager) -> Manager:
-    """Return the state of a manager while none can answer for the cluster.
+def _probe_manager(manager: Manager) -> Manager:
+    """Guess a manager's state by connecting to its port, while the cluster is unavailable.
 
     A locked manager does not listen, so it looks like one that is down.
     """
@@ -85,9 +85,12 @@ def _alone(manager: Manager) -> Manager:
     return manager._replace(state=state, is_leader=False)
 
 
-def _unconnected(topology: Topology) -> Topology:
+def _without_connections(topology: Topology) -> Topology:
     """Return what was known of the nodes, without their connections to managers."""
-    known: Topology = {**topology, "nodes": [{**one, "manager": None} for one in topology["nodes"]]}
+    known: Topology = {
+        **topology,
+        "nodes": [{**node, "manager": None} for node in topology["nodes"]],
+    }
     known.pop("chosen", None)  # it may be of another secret
     # Managers that this page cannot reach may deliver meanwhile.
     known.pop("not_given", None)

@@ -55,7 +55,7 @@ def listen(port: int, name: str = "", advice: str = _OTHER_PORT) -> list[socket.
     `name`: a name or address of this machine to listen on instead. Raises Conflict, with `advice`,
     if the port is taken on any address, and also if the name is none of this machine's.
     """
-    places = _places(name) if name else _FAMILIES
+    places = _resolve_addresses(name) if name else _FAMILIES
     for _ in range(_TRIES if port == 0 else 1):
         sockets: list[socket.socket] = []
         try:
@@ -63,8 +63,8 @@ def listen(port: int, name: str = "", advice: str = _OTHER_PORT) -> list[socket.
                 chosen = sockets[0].getsockname()[1] if sockets else port
                 _add(sockets, family, address, chosen)
         except OSError as error:
-            for one in sockets:
-                one.close()
+            for listener in sockets:
+                listener.close()
             if error.errno != errno.EADDRINUSE:
                 raise
         else:
@@ -78,8 +78,8 @@ def listen(port: int, name: str = "", advice: str = _OTHER_PORT) -> list[socket.
     )
 
 
-def _places(name: str) -> list[tuple[socket.AddressFamily, str]]:
-    """Return family and address of what a name stands for."""
+def _resolve_addresses(name: str) -> list[tuple[socket.AddressFamily, str]]:
+    """Resolve a host name to (address family, address) pairs."""
     try:
         found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
@@ -90,35 +90,35 @@ def _places(name: str) -> list[tuple[socket.AddressFamily, str]]:
 def _add(sockets: list[socket.socket], family: int, address: str, port: int) -> None:
     """Add a listening socket, unless the machine lacks the address family."""
     try:
-        one = socket.socket(family, socket.SOCK_STREAM)
+        listener = socket.socket(family, socket.SOCK_STREAM)
     except OSError as error:
         if error.errno in _NO_FAMILY:
             return
         raise
-    sockets.append(one)
+    sockets.append(listener)
     # Lets a new run take the port of an ended one. Linux still refuses a port that is listened on.
-    one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if family == socket.AF_INET6:
-        one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
     try:
-        one.bind((address, port))
-        one.listen()
+        listener.bind((address, port))
+        listener.listen()
     except OSError as error:
         if error.errno not in _NO_FAMILY:
             raise
-        sockets.remove(one)
-        one.close()
+        sockets.remove(listener)
+        listener.close()
 
 
 CONNECTIONS: Final = 100
-"""Connections at the same time; a browser uses six, and one for each page that updates itself."""
+"""The maximum number of connections. A browser uses six, plus one for each live page."""
 
 
 class Addition(NamedTuple):
     """A start page that another package adds. It also works while there is no cluster."""
 
     path: str
-    """The paths below it take POST."""
+    """The start page's path. Paths below it accept POST."""
     routes: Callable[[Pages], list[Route]]
 
 
@@ -128,7 +128,10 @@ class Server:
     def __init__(
         self, args: Namespace, *, is_default_port: bool, addition: Addition | None = None
     ) -> None:
-        """Take a port. Raises the errors of `connect` if the operator has no usable context."""
+        """Build the pages and start listening.
+
+        Raises the errors of `connect` if the operator has no usable context.
+        """
         first, posts = "/picture" if args.picture else "/", [FORMS] if args.edit else []
         entropy = Entropy()
         more: list[Callable[[Pages], list[Route]]] = []

@@ -1,4 +1,4 @@
-"""When each version of a secret was primary: bars and an axis, in percent of its width. Pure."""
+"""Lays out the timeline of a secret's primary versions, in percent of its width. Pure."""
 
 import math
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from strongroom.cluster.protocol.api.timeline import PrimaryPeriod
 
 BARS: Final = 12
-"""Periods on the time line, the newest ones."""
+"""How many of the newest periods the timeline shows."""
 NARROWEST: Final = 0.4
 MOST_TICKS: Final = 6
 _MINUTE, _HOUR, _DAY = 60, 3600, 86_400
@@ -25,10 +25,10 @@ class Bar(NamedTuple):
     """The time in which a version was primary."""
 
     version: int | None
-    """None: not known."""
+    """The version number, or None if it is not known."""
     since: str
     until: str | None
-    """None: until now."""
+    """The end of the period, or None if it lasts until now."""
     x: float
     width: float
 

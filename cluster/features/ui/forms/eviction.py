@@ -23,8 +23,8 @@ def _preview(exposure: api.NodeExposure) -> list[api.EvictionPreview]:
 
 
 def _state(exposure: api.NodeExposure) -> str:
-    """Return what changes with the node behind the name, and with the secrets that it has."""
-    previewed = frozenset((one["secret"], one["rotates"]) for one in _preview(exposure))
+    """Return a fingerprint of the node's id and secrets, to detect an outdated form."""
+    previewed = frozenset((row["secret"], row["rotates"]) for row in _preview(exposure))
     return f"{exposure['id']}.{hash(previewed)}"
 
 

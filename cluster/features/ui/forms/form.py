@@ -1,4 +1,4 @@
-"""What a form is: what was entered, what was wrong with it, and what came of it."""
+"""The types that all forms share: entered fields, field errors, submissions and outcomes."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 R = TypeVar("R")
 
 WHOLE_FORM: Final = ""
-"""In place of a field's name, for an error that concerns no single field."""
+"""The field name for an error that concerns the whole form."""
 _DIGITS: Final = 9
 
 
@@ -96,12 +96,12 @@ class Submission:
 
     entries: Entries
     values: dict[str, SecretBytes]
-    """Wiped when the submission ends."""
+    """The submitted secret values, which are wiped when the submission ends."""
     connection: Connection
     request_id: str
 
     def change(self, request: ApiRequest[R]) -> R:
-        """Send the form's one write."""
+        """Send the form's write request, with the form's request id."""
         return self.connection.send(request, request_id=self.request_id)
 
     def require_confirmed(self, action: str, name: str) -> None:
@@ -130,13 +130,13 @@ class Outcome:
     notes: Sequence[str] = ()
     rollout: str | None = None
     reached: str = "arrived on"
-    """What the rollout has done, before a number of nodes."""
+    """The phrase that precedes the node count in the rollout's progress message."""
     removed_from: str = ""
     """After a removal, the list that had the object: `secrets` or `services`."""
     rotation: RotationStarted | None = None
     eviction: EvictionReport | None = None
     words: Sequence[str] = ()
-    """Of the command that does the same."""
+    """The arguments of the equivalent `strongroom` command."""
 
 
 class Form(NamedTuple):
@@ -146,14 +146,16 @@ class Form(NamedTuple):
     tab: str
     """The path of the tab that it belongs to."""
     view: Callable[[PageClient, Offers, Entries], dict[str, object]]
-    """Returns the template's values. `seen`: the state that `submit` requires. `defaults`: the
-    entries of a form that was just opened."""
+    """A function that returns the template's values.
+
+    Among them, `seen` is the state that `submit` requires, and `defaults` has the initial entries.
+    """
     words: Callable[[Entries], list[str]]
     """Returns the command that does the same, with placeholders for empty fields."""
     submit: Callable[[Submission], Outcome]
 
 
 def require_offer(is_offered: bool) -> None:
-    """Raise PermissionDenied in place of a form that the managers would refuse."""
+    """Raise PermissionDenied if the form is not offered to this operator."""
     if not is_offered:
         raise errors.PermissionDenied

@@ -13,7 +13,10 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 BODY_LIMIT: Final = 3 * VALUE_LIMIT + 65_536
-"""A typed value whose line ends the browser doubled, a file, and the other fields."""
+"""The maximum size of a form's body.
+
+It fits a typed value whose line ends the browser doubled, an uploaded file, and the other fields.
+"""
 MOST_PARTS: Final = 300
 VALUE_FIELDS: Final = frozenset({"value", "file"})
 
@@ -28,7 +31,7 @@ class Parts(NamedTuple):
     """The fields of a form."""
 
     texts: dict[str, str]
-    """The values of a repeated field are lines."""
+    """The ordinary fields by name. The values of a repeated field are joined by newlines."""
     values: dict[str, SecretBytes]
     """The fields that hold a secret's value."""
     cut_at: str = ""

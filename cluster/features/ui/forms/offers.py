@@ -14,7 +14,10 @@ from strongroom.cluster.protocol.api import teams
 CACHED_S: Final = 5.0
 _LEVELS: Final = ("none", "view", "use", "control")
 _BY_ROLE: Final = frozenset({"admin", "deployer"})
-"""A deployer cannot read their own scope, so every object that they see may be in it."""
+"""The roles that are offered forms for every object that they see.
+
+Deployers cannot read their own scope, so any visible object may be in it.
+"""
 
 
 class Offers:
@@ -52,7 +55,7 @@ class Offers:
         return sorted(label for label, level in self._grants.items() if _LEVELS[level] == "control")
 
     def suggested_label(self) -> str:
-        """Return the label that a member's new objects need, if there is no choice."""
+        """Return the label for a member's new objects if they control exactly one, or ""."""
         labels = self.controlled_labels()
         return labels[0] if len(labels) == 1 else ""
 

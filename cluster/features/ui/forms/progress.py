@@ -54,7 +54,9 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
             waiting = client.send(list_tasks(outcome.service)).get("waiting")
         if waiting:
             lines.append(Line("warn", waiting))
-        targets = sorted(rollout["targets"], key=lambda one: (not one["error"], bool(one["at"])))
+        targets = sorted(
+            rollout["targets"], key=lambda target: (not target["error"], bool(target["at"]))
+        )
         shown |= {"rollout": rollout, "targets": targets[:ROWS]}
     return shown
 

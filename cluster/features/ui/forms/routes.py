@@ -54,7 +54,7 @@ from strongroom.cluster.protocol.errors import (
 from strongroom.cluster.protocol.ids import is_id
 
 RETAINED: Final = 200
-"""Submissions whose outcome or error can be shown again."""
+"""How many submissions are remembered, so that their results can be shown again."""
 PAUSE_S: Final = 0.5
 SEE_OTHER: Final = 303
 _SENT_BEFORE: Final = (
@@ -98,7 +98,7 @@ class Forms:
         view = partial(self._form_values, form)
         shown = Shown(f"{form.tab}/", f"forms/{form.name}.html", view)
 
-        async def answer(request: Request) -> Response:
+        async def respond(request: Request) -> Response:
             if request.method == "POST":
                 return await self._receive(form, request)
             given = request.query_params
@@ -108,7 +108,7 @@ class Forms:
             drawn = await run_in_threadpool(self._pages.draw, shown, query)
             return HTMLResponse(drawn.html, drawn.status)
 
-        return Route(FORMS + form.name, answer, methods=["GET", "POST"])
+        return Route(FORMS + form.name, respond, methods=["GET", "POST"])
 
     def _form_values(
         self, form: Form, client: PageClient, commands: Commands, query: Mapping[str, str]
@@ -187,14 +187,21 @@ class Forms:
         return key
 
     def _digest(self, form: Form, parts: Parts) -> bytes:
-        """Return what tells a repetition from other entries; keyed, so it reveals no value."""
+        """Return a digest of the submitted fields, to recognise a repeated submission.
+
+        The digest is keyed, so it reveals no secret value.
+        """
         digest = hmac.new(self._digest_key, repr((form.name, parts.texts)).encode(), "sha256")
         for name, value in parts.values.items():
             digest.update(f"{name} {len(value)} ".encode() + value.reveal())
         return digest.digest()
 
     def _submit(self, form: Form, parts: Parts) -> Outcome | FieldError:
-        """Return new errors only: the traceback of one that was raised would retain the value."""
+        """Carry out a submission, and return its outcome or error.
+
+        Errors are returned as new objects, because a raised error's traceback would retain the
+        value.
+        """
         if parts.cut_at in VALUE_FIELDS:
             return FieldError(parts.cut_at, PayloadTooLarge().message)
         if parts.cut_at:

@@ -66,7 +66,7 @@ def _create(submission: form.Submission) -> form.Outcome:
         name = check_service_name(entries.required("name", "enter a name"))
     body = ServiceDraft(
         name=name,
-        references=tuple(ReferenceDraft(source=one) for one in _chosen_secrets(entries)),
+        references=tuple(ReferenceDraft(source=source) for source in _chosen_secrets(entries)),
         constraints=tuple(entries.lines("constraints")),
         labels=entries.labels(),
     ).without_defaults()
@@ -125,17 +125,23 @@ def _attach_view(client: PageClient, offers: Offers, entries: form.Entries) -> d
         service = client.send(api.inspect_service(check_service_name(entries.text("service"))))
     return {
         "secrets": _list_usable(offers, client.send(list_secrets(limit=CHOICES))["secrets"]),
-        "services": [one["name"] for one in listed if offers.may("control", one["spec"]["labels"])],
+        "services": [
+            candidate["name"]
+            for candidate in listed
+            if offers.may("control", candidate["spec"]["labels"])
+        ],
         "occupant": _occupant(service, entries) if service else None,
         "seen": _state(service) if service else "",
     }
 
 
 def _occupant(service: api.Service, entries: form.Entries) -> Reference | None:
-    """Return the service's reference to a secret that has the form's file name."""
+    """Return the secret reference that already uses the form's file name, or None."""
     target = entries.text("target") or entries.text("secret")
     references = service["spec"]["references"]
-    return next((one for one in references if one["target"] == target and not one["config"]), None)
+    return next(
+        (file for file in references if file["target"] == target and not file["config"]), None
+    )
 
 
 def _attach_words(entries: form.Entries) -> list[str]:
@@ -159,7 +165,7 @@ def _attach(submission: form.Submission) -> form.Outcome:
         references.append(added)
     elif entries.text("replace") == f"{name}/{target}":
         submission.require_unchanged(f"service {name}", _state(service))
-        references = [added if one.target == target else one for one in references]
+        references = [added if file.target == target else file for file in references]
     else:
         raise form.FieldError(
             "target",
@@ -189,7 +195,7 @@ def _detach(submission: form.Submission) -> form.Outcome:
     if not gone:
         raise form.FieldError("target", "choose one of the service's secrets")
     with form.beside("target", errors.InvalidReference):
-        staying = [one for one in references if one not in gone]
+        staying = [reference for reference in references if reference not in gone]
         response = _set_references(submission, service, staying)
     return form.Outcome(
         f"Secret {gone[0].source} detached from service {service['name']}",

@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.errors import PayloadTooLarge
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 SCHEDULE: Final = "schedule"
-"""In place of a kind of value: the one that the secret's schedule names."""
+"""The form's choice for generating the kind of value set in the secret's schedule."""
 _WITH_LENGTH: Final = frozenset({"password", "hex", "rsa"})
 
 

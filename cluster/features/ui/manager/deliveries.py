@@ -1,4 +1,4 @@
-"""The table of secrets by nodes, from the receipts."""
+"""Builds the matrix of secrets and the nodes that received them, from the receipts."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -22,7 +22,7 @@ NODES: Final = 12
 
 @dataclass(frozen=True, slots=True)
 class Deliveries:
-    """Operators' query on the deliveries of many secrets."""
+    """Reports which nodes received which secrets."""
 
     requests: Requests
 
@@ -40,12 +40,11 @@ class Deliveries:
         nodes_after: str = "",
         max_bytes: int | None = None,
     ) -> api.DeliveryMatrix:
-        """Return a page of secrets, with their receipts for a page of the nodes that had any of
-        them.
+        """Return one page of the delivery matrix, which is paged by secrets and by nodes.
 
-        `prefix` and `contains`: of the secrets' names; `label`: filters `KEY` or `KEY=VALUE`;
-        `node`: a part of the nodes' names; `nodes_after`: the last node of the page before.
-        Raises InvalidRequest for an invalid page.
+        `prefix` and `contains` filter secret names, `label` takes `KEY` or `KEY=VALUE`, and `node`
+        is a substring of node names. `nodes_after` is the last node of the previous page. Raises
+        InvalidRequest for an invalid page.
         """
         self.requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
         view = self.requests.store.view
@@ -53,8 +52,10 @@ class Deliveries:
         paging = Paging(limit, after)
         paging.check()
         if delivered:
-            sent = frozenset(one.record.secret_id for one in view.receipts.values())
-            candidates = iter(sorted(view.secrets.pick(sent), key=lambda one: one.record.name))
+            sent = frozenset(stored.record.secret_id for stored in view.receipts.values())
+            candidates = iter(
+                sorted(view.secrets.pick(sent), key=lambda stored: stored.record.name)
+            )
         else:
             candidates = view.secrets.by_name(after, prefix, scopes_of(principal))
 
@@ -63,19 +64,21 @@ class Deliveries:
             is_named = name > after and name.startswith(prefix) and part in name.lower()
             return is_named and carries(secret.labels, label) and in_reach(principal, secret.labels)
 
-        wanted = (one for one in candidates if is_wanted(one.record))
+        wanted = (stored for stored in candidates if is_wanted(stored.record))
         page = page_through(wanted, paging, lambda stored: _without_receipts(stored.record))
         receipts = {
             secret["id"]: [
-                one.record
-                for one in view.receipts_of_secret(SecretId(secret["id"]))
-                if node in one.record.node_name
+                stored.record
+                for stored in view.receipts_of_secret(SecretId(secret["id"]))
+                if node in stored.record.node_name
             ]
             for secret in page.entries
         }
-        found = sorted({one.node_name for of_one in receipts.values() for one in of_one})
+        found = sorted(
+            {receipt.node_name for of_secret in receipts.values() for receipt in of_secret}
+        )
         names = [name for name in found if name > nodes_after][:NODES]
-        shown = [[r for r in of_one if r.node_name in names] for of_one in receipts.values()]
+        shown = [[r for r in of_secret if r.node_name in names] for of_secret in receipts.values()]
         response: api.DeliveryMatrix = {
             "secrets": page.entries,
             "next": page.next,
@@ -84,12 +87,12 @@ class Deliveries:
             "nodes_found": len(found),
             "nodes_next": names[-1] if names and names[-1] != found[-1] else None,
         }
-        listed = [receipt for of_one in shown for receipt in newest_receipts(of_one)]
+        listed = [receipt for of_secret in shown for receipt in newest_receipts(of_secret)]
         if max_bytes is None:
             rows = receipts_response(view, listed, principal)
         else:
             cells = receipt_limits.newest_of_each(
-                listed, lambda one: (one.secret_id, one.node_name)
+                listed, lambda receipt: (receipt.secret_id, receipt.node_name)
             )
             # In each secret's own list, the first row has no comma.
             room = max_bytes - receipt_limits.json_size(response) + sum(map(bool, shown)) - 1

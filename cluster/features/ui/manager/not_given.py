@@ -15,7 +15,7 @@ from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.view import View
 
 NAMED: Final = 4
-"""The most names; the other secrets are counted."""
+"""The maximum number of secrets to list by name. The rest are only counted."""
 
 
 def find_given(view: View, node: NodeRecord) -> set[str]:

@@ -28,7 +28,7 @@ from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion
 
 
 class Change(NamedTuple):
-    """From this time on a version was primary. None stands for what is not known."""
+    """The time at which a version became primary. A field is None if it is unknown."""
 
     at: float
     version: int | None
@@ -42,7 +42,7 @@ class HistoryReader:
     requests: Requests
 
     def read(self, principal: Principal, name: str) -> PrimaryHistory:
-        """Return the periods of a secret. Raises SecretNotFound."""
+        """Return the periods in which each version was primary. Raises SecretNotFound."""
         view = self.requests.store.view
         self.requests.check(principal, Action.SECRET_INSPECT, SECRETS.resource(view, name))
         secret = SECRETS.get(view, name).record
@@ -90,7 +90,7 @@ def _with_restore(changes: Sequence[Change], restored_at: float) -> list[Change]
 
 
 class _Turns:
-    """Which turns the versions of a secret can have had."""
+    """Infers in which turns (numbered periods as primary) each version may have been primary."""
 
     def __init__(self, secret: SecretRecord) -> None:
         self.present = 1 + max(version.left_turn for version in secret.versions)
@@ -108,7 +108,7 @@ class _Turns:
             yield Change(version.created_at, version.number, turns[0] if len(turns) == 1 else None)
 
     def list_rollbacks(self) -> Iterator[Change]:
-        """Yield the changes that cannot have been a creation, and whose time is still stored."""
+        """Yield the changes that must have been rollbacks, where their time is still stored."""
         for left in self._versions:
             turn = left.left_turn + 1
             may_be_first = turn <= self._forgotten_before or any(turn in t for t in self._first)
@@ -119,7 +119,7 @@ class _Turns:
         return version.left_turn or self.present
 
     def _find_owner(self, turn: int) -> int | None:
-        """Return the version that a rollback made primary, if only one can have been it."""
+        """Return the version that a rollback made primary in this turn, or None if ambiguous."""
         if turn in self._by_last_turn:
             return self._by_last_turn[turn].number
         possible = [
@@ -148,7 +148,10 @@ class _Turns:
         return found
 
     def _list_candidates(self, index: int) -> list[int]:
-        """Return a version's last turn, and the earlier ones that are no other version's last."""
+        """Return the turns that could have been a version's first.
+
+        They are its last turn, and the earlier turns that were not the last of another version.
+        """
         version = self._versions[index]
         last = self._last(version)
         replaced = self._by_last_turn.get(last - 1)

@@ -58,24 +58,24 @@ class _Searched(Generic[R]):
     records: Sequence[R]
     labels_of: Callable[[R], Mapping[str, str]]
     troubled: Mapping[str, str]
-    """Why some need attention, by id."""
+    """The reason for each record that needs attention, by id."""
     times: Mapping[api.SearchOrder, Callable[[R], float]]
 
     def select(self, query: Query) -> tuple[Sequence[R], api.SearchResult]:
         """Return the requested page, and the fields of a response that every kind has."""
         found, troubled = self.records, self.troubled
         if part := query.contains.lower():
-            found = [one for one in found if part in one.name.lower()]
+            found = [record for record in found if part in record.name.lower()]
         if query.only_attention:
-            found = [one for one in found if one.id in troubled]
+            found = [record for record in found if record.id in troubled]
         for key, equals, value in (text.partition("=") for text in query.labels):
             labelled = zip(found, map(self.labels_of, found), strict=True)
             if equals:
-                found = [one for one, labels in labelled if labels.get(key) == value]
+                found = [record for record, labels in labelled if labels.get(key) == value]
             else:
-                found = [one for one, labels in labelled if key in labels]
+                found = [record for record, labels in labelled if key in labels]
         page = self._page(found, query)
-        reasons = {one.name: troubled[one.id] for one in page if one.id in troubled}
+        reasons = {record.name: troubled[record.id] for record in page if record.id in troubled}
         return page, {"found": len(found), "attention": reasons}
 
     def _page(self, found: Sequence[R], query: Query) -> Sequence[R]:
@@ -92,17 +92,17 @@ class _Searched(Generic[R]):
     def _sort_key(self, query: Query) -> Callable[[R], tuple[float, str]]:
         sign, troubled = -1 if query.is_reversed else 1, self.troubled
         if query.sort == "name":
-            return lambda one: (0, one.name)
+            return lambda record: (0, record.name)
         if query.sort == "state":
-            return lambda one: (-sign if one.id in troubled else 0, one.name)
+            return lambda record: (-sign if record.id in troubled else 0, record.name)
         if query.sort not in self.times:
             raise InvalidRequest(f"only secrets are sorted by `{query.sort}`; choose another order")
         time_of = self.times[query.sort]
-        return lambda one: (sign * time_of(one), one.name)
+        return lambda record: (sign * time_of(record), record.name)
 
 
 class Search:
-    """Operators' searches."""
+    """Searches secrets, configs, services and nodes on behalf of an operator."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
@@ -120,14 +120,16 @@ class Search:
                 result["secrets"] = [responses.describe_secret(view, principal, s) for s in secrets]
             case "config":
                 configs, result = _configs(view, principal).select(query)
-                stored = (view.configs[one.id] for one in configs)
-                result["configs"] = [CONFIGS.metadata(view, principal, one) for one in stored]
+                stored = (view.configs[config.id] for config in configs)
+                result["configs"] = [CONFIGS.metadata(view, principal, config) for config in stored]
             case "service":
                 services, result = _services(view, principal).select(query)
-                result["services"] = [responses.describe_service(view, one) for one in services]
+                result["services"] = [
+                    responses.describe_service(view, service) for service in services
+                ]
             case "node":
                 nodes, result = _nodes(view, principal).select(query)
-                result["nodes"] = [node_response(view, one) for one in nodes]
+                result["nodes"] = [node_response(view, node) for node in nodes]
             case _:
                 assert_never(kind)
         return result
@@ -140,7 +142,7 @@ def _visible(
         # In the order of memory, which is read several times faster than that of the names.
         return [stored.record for stored in table.values()]
     records = (stored.record for stored in table.by_name(scopes=policy.scopes_of(principal)))
-    return [one for one in records if policy.in_reach(principal, labels_of(one))]
+    return [record for record in records if policy.in_reach(principal, labels_of(record))]
 
 
 def _labels(record: SecretRecord | ConfigRecord | NodeRecord) -> Mapping[str, str]:
@@ -154,10 +156,10 @@ def _service_labels(service: ServiceRecord) -> Mapping[str, str]:
 def _secrets(view: View, principal: policy.Principal, now_s: float) -> _Searched[SecretRecord]:
     with_deadlines = (stored.record for stored in view.secrets_with_deadlines())
     rotating = (stored.record for stored in (*view.secrets_scheduled(), *view.secrets_owing()))
-    pending = (one for one in rotating if reports.has_findings(view, one, now_s))
+    pending = (secret for secret in rotating if reports.has_findings(view, secret, now_s))
     exposed = (stored.record for stored in view.secrets_exposed() if must_rotate(stored.record))
     troubled = {  # the worst last
-        **{one.secret.id: "a version expires" for one in expiring(with_deadlines, now_s)},
+        **{expiry.secret.id: "a version expires" for expiry in expiring(with_deadlines, now_s)},
         **{secret.id: "rotation unfinished" for secret in pending},
         **dict.fromkeys(responses.secrets_failing_rotation(view), "rotation fails"),
         **{secret.id: "must be rotated" for secret in exposed},
@@ -185,12 +187,18 @@ def _configs(view: View, principal: policy.Principal) -> _Searched[ConfigRecord]
 
 def _services(view: View, principal: policy.Principal) -> _Searched[ServiceRecord]:
     services = _visible(view.services, principal, _service_labels)
-    troubled = {one.id: _shortage(view, one) for one in services if short_of_tasks(view, one)}
+    troubled = {
+        service.id: _shortage(view, service)
+        for service in services
+        if short_of_tasks(view, service)
+    }
     for status in (stored.record for stored in view.task_statuses.intact()):
         problem = responses.failure_of(status) or responses.notification_failure_of(status)
         if (problem or status.warning) and (task := view.tasks.get(status.id)) is not None:
             troubled.setdefault(task.record.service_id, "failing" if problem else "lacks room")
-    return _Searched(services, _service_labels, troubled, {"changed": lambda one: one.updated_at})
+    return _Searched(
+        services, _service_labels, troubled, {"changed": lambda service: service.updated_at}
+    )
 
 
 def _shortage(view: View, service: ServiceRecord) -> str:
@@ -199,9 +207,13 @@ def _shortage(view: View, service: ServiceRecord) -> str:
 
 
 def _nodes(view: View, principal: policy.Principal) -> _Searched[NodeRecord]:
-    nodes = [one for one in _visible(view.nodes, principal, _labels) if one.revoked_at is None]
+    nodes = [node for node in _visible(view.nodes, principal, _labels) if node.revoked_at is None]
     statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
-    fine = {one.id for one in statuses.values() if one.state is NodeState.READY and not one.rival}
+    fine = {
+        status.id
+        for status in statuses.values()
+        if status.state is NodeState.READY and not status.rival
+    }
 
     def changed_at(node: NodeRecord) -> float:
         return statuses[node.id].since if node.id in statuses else node.created_at

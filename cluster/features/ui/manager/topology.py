@@ -38,17 +38,17 @@ from strongroom.cluster.store.view import View
 DETAILED: Final = 12
 """The most nodes that are described one by one."""
 SERVICES: Final = 4
-"""Services of each node, unless the request gives a number; the others are counted."""
+"""The default number of services listed for each node. The rest are only counted."""
 MOST_SECRETS: Final = 4
-"""Secrets and configs of each service, those sent last; the others are counted."""
+"""How many recently sent secrets and configs are listed for each service."""
 EVICTED_S: Final = 600.0
-"""How long an evicted node is described as one."""
+"""How long an evicted node remains in the picture."""
 NAMED: Final = 12
-"""The most names of services that wait, of tasks that fail, and of nodes without a connection."""
+"""The maximum length of the lists of waiting services, failing tasks and absent nodes."""
 
 
 class TopologyReader:
-    """Shows the nodes to those who may see what was sent to them."""
+    """Describes the cluster's nodes to operators who may see their deliveries."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
@@ -77,9 +77,10 @@ def topology(
     *,
     not_given: bool = False,
 ) -> Topology:
-    """Return the nodes one by one, or in groups by the manager that they are connected to.
+    """Return the nodes individually, or grouped by the manager to which they are connected.
 
-    `services`: the most of each node. `secret`: the name of one that is never left out.
+    `services`: the maximum number of services per node. `secret`: the name of a secret that is
+    never omitted.
     """
     nodes = sorted(
         (
@@ -94,13 +95,15 @@ def topology(
     result: Topology
     if len(nodes) <= DETAILED:
         most = SERVICES if services is None else services
-        result = {"found": len(nodes), "nodes": [_node(view, one, most, chosen) for one in nodes]}
+        result = {"found": len(nodes), "nodes": [_node(view, node, most, chosen) for node in nodes]}
     else:
         nodes = [node for node in nodes if node.revoked_at is None]
         result = _groups(view, nodes, chosen)
     if not_given:
         _add_not_given(result, view, nodes, chosen)
-    short = (one.record for one in view.services.intact() if short_of_tasks(view, one.record))
+    short = (
+        stored.record for stored in view.services.intact() if short_of_tasks(view, stored.record)
+    )
     if waiting := sorted(service.name for service in short):
         result["waiting"], result["waiting_found"] = waiting[:NAMED], len(waiting)
     if secret:
@@ -121,10 +124,14 @@ def _add_not_given(
 
 
 def _spread_of(view: View, secret_id: SecretId) -> SecretSpread:
-    held = [one.record for one in view.receipts_of_secret(secret_id) if not one.record.dropped_at]
+    held = [
+        stored.record
+        for stored in view.receipts_of_secret(secret_id)
+        if not stored.record.dropped_at
+    ]
     return {
-        "nodes": len({one.node_id for one in held}),
-        "services": len({one.service_id for one in held}),
+        "nodes": len({receipt.node_id for receipt in held}),
+        "services": len({receipt.service_id for receipt in held}),
     }
 
 
@@ -150,10 +157,14 @@ def _node(view: View, node: NodeRecord, most: int, chosen: SecretId | None) -> T
         for service_id in (names if state != EVICTED else ())
         if (found := view.task_statuses.get_intact(task_id(service_id, node_id))) is not None
     }
-    of_chosen = (one.record for one in view.receipts_of_secret(chosen)) if chosen else ()
-    holders = {one.service_id for one in of_chosen if one.node_id == node_id and not one.dropped_at}
-    ordered = sorted(names, key=lambda one: (not errors.get(one), one not in holders, names[one]))
-    services = [_service(view, node_id, one, names[one], chosen) for one in ordered[:most]]
+    of_chosen = (stored.record for stored in view.receipts_of_secret(chosen)) if chosen else ()
+    holders = {
+        receipt.service_id
+        for receipt in of_chosen
+        if receipt.node_id == node_id and not receipt.dropped_at
+    }
+    ordered = sorted(names, key=lambda key: (not errors.get(key), key not in holders, names[key]))
+    services = [_service(view, node_id, key, names[key], chosen) for key in ordered[:most]]
     for service, service_id in zip(services, ordered, strict=False):
         if error := errors.get(service_id):
             service["error"] = error
@@ -170,12 +181,19 @@ def _node(view: View, node: NodeRecord, most: int, chosen: SecretId | None) -> T
 
 
 def _service_names(view: View, node_id: NodeId, *, evicted: bool) -> dict[ServiceId, str]:
-    """Return the services of a node; of an evicted one those whose secrets it may still have."""
+    """Return the names of a node's services, by id.
+
+    For an evicted node, these are the services whose secrets it may still have.
+    """
     if evicted:
-        held = (one.record for one in view.receipts_of_node(node_id))
-        return {one.service_id: one.service_name for one in held if not one.dropped_at}
-    found = (view.services.get(one.record.service_id) for one in view.tasks_of_node(node_id))
-    return {ServiceId(one.record.id): one.record.name for one in found if one is not None}
+        held = (stored.record for stored in view.receipts_of_node(node_id))
+        return {
+            receipt.service_id: receipt.service_name for receipt in held if not receipt.dropped_at
+        }
+    found = (view.services.get(task.record.service_id) for task in view.tasks_of_node(node_id))
+    return {
+        ServiceId(stored.record.id): stored.record.name for stored in found if stored is not None
+    }
 
 
 def _service(
@@ -187,7 +205,7 @@ def _service(
         before = newest.get(receipt.secret_id)
         if receipt.dropped_at is None and (before is None or _order(before) < _order(receipt)):
             newest[receipt.secret_id] = receipt
-    ranked = sorted(newest.values(), key=lambda one: (one.secret_id == chosen, _order(one)))
+    ranked = sorted(newest.values(), key=lambda sent: (sent.secret_id == chosen, _order(sent)))
     latest = ranked[-MOST_SECRETS:]
     return {
         "name": name,
@@ -200,7 +218,7 @@ def _service(
                 "sent_by": _manager(view, receipt.issued_by),
                 "confirmed": receipt.acked_at is not None,
             }
-            for receipt in sorted(latest, key=lambda one: (one.secret_name, one.config))
+            for receipt in sorted(latest, key=lambda sent: (sent.secret_name, sent.config))
         ],
         "more": len(newest) - len(latest),
     }
@@ -222,7 +240,7 @@ def _groups(view: View, nodes: list[NodeRecord], chosen: SecretId | None) -> Top
             connected[status.record.manager_id].append(NodeId(node.id))
         else:
             away.append(node.name)
-    change, wanted, reached = _change(view, chosen)
+    change, wanted, reached = _find_newest_change(view, chosen)
     groups: list[NodeGroup] = [
         {
             "manager": _manager(view, manager_id),
@@ -256,18 +274,20 @@ def _failing_tasks(view: View) -> Iterator[FailingTask]:
                 yield {"service": service.record.name, "node": node.record.name, "error": error}
 
 
-def _change(
+def _find_newest_change(
     view: View, chosen: SecretId | None
 ) -> tuple[NewestChange | None, set[NodeId], set[NodeId]]:
-    """Return the chosen secret's primary version, or else the version that was added last; the
-    nodes that it is for; and those of them that confirmed it."""
+    """Return the version to track, the nodes that need it, and those that confirmed it.
+
+    That is the chosen secret's primary version, or else the version of the latest rotation.
+    """
     if chosen is not None:
         secret = view.secrets[chosen].record
         secret_id, name, version = chosen, secret.name, int(secret.primary.number)
     else:
-        rollouts = (one.record for one in view.rollouts.values())
-        rotations = [one for one in rollouts if one.what is RolloutKind.ROTATE]
-        last = max(rotations, key=lambda one: (one.started_at, one.id), default=None)
+        rollouts = (stored.record for stored in view.rollouts.values())
+        rotations = [rollout for rollout in rollouts if rollout.what is RolloutKind.ROTATE]
+        last = max(rotations, key=lambda rollout: (rollout.started_at, rollout.id), default=None)
         if last is None or last.secret_id is None or last.version is None:
             return None, set(), set()
         secret_id, name, version = last.secret_id, last.name, last.version
@@ -277,9 +297,11 @@ def _change(
         for task in view.tasks_of_service(ServiceId(service.id))
     }
     reached = wanted & {
-        one.record.node_id
-        for one in view.receipts_of_secret(secret_id)
-        if one.record.version == version and one.record.acked_at and not one.record.dropped_at
+        stored.record.node_id
+        for stored in view.receipts_of_secret(secret_id)
+        if stored.record.version == version
+        and stored.record.acked_at
+        and not stored.record.dropped_at
     }
     change: NewestChange = {
         "secret": name,

@@ -18,10 +18,10 @@
   // Returns an SVG path from a manager to a node above or below it, or "" without that manager.
   function route(name, node) {
     const managers = [...document.querySelectorAll(".picture .manager:not(.lost)")];
-    const manager = managers.find((one) => one.dataset.manager === name);
+    const manager = managers.find((card) => card.dataset.manager === name);
     if (manager === undefined) return "";
-    const [origin, from, to] = [node.closest(".picture"), manager, node].map((one) =>
-      one.getBoundingClientRect());
+    const [origin, from, to] = [node.closest(".picture"), manager, node].map((element) =>
+      element.getBoundingClientRect());
     const [start, end] = (to.top > from.top ? [from.bottom, to.top] : [from.top, to.bottom])
       .map((y) => y - origin.top);
     const [left, right] = [from, to].map((box) => box.left + box.width / 2 - origin.left);
@@ -67,11 +67,11 @@
     drawCables();
     const present = new Map();
     let started = 0;
-    for (const one of document.querySelectorAll(".picture [data-sent]")) {
-      const { sent: key, at, label, from } = one.dataset;
+    for (const delivery of document.querySelectorAll(".picture [data-sent]")) {
+      const { sent: key, at, label, from } = delivery.dataset;
       present.set(key, at);
       if (sent === null || sent.get(key) === at || still.matches || started >= AT_ONCE) continue;
-      const d = route(from, one.closest(".node"));
+      const d = route(from, delivery.closest(".node"));
       if (d) travel(d, label, performance.now() + APART_MS * started++);
     }
     sent = present;

@@ -44,7 +44,7 @@
     const list = form.querySelector(".many");
     const ticked = [...list.querySelectorAll("label:has(:checked)")];
     const names = new Set(ticked.map((label) => label.control.value));
-    const found = [...page.querySelectorAll(".many label")].filter((one) => !names.has(one.control.value));
+    const found = [...page.querySelectorAll(".many label")].filter((label) => !names.has(label.control.value));
     list.replaceChildren(...ticked, ...found);
     form.querySelector("#found").textContent = page.querySelector("#found").textContent;
   };

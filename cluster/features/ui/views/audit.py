@@ -1,4 +1,4 @@
-"""The entries of the audit log."""
+"""The view of the audit log."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -12,7 +12,10 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 FILTERS: Final = ("request_id", "caller", "action", "resource")
 READINGS: Final = 5
-"""Requests of one page; a rare entry can take more, and the page then offers to search on."""
+"""The maximum number of requests for one page.
+
+If they find no entry, the page offers to continue the search.
+"""
 
 
 def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> dict[str, object]:

@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.api.status import Finding, FindingObject, read_
 from strongroom.cluster.protocol.errors import NotFound
 
 _WITH_STATE: Final = frozenset({"secret", "service", "node", "rollout"})
-"""Kinds whose list can show only what needs attention."""
+"""The kinds of objects whose list has a "needs attention" filter."""
 _FOR_ALL: Final = frozenset({"cluster", "secret", "config", "service", "rollout", "team"})
 _RESTRICTED: Final = frozenset({"node", "operator"})
 
@@ -27,7 +27,7 @@ class ShownFinding(NamedTuple):
     links: list[tuple[str, str]]
     """Text and path for the objects that the text does not name."""
     commands: list[tuple[str, str]]
-    """Each line, and when it is the right one."""
+    """The suggested commands, each with the condition under which it applies."""
     rotate: str | None
     """The name of the secret, if it must be rotated and the operator may do that."""
 
@@ -41,7 +41,7 @@ def attention(
     shown: dict[str, list[ShownFinding]] = {"exposed": [], "unhealthy": [], "weak": []}
     findings, omission = finding_report.select_findings(status)
     for finding in finding_report.sort_findings(findings):
-        shown[_section(finding)].append(_shown(finding, client, commands))
+        shown[_section(finding)].append(_present_finding(finding, client, commands))
     return {
         **shown,
         "managers": status["managers"],
@@ -57,21 +57,21 @@ def _section(finding: Finding) -> str:
     return "unhealthy" if finding.get("level") == "unhealthy" else "weak"
 
 
-def _shown(finding: Finding, client: PageClient, commands: Commands) -> ShownFinding:
+def _present_finding(finding: Finding, client: PageClient, commands: Commands) -> ShownFinding:
     kinds = _FOR_ALL | _RESTRICTED if client.sees_all else _FOR_ALL
-    objects = [one for one in finding.get("objects") or [] if one["kind"] in kinds]
+    objects = [item for item in finding.get("objects") or [] if item["kind"] in kinds]
     see = finding.get("see")
-    if any(one["name"] or see == f"strongroom {one['kind']} ls" for one in objects):
+    if any(item["name"] or see == f"strongroom {item['kind']} ls" for item in objects):
         see = None  # the linked page shows the same
     problem = finding_report.describe_problem(finding).replace(" lacks tasks", " lacks nodes")
     why = "; ".join(filter(None, (problem, finding.get("step"), see and f"see `{see}`")))
     parts = [(why, "")]
-    unnamed = [one for one in objects if not _link_name(parts, one)]
-    links = [(_title(one), _path(one)) for one in unnamed]
+    unnamed = [item for item in objects if not _link_name(parts, item)]
+    links = [(_title(item), _path(item)) for item in unnamed]
     fixes = [
-        (line, one["when"])
-        for one in finding.get("fixes") or []
-        if (line := commands.offered(one["command"]))
+        (line, fix["when"])
+        for fix in finding.get("fixes") or []
+        if (line := commands.offered(fix["command"]))
     ]
     # The managers send fixes only to those who may run them.
     rotate = (

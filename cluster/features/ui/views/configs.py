@@ -1,4 +1,4 @@
-"""The list of configs, and one config. No view reads a content: people put secrets into configs."""
+"""The views of configs. They never fetch content, because people put secrets into configs."""
 
 from collections.abc import Mapping
 from typing import Final

@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.api.nodes import Node, inspect_node, list_nodes
 from strongroom.cluster.protocol.errors import NotFound
 
 SECRETS: Final = 20
-"""Secrets on a page of what an eviction would rotate."""
+"""The page size for the list of secrets that an eviction would rotate."""
 _NODES: Final = Searchable[Node](
     "state",
     {"changed": lambda node: node.get("state_since") or ""},
@@ -38,7 +38,7 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
     found = [row for row in receipts if secret.lower() in row["secret"].lower()]
     live = _eviction(exposure)
     after = query.get("secrets_after", "")
-    visible = [one for one in live if one.secret > after][:SECRETS]
+    visible = [row for row in live if row.secret > after][:SECRETS]
     first = first_row(query)
     return {
         "name": name,
@@ -54,7 +54,7 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "first": first,
         "next": first + ROWS if first + ROWS < len(found) else None,
         "secret": secret,
-        "kept_days": deliveries.KEPT_DAYS,
+        "retention_days": deliveries.RETENTION_DAYS,
     }
 
 
@@ -62,13 +62,13 @@ class _EvictionRow(NamedTuple):
     secret: str
     versions: Sequence[int]
     rotates: bool | None
-    """None: the managers do not say."""
+    """Whether an eviction rotates the secret at once, or None if the managers do not say."""
 
 
 def _eviction(exposure: exposure_api.NodeExposure) -> Sequence[_EvictionRow]:
     """Return the secrets that `node evict --rotate` would rotate or mark, by name."""
     if (previews := exposure.get("eviction")) is not None:
-        return [_EvictionRow(one["secret"], one["versions"], one["rotates"]) for one in previews]
+        return [_EvictionRow(row["secret"], row["versions"], row["rotates"]) for row in previews]
     live: dict[str, set[int]] = {}  # managers of 0.1.0, which do not say what has a schedule
     for row in exposure["receipts"]:
         if row.get("live") and not row.get("config"):

@@ -19,7 +19,7 @@ _ROLLOUTS: Final = Searchable[Rollout](
 def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return a page of the rollouts that match: by default paused, running, then the newest."""
     listed = client.send(list_rollouts())["rollouts"]
-    listed.sort(key=lambda one: bool(one.get("finished_at")))
+    listed.sort(key=lambda rollout: bool(rollout.get("finished_at")))
     return {"listing": _ROLLOUTS.select(listed, query), "is_rollback": is_rollback}
 
 
@@ -28,7 +28,8 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
     progress = client.send(inspect_rollout(query["id"]))
     down = frozenset(progress.get("nodes_down") or ())
     targets = sorted(
-        progress["targets"], key=lambda one: not (one.get("error") or one.get("node") in down)
+        progress["targets"],
+        key=lambda target: not (target.get("error") or target.get("node") in down),
     )
     first = first_row(query)
     return {

@@ -23,7 +23,7 @@ MATRIX_ROWS: Final = 20
 NODES: Final = 25
 """Nodes on a secret's page, each with all its receipts."""
 SOON: Final = timedelta(days=7)
-"""As in the findings of `strongroom status`."""
+"""How long before its expiry a secret is flagged, as in `strongroom status`."""
 _NEVER: Final = "9999"
 
 
@@ -42,7 +42,7 @@ def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> 
     if listing.selection.sort == "state":
         exposed_first = sorted(listing.rows, key=lambda secret: not secret.get("must_rotate"))
         listing = replace(listing, rows=exposed_first)
-    return {"listing": listing, "problems": [problem_of(one, now) for one in listing.rows]}
+    return {"listing": listing, "problems": [problem_of(secret, now) for secret in listing.rows]}
 
 
 def problem_of(secret: Secret, now: datetime) -> tuple[str, str] | None:
@@ -58,14 +58,14 @@ def problem_of(secret: Secret, now: datetime) -> tuple[str, str] | None:
 
 
 def matrix(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a page of secrets with a column for each node of a page that had any of them."""
+    """Return one page of the matrix of secrets (rows) and their recipient nodes (columns)."""
     at = deliveries.moment(query.get("at", ""))
     found = _fetch_matrix(client, query, by_prefix=False)
     is_by_prefix = not found.get("searched") and bool(query.get("name") or query.get("label"))
     if is_by_prefix:
         found = _fetch_matrix(client, query, by_prefix=True)
     nodes, secrets = found["nodes"], found["secrets"]
-    held = [deliveries.by_node(deliveries.known_at(one["receipts"], at)) for one in secrets]
+    held = [deliveries.by_node(deliveries.known_at(secret["receipts"], at)) for secret in secrets]
     return {
         "query": {key: query.get(key, "") for key in ("name", "label", "node", "at")},
         "after": query.get("after", ""),
@@ -77,11 +77,11 @@ def matrix(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "left_out": found.get("left_out", 0),
         "more_nodes": found.get("nodes_next"),
         "secrets": [
-            (secret, [one.get(name, []) for name in nodes])
-            for secret, one in zip(secrets, held, strict=True)
+            (secret, [by_node.get(name, []) for name in nodes])
+            for secret, by_node in zip(secrets, held, strict=True)
         ],
         "next": found.get("next"),
-        "kept_days": deliveries.KEPT_DAYS,
+        "retention_days": deliveries.RETENTION_DAYS,
     }
 
 
@@ -110,7 +110,7 @@ def _fetch_matrix(
 
 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a secret's metadata with a page of its deliveries; of a removed one the deliveries."""
+    """Return a secret's metadata, unless it was removed, and a page of its deliveries."""
     name = query["name"]
     node_part, nodes_after = query.get("node", ""), query.get("nodes_after", "")
     where = client.send(
@@ -121,11 +121,11 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
     try:
         secret = client.send(inspect_secret(name))
     except NotFound:
-        secret = None  # removed; its receipts are kept for some time
+        secret = None  # removed; its receipts are retained for some time
     versions = secret["versions"] if secret is not None else []
     history = client.send_optional(show_timeline(name)) if secret else None
     backlog = client.send_optional(inspect_rotation(name)) if secret else None
-    revoked = {one["version"] for one in backlog.get("revoked", ())} if backlog else set()
+    revoked = {row["version"] for row in backlog.get("revoked", ())} if backlog else set()
     now = client.now()
     return {
         "name": name,
@@ -146,7 +146,7 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
         "node_part": node_part,
         "nodes_after": nodes_after,
         "left_out": where.get("left_out", 0),
-        "kept_days": deliveries.KEPT_DAYS,
+        "retention_days": deliveries.RETENTION_DAYS,
     }
 
 
@@ -165,8 +165,8 @@ def rollback_target(secret: Secret, revoked: Container[int] = ()) -> int | None:
     replaced it at a third party. `revoked`: the versions that a former hook has revoked.
     """
     schedule, versions = secret.get("schedule"), secret["versions"]
-    primary = next((one["number"] for one in versions if one["state"] == "primary"), 0)
-    earlier = [one for one in versions if one["number"] < primary]
+    primary = next((version["number"] for version in versions if version["state"] == "primary"), 0)
+    earlier = [version for version in versions if version["number"] < primary]
     if (
         not earlier
         or earlier[-1]["number"] in revoked

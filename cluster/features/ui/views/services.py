@@ -14,7 +14,7 @@ ENDED: Final = 5
 
 
 def problem_of(service: api.Service) -> tuple[str, str] | None:
-    """Return the text and tone of what the counts of a service's tasks show to be wrong."""
+    """Return the text and tone of a badge for failing or missing tasks, or None."""
     if failing := service.get("tasks_failing"):
         return f"{failing} failing", "bad"
     if service["tasks_running"] < service["tasks_desired"]:
@@ -32,7 +32,9 @@ def task_state(task: api.Task) -> tuple[str, str]:
         return "unhealthy", "bad"
     if task["desired_state"] != "running":
         return task["desired_state"], "warn"
-    is_behind = any(one["version_mounted"] != one["version_desired"] for one in task["references"])
+    is_behind = any(
+        file["version_mounted"] != file["version_desired"] for file in task["references"]
+    )
     if is_behind or task.get("spec_number") is None:
         return "waits for files", "warn"
     return "healthy" if task.get("health") == "healthy" else "ready", "good"
@@ -50,7 +52,7 @@ _WORST_FIRST: Final = ("bad", "warn", "good")
 def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return a page of the services that match, by default those with a problem first."""
     listing = _SERVICES.search(client, "service", query, api.list_services)
-    return {"listing": listing, "problems": [problem_of(one) for one in listing.rows]}
+    return {"listing": listing, "problems": [problem_of(service) for service in listing.rows]}
 
 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
@@ -58,7 +60,7 @@ def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) ->
     service = client.send(api.inspect_service(query["name"]))
     listed = client.send(api.list_tasks(query["name"]))
     tasks = [(task, *task_state(task)) for task in listed["tasks"]]
-    tasks.sort(key=lambda one: _WORST_FIRST.index(one[2]))
+    tasks.sort(key=lambda row: _WORST_FIRST.index(row[2]))
     first = first_row(query)
     return {
         "service": service,

@@ -1,4 +1,4 @@
-"""Teams with the projects, and operators."""
+"""The views of teams, projects and operators."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -53,8 +53,8 @@ def operators(
     return {
         "listing": listing,
         "teams": [
-            [team["name"] for team in teams if one["name"] in team["members"]]
-            for one in listing.rows
+            [team["name"] for team in teams if row["name"] in team["members"]]
+            for row in listing.rows
         ],
         "now": client.now().isoformat(),
     }
@@ -65,7 +65,7 @@ def operator(
 ) -> dict[str, object]:
     """Return an operator, and the teams that name them."""
     name, listed = query["name"], client.send(list_operators())["operators"]
-    found = next((one for one in listed if one["name"] == name), None)
+    found = next((row for row in listed if row["name"] == name), None)
     if found is None:
         raise NotFound("there is no such operator; see `strongroom operator ls`")
     return {

@@ -128,7 +128,7 @@ def test_matrix_shows_who_has_what_and_had(page: Browser, manager: Canned) -> No
     past = page.get("/deliveries?at=2026-01-01T03:00").text
     assert re.search(r"v1 .*mounted", past)
     assert not re.search(r"v2 ", past)
-    assert f"{deliveries.KEPT_DAYS} days" in past
+    assert f"{deliveries.RETENTION_DAYS} days" in past
     assert page.get("/deliveries?at=yesterday").status == 400
 
 
