@@ -12,7 +12,7 @@ from strongroom.agent.counters import AgentState, Counters
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.session.session import Session
 from strongroom.agent.signing_policies import SigningPolicies
-from strongroom.agent.workload.local_api import AnswerHttp, LocalApi, MayServe
+from strongroom.agent.workload.local_api import LocalApi, MayServe, ServiceHttpHandler
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.errors import InvalidRequest
@@ -29,7 +29,7 @@ class AgentParts:
     session: Session
     policies: SigningPolicies
     api: LocalApi
-    answer_http: AnswerHttp | None
+    handle_http: ServiceHttpHandler | None
     may_serve: MayServe
     get_connection_failure: Callable[[], str]
     plugin_socket: socket.socket | None
@@ -109,7 +109,7 @@ BuildMetricsListener = Callable[[str, Counters, Callable[[], AgentState]], Liste
 class Features:
     """What the features add to an agent. None: this build lacks that feature."""
 
-    answer_http: AnswerHttp | None = None
+    handle_http: ServiceHttpHandler | None = None
     build_log_reader: BuildLogReader | None = None
     build_metrics_listener: BuildMetricsListener | None = None
     build_volume_driver: Callable[[AgentParts], VolumeDriver] | None = None

@@ -36,7 +36,7 @@ def load_features() -> "Features":
     from strongroom.agent.features import volume_plugin
 
     return Features(
-        answer_http=vault_api.answer,
+        handle_http=vault_api.handle_request,
         build_log_reader=service_logs.ServiceLogs,
         build_metrics_listener=metrics.build_listener,
         build_volume_driver=volume_plugin.build_driver,

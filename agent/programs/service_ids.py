@@ -75,7 +75,7 @@ class NodeIds:
         self._known_at_s = -FRESH_S
 
     @property
-    def has_late_answer(self) -> bool:
+    def has_late_result(self) -> bool:
         """Whether a lookup has ended that `check` did not wait for: check again."""
         return self._asked is not None and self._asked.done()
 
@@ -87,7 +87,7 @@ class NodeIds:
         `mounted`: ids of the services that are mounted; they keep their files.
         """
         self.have_checked = True
-        if is_late := self.has_late_answer:
+        if is_late := self.has_late_result:
             self._take_answer()
         if not self._matters or not services:
             return services

@@ -39,9 +39,9 @@ _BLANK_LINES: Final = b"\r\n"
 """Ignored between requests (RFC 9112 §2.2)."""
 _NOTHING: Final = memoryview(b"")
 
-Answer = Callable[[Mapping[str, object]], SecretBytes]
+RequestHandler = Callable[[Mapping[str, object]], SecretBytes]
 """Takes a decoded request and returns the body. Raises ClusterError to refuse it."""
-HttpAnswer = Callable[[str, str], tuple[int, SecretBytes]]
+HttpHandler = Callable[[str, str], tuple[int, SecretBytes]]
 """Takes an HTTP method and target, and returns a status and JSON."""
 
 
@@ -51,8 +51,8 @@ class Endpoint:
 
     log: BoundedLog
     peers: frozenset[int] | None
-    answer: Answer
-    answer_http: HttpAnswer | None
+    handle: RequestHandler
+    handle_http: HttpHandler | None
     keep_alive: bool
     """Whether an HTTP connection may wait for a request that has not arrived yet."""
 
@@ -76,7 +76,7 @@ class Connection:
         """The size of the response that is not completely sent yet."""
         self._socket = accepted
         self._endpoint = endpoint
-        self._reader = RequestReader(allows_http=endpoint.answer_http is not None)
+        self._reader = RequestReader(allows_http=endpoint.handle_http is not None)
         self._resources = ExitStack()
         self._pipelined = b""
         self._unsent = _NOTHING
@@ -126,18 +126,18 @@ class Connection:
             if request is None:
                 response = _CONTINUE if self._reader.take_expectation() else b""
             elif isinstance(request, HttpRequest):
-                response = self._answer_http(request, may_keep=may_keep)
+                response = self._handle_http(request, may_keep=may_keep)
             else:
                 with attested(self._socket, self._endpoint.peers):
-                    body = self._endpoint.answer(request)
+                    body = self._endpoint.handle(request)
                 response = _line(ok=True, size=len(body)) + body.reveal()
         except ClusterError as error:
             response = self._refuse(error, request)
         self._unsent, self.response_bytes = memoryview(response), len(response)
 
-    def _answer_http(self, request: HttpRequest, *, may_keep: bool) -> bytes:
-        answer = self._endpoint.answer_http
-        assert answer is not None  # noqa: S101  # else the reader does not allow HTTP
+    def _handle_http(self, request: HttpRequest, *, may_keep: bool) -> bytes:
+        handle = self._endpoint.handle_http
+        assert handle is not None  # noqa: S101  # else the reader does not allow HTTP
         self._pipelined = request.rest.lstrip(_BLANK_LINES)
         self._stays_open = (
             request.persistent
@@ -151,7 +151,7 @@ class Connection:
         else:
             with attested(self._socket, self._endpoint.peers):
                 pass
-        status, content = answer(request.method, request.target)
+        status, content = handle(request.method, request.target)
         head = self._http_head(status, len(content))
         return head if request.method == "HEAD" else head + content.reveal()
 

@@ -156,5 +156,5 @@ class LocalApi:
         return () if mounted is None else mounted.files
 
 
-AnswerHttp = Callable[[LocalApi, str, str, str], tuple[int, SecretBytes]]
+ServiceHttpHandler = Callable[[LocalApi, str, str, str], tuple[int, SecretBytes]]
 """Takes the files, a service's id, an HTTP method and a target; returns a status and JSON."""

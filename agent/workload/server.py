@@ -5,7 +5,7 @@ A service that floods its socket, or never reads its responses, must not hold up
 exhaust only its own socket:
 
 - Callers beyond MAX_CONNECTIONS wait in the kernel's queue, where they cost the agent nothing.
-- Only MAX_KEPT_ALIVE connections stay open after a response, for pipelined requests or with
+- Only MAX_PERSISTENT connections stay open after a response, for pipelined requests or with
   `keep_alive`. So the queue always moves, and no idle connection has to be closed while its client
   begins a request.
 - The connections of a socket are in an epoll set of their own, which returns them in rotation, one
@@ -29,11 +29,11 @@ from typing import Final
 
 from strongroom.agent.bounded_log import BoundedLog
 from strongroom.agent.workload.call import short_address
-from strongroom.agent.workload.connection import Answer, Connection, Endpoint, HttpAnswer
+from strongroom.agent.workload.connection import Connection, Endpoint, HttpHandler, RequestHandler
 from strongroom.cluster.protocol.errors import AlreadyExists, InvalidReference, PermissionDenied
 
 MAX_CONNECTIONS = 96
-MAX_KEPT_ALIVE = 64
+MAX_PERSISTENT = 64
 MAX_WAITING: Final = 1_024
 """The length of the kernel's queue of callers."""
 MAX_UNSENT_BYTES = 4 * 1024 * 1024
@@ -41,7 +41,7 @@ MAX_UNSENT_BYTES = 4 * 1024 * 1024
 TURN_S = 0.001
 """How long one socket is served before the event loop goes on to other work."""
 _TIMEOUT_CHECK_S: Final = 0.1
-_KEPT_DESCRIPTOR_SHARE: Final = 4
+_IDLE_DESCRIPTOR_SHARE: Final = 4
 """Idle connections of all sockets together stay within a quarter of the agent's open files."""
 
 
@@ -62,15 +62,15 @@ class LocalServer:
         self,
         path: Path,
         access: Access,
-        answer: Answer,
-        http: HttpAnswer | None = None,
+        handle: RequestHandler,
+        http: HttpHandler | None = None,
         *,
         keep_alive: bool = False,
     ) -> None:
         self._path = path
         self._access = access
         log = BoundedLog(socket=str(path))
-        self._endpoint = Endpoint(log, access.peers, answer, http, keep_alive)
+        self._endpoint = Endpoint(log, access.peers, handle, http, keep_alive)
         self._listener: _Listener | None = None
 
     async def start(self) -> None:
@@ -99,7 +99,7 @@ class _Listener:
         """The open connections, each with the events that the poller watches for; 0: none."""
         self._by_descriptor: dict[int, Connection] = {}
         """The connections by descriptor, and those that are kept alive also by the peer's pidfd."""
-        self._kept: set[Connection] = set()
+        self._persistent: set[Connection] = set()
         self._postponed: dict[Connection, None] = {}
         """The connections that wait until fewer bytes are unsent, in the order of arrival."""
         self._unsent_bytes = 0
@@ -107,7 +107,7 @@ class _Listener:
         self._is_accepting = False
         # The kernel gives out the lowest free descriptor, so its number tells how many are in use.
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-        self._highest_kept_descriptor = limit // _KEPT_DESCRIPTOR_SHARE
+        self._highest_idle_descriptor = limit // _IDLE_DESCRIPTOR_SHARE
         self._set_accepting(accepting=True)
 
     def close(self) -> None:
@@ -179,8 +179,8 @@ class _Listener:
 
     def _step(self, connection: Connection) -> None:
         may_keep = (
-            len(self._kept) < MAX_KEPT_ALIVE
-            and connection.descriptor < self._highest_kept_descriptor
+            len(self._persistent) < MAX_PERSISTENT
+            and connection.descriptor < self._highest_idle_descriptor
         )
         self._unsent_bytes -= connection.response_bytes
         try:
@@ -192,8 +192,8 @@ class _Listener:
         self._watch(connection, connection.awaited_events)
         if connection.deadline != math.inf:
             self._check_timeouts_soon()
-        if connection.peer is not None and connection not in self._kept:
-            self._kept.add(connection)
+        if connection.peer is not None and connection not in self._persistent:
+            self._persistent.add(connection)
             if (pidfd := connection.peer.pidfd) is not None:
                 self._open_poller().register(pidfd, select.EPOLLIN)
                 self._by_descriptor[pidfd] = connection
@@ -225,7 +225,7 @@ class _Listener:
             del self._by_descriptor[pidfd]
             self._open_poller().unregister(pidfd)
         del self._open[connection], self._by_descriptor[connection.descriptor]
-        self._kept.discard(connection)
+        self._persistent.discard(connection)
         self._postponed.pop(connection, None)
         self._unsent_bytes -= connection.response_bytes
         connection.close()

@@ -34,7 +34,7 @@ import structlog
 
 from strongroom.agent.config import AgentConfig, MountKind
 from strongroom.agent.workload.call import MOUNT_POINTS
-from strongroom.agent.workload.local_api import AnswerHttp, LocalApi, ServiceDescription
+from strongroom.agent.workload.local_api import LocalApi, ServiceDescription, ServiceHttpHandler
 from strongroom.agent.workload.server import Access, LocalServer
 from strongroom.cluster.protocol import errors
 from strongroom.cluster.protocol.ids import check_service_name
@@ -55,9 +55,9 @@ class WorkloadServer:
     """The sockets of the services on this node, by service id."""
 
     def __init__(
-        self, run_directory: Path, source: LocalApi, answer_http: AnswerHttp | None = None
+        self, run_directory: Path, source: LocalApi, handle_http: ServiceHttpHandler | None = None
     ) -> None:
-        self._answer_http = answer_http
+        self._handle_http = handle_http
         self._directory = run_directory / WORKLOAD_DIRECTORY
         self._source = source
         self._servers: dict[str, LocalServer] = {}
@@ -115,8 +115,8 @@ class WorkloadServer:
         server = LocalServer(
             path,
             access,
-            lambda request: answer_request(self._source, service, request),
-            partial(self._answer_http, self._source, service) if self._answer_http else None,
+            lambda request: handle_request(self._source, service, request),
+            partial(self._handle_http, self._source, service) if self._handle_http else None,
             keep_alive=keep_alive,
         )
         await server.start()
@@ -134,7 +134,7 @@ class WorkloadServer:
             await self.close(service)
 
 
-def answer_request(source: LocalApi, service: str, request: Mapping[str, object]) -> SecretBytes:
+def handle_request(source: LocalApi, service: str, request: Mapping[str, object]) -> SecretBytes:
     """Answer a request of a service, given by its id."""
     match request:
         case {"op": "ls"}:
@@ -164,7 +164,7 @@ class ControlServer:
         self.path = run_directory / CONTROL_SOCKET
         own = os.geteuid()
         access = Access(own, os.getegid(), 0o600, frozenset({0, own}))
-        self._server = LocalServer(self.path, access, self._answer)
+        self._server = LocalServer(self.path, access, self._handle_request)
 
     async def start(self) -> None:
         """Listen. Raises AlreadyExists if another agent uses the run directory."""
@@ -175,7 +175,7 @@ class ControlServer:
         """Stop listening."""
         await self._server.close()
 
-    def _answer(self, request: Mapping[str, object]) -> SecretBytes:
+    def _handle_request(self, request: Mapping[str, object]) -> SecretBytes:
         match request:
             case {"op": "service", "name": str(name)}:
                 description = self._describe(name)
@@ -226,12 +226,12 @@ class ServiceSockets:
     """
 
     def __init__(
-        self, config: AgentConfig, api: LocalApi, answer_http: AnswerHttp | None = None
+        self, config: AgentConfig, api: LocalApi, handle_http: ServiceHttpHandler | None = None
     ) -> None:
         self._config = config
         self._api = api
         self._makes_directories = config.mounts is MountKind.KERNEL or config.unisolated
-        self._workloads = WorkloadServer(config.run_dir, api, answer_http)
+        self._workloads = WorkloadServer(config.run_dir, api, handle_http)
         self._open: dict[str, _Owner] = {}
         """Services with an open socket: name, uid and gid by service id."""
         self._placed: dict[str, str] = {}

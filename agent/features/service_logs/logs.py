@@ -20,7 +20,7 @@ from strongroom.agent import linux
 from strongroom.agent.feature_interfaces import SendLogs
 from strongroom.agent.mounts.table import MountTable
 from strongroom.agent.programs.log_keeper import Line, Redactor, redacted
-from strongroom.agent.workload.call import Refused, TruncatedAnswer, ask
+from strongroom.agent.workload.call import Refused, TruncatedResponse, ask
 from strongroom.cluster.host.system import Clock
 from strongroom.cluster.protocol.ids import is_id
 from strongroom.cluster.protocol.undecodable import UNDECODABLE
@@ -177,7 +177,7 @@ def _asked(path: Path, after_s: float, request: LogRequest, timeout_s: float) ->
             path.unlink()
     except FileNotFoundError:
         pass  # the keeper has ended, and its lines are gone
-    except (OSError, TruncatedAnswer) as error:
+    except (OSError, TruncatedResponse) as error:
         log.info("logs.keeper_silent", reason=type(error).__name__)
         return None
     except (ValueError, Refused, *UNDECODABLE) as error:

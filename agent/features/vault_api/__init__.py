@@ -1,5 +1,5 @@
 """Vault's API on the sockets of services and volumes. Needs no other feature."""
 
-from strongroom.agent.features.vault_api.kv import answer
+from strongroom.agent.features.vault_api.kv import handle_request
 
-__all__ = ["answer"]
+__all__ = ["handle_request"]

@@ -67,7 +67,7 @@ Response = tuple[int, SecretBytes]
 """A status and the JSON that goes with it."""
 
 
-def answer(source: LocalApi, service: str, method: str, target: str) -> Response:
+def handle_request(source: LocalApi, service: str, method: str, target: str) -> Response:
     """Answer a request of a service, given by its id. `target`: path and query."""
     if refusal := source.explain_refusal(service):
         return _errors(403, refusal)

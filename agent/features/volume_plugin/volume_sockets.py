@@ -18,9 +18,9 @@ import structlog
 
 from strongroom.agent.features.volume_plugin.volumes import Volumes
 from strongroom.agent.mounts.generations import SOCKET
-from strongroom.agent.workload.local_api import AnswerHttp, LocalApi
+from strongroom.agent.workload.local_api import LocalApi, ServiceHttpHandler
 from strongroom.agent.workload.server import Access, LocalServer
-from strongroom.agent.workload.socket import answer_request
+from strongroom.agent.workload.socket import handle_request
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
@@ -52,13 +52,13 @@ class VolumeSockets:
         volumes: Volumes,
         api: VolumeApi,
         keep_alive: Collection[str],
-        answer_http: AnswerHttp | None,
+        handle_http: ServiceHttpHandler | None,
     ) -> None:
         """`keep_alive`: the names of the services whose connections stay open."""
         self._keep_alive = keep_alive
         self._volumes = volumes
         self._api = api
-        self._answer_http = answer_http
+        self._handle_http = handle_http
         self._open: dict[str, _Listening] = {}
         self._changing = asyncio.Lock()
 
@@ -98,12 +98,14 @@ class VolumeSockets:
 
     async def _listen(self, name: str, directory: int, access: Access, *, keep_alive: bool) -> None:
         def answer(request: Mapping[str, object]) -> SecretBytes:
-            return answer_request(self._api, self._find_service(name), request)
+            return handle_request(self._api, self._find_service(name), request)
 
-        def answer_with(respond: AnswerHttp, method: str, target: str) -> tuple[int, SecretBytes]:
+        def answer_with(
+            respond: ServiceHttpHandler, method: str, target: str
+        ) -> tuple[int, SecretBytes]:
             return respond(self._api, self._find_service(name), method, target)
 
-        http = partial(answer_with, self._answer_http) if self._answer_http else None
+        http = partial(answer_with, self._handle_http) if self._handle_http else None
         path = Path(f"/proc/self/fd/{directory}/{SOCKET}")
         server = LocalServer(path, access, answer, http, keep_alive=keep_alive)
         try:

@@ -70,7 +70,7 @@ class Node:
         self.logged: set[str] = set()
         """Services that keep a log."""
         self.ids = {"red": "r" * 26, "blue": "b" * 26}
-        self.workload = WorkloadServer(self.run_directory, self.held, kv.answer)
+        self.workload = WorkloadServer(self.run_directory, self.held, kv.handle_request)
         self.control = ControlServer(self.run_directory, self.describe, lambda: {"ok": True})
 
     async def start(self) -> None:

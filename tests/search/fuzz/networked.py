@@ -161,7 +161,7 @@ def _local_connection(data: bytes) -> None:
 
 def _vault_path(data: bytes) -> None:
     held = Held({"red": {"db": b"value"}})
-    status, _ = kv.answer(held, "red", "GET", data.decode("ascii", "replace"))
+    status, _ = kv.handle_request(held, "red", "GET", data.decode("ascii", "replace"))
     assert status in {200, 400, 404}
 
 

@@ -82,7 +82,7 @@ async def test_a_directory_service_that_hangs_holds_nothing_up(tmp_path: Path) -
             assert (unknown.fault, unknown.files, unknown.on_change_command) == ("", OWN.files, ())
             assert unknown.health is None, "no check, no result: a rollout waits"
         assert len(asked) == 2, "one question at a time"
-        assert not ids.has_late_answer
+        assert not ids.has_late_result
     finally:
         goes_on.set()
 
@@ -108,7 +108,7 @@ async def test_a_late_answer_counts_and_is_not_asked_for_again(
     finally:
         goes_on.set()
     async with asyncio.timeout(10):
-        while not ids.has_late_answer:  # noqa: ASYNC110  # nothing signals it
+        while not ids.has_late_result:  # noqa: ASYNC110  # nothing signals it
             await asyncio.sleep(0.01)
     (known,) = await ids.check([OWN], ())
     assert known == with_allowed_ids(OWN, False, answer)
@@ -127,10 +127,10 @@ async def test_a_late_answer_is_taken_though_no_service_is_left(tmp_path: Path) 
     await ids.check([OWN], ())
     goes_on.set()
     async with asyncio.timeout(10):
-        while not ids.has_late_answer:  # noqa: ASYNC110  # nothing signals it
+        while not ids.has_late_result:  # noqa: ASYNC110  # nothing signals it
             await asyncio.sleep(0.01)
     assert list(await ids.check([], ())) == []
-    assert not ids.has_late_answer
+    assert not ids.has_late_result
 
 
 async def test_ids_that_are_nobodys_are_asked_for_once_a_minute(tmp_path: Path) -> None:

@@ -73,7 +73,7 @@ class Sockets:
 
     def _answer_counted(self, source, service, method, target):
         self.answered.append((service, target.rpartition("/")[2]))
-        return kv.answer(source, service, method, target)
+        return kv.handle_request(source, service, method, target)
 
     async def open(self, service):
         return await self.server.open(

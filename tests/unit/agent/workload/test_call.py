@@ -15,7 +15,7 @@ from strongroom.agent.workload.call import (
     MAX_BODY_BYTES,
     MAX_LINE_BYTES,
     Refused,
-    TruncatedAnswer,
+    TruncatedResponse,
     call,
 )
 
@@ -113,7 +113,7 @@ def test_a_large_value_is_read_whole(tmp_path: Path) -> None:
     [
         (b"", ValueError),
         (b'{"v": 1, "ok": true, "size": 3}', ValueError),
-        (b'{"v": 1, "ok": true, "size": 3}\nab', TruncatedAnswer),
+        (b'{"v": 1, "ok": true, "size": 3}\nab', TruncatedResponse),
         (b" " * MAX_LINE_BYTES + b'{"v": 1, "ok": true, "size": 0}\n', ValueError),
         (b'{"v": 1, "ok": false, "code": "locked", "message": "no"}\n', Refused),
     ],

@@ -29,7 +29,7 @@ UID, GID = os.geteuid(), os.getegid()
 @pytest.fixture
 async def workload(tmp_path: Path) -> AsyncIterator[WorkloadServer]:
     held = Held({"red": {"db": b"red\x00\xff\n", "big": b"x" * 511_999}, "blue": {"db": b"blue"}})
-    server = WorkloadServer(tmp_path / "run", held, kv.answer)
+    server = WorkloadServer(tmp_path / "run", held, kv.handle_request)
     await server.open("red", "red", UID, GID)
     yield server
     await server.close_all()

@@ -126,7 +126,7 @@ async def test_callers_beyond_every_limit_wait_and_are_answered(sockets):
     responses = [await client.response() for client in clients]
     assert {response[:2] for response in responses} == {(200, "red")}
     kept = [client for client, response in zip(clients, responses, strict=True) if response[2]]
-    assert len(kept) == server.MAX_KEPT_ALIVE
+    assert len(kept) == server.MAX_PERSISTENT
     path = sockets.server.socket_path("red")
     assert await asyncio.to_thread(call, path, "get", "db") == b"red"
     assert {await client.send(POOLED).response() for client in kept} == {(200, "red", True)}
@@ -135,7 +135,7 @@ async def test_callers_beyond_every_limit_wait_and_are_answered(sockets):
     assert await sockets.connect().send(POOLED).response() == (200, "red", True)
 
 
-@pytest.mark.control("T-174", without="agent/workload/server.py::MAX_KEPT_ALIVE")
+@pytest.mark.control("T-174", without="agent/workload/server.py::MAX_PERSISTENT")
 async def test_idle_connections_lock_out_callers_without_their_limit(sockets, monkeypatch):
     async def is_answered_after_idle_ones(service):
         for _ in range(server.MAX_CONNECTIONS):
@@ -145,7 +145,7 @@ async def test_idle_connections_lock_out_callers_without_their_limit(sockets, mo
         return (service, "other") in sockets.answered
 
     assert await is_answered_after_idle_ones("blue")
-    monkeypatch.setattr(server, "MAX_KEPT_ALIVE", server.MAX_CONNECTIONS)
+    monkeypatch.setattr(server, "MAX_PERSISTENT", server.MAX_CONNECTIONS)
     assert not await is_answered_after_idle_ones("red")
 
 

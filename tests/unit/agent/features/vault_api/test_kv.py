@@ -29,7 +29,7 @@ HELD = Held(
 
 
 def ask(target, method="GET", service="red"):
-    status, content = kv.answer(HELD, service, method, target)
+    status, content = kv.handle_request(HELD, service, method, target)
     return status, json.loads(content.reveal())
 
 
@@ -119,7 +119,7 @@ def test_a_slash_in_a_path_stands_for_a_dot():
 
 
 async def test_head_is_answered_without_a_body(tmp_path):
-    server = WorkloadServer(tmp_path / "run", HELD, kv.answer)
+    server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
     path = await server.open("red", "red", os.geteuid(), os.getegid())
     reader, writer = await asyncio.open_unix_connection(str(path))
     try:
@@ -132,7 +132,7 @@ async def test_head_is_answered_without_a_body(tmp_path):
 
 
 async def test_a_socket_answers_both_protocols(tmp_path):
-    server = WorkloadServer(tmp_path / "run", HELD, kv.answer)
+    server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
     path = await server.open("red", "red", os.geteuid(), os.getegid())
     try:
         status, answer = await asyncio.to_thread(get, path, "/v1/secret/data/text")
@@ -146,7 +146,7 @@ async def test_a_socket_answers_both_protocols(tmp_path):
 @pytest.mark.threat("T-19")
 async def test_another_uid_is_refused_over_http(tmp_path):
     """Root is not the service either; the control is the test above, which root runs, too."""
-    server = WorkloadServer(tmp_path / "run", HELD, kv.answer)
+    server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
     path = await server.open("red", "red", 61_001, 61_001)
     try:
         status, answer = await asyncio.to_thread(get, path, "/v1/secret/data/text")
@@ -166,7 +166,7 @@ async def test_another_uid_is_refused_over_http(tmp_path):
     ],
 )
 async def test_malformed_http_is_answered_in_http(tmp_path, sent):
-    server = WorkloadServer(tmp_path / "run", HELD, kv.answer)
+    server = WorkloadServer(tmp_path / "run", HELD, kv.handle_request)
     path = await server.open("red", "red", os.geteuid(), os.getegid())
     reader, writer = await asyncio.open_unix_connection(str(path))
     try:
