@@ -30,12 +30,12 @@ T = TypeVar("T")
 
 _CONCRETE: Final = {Sequence: list, Mapping: dict}
 _WHERE: Final = re.compile(r" - at `\$([A-Za-z0-9_.\[\]]{0,80})`$")
-"""Matches only the end of msgspec's text: the part before may quote the body."""
+"""Matches the field's path at the end of a msgspec error; the text before may quote the body."""
 _EXPECTED: Final = re.compile(r"Expected (`[a-z| ]+`(?: (?:of length )?[<>=]+ [0-9.]+)?)")
 """The part of msgspec's messages that names a type and its limit, but no value."""
 _MISSING: Final = re.compile(r"Object missing required field (`\w+`)")
 _UNKNOWN: Final = "Object contains unknown field "
-"""What follows is from the body, and may be a value in the wrong place."""
+"""The start of msgspec's error for an unknown field. The rest may quote a misplaced secret."""
 
 
 def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
@@ -66,14 +66,17 @@ def body_fields(body: type) -> dict[str, Any]:
 
 
 def validated_type(hint: Any) -> Any:  # noqa: ANN401  # any annotation
-    """Return an annotation for msgspec: with structs for bodies, and its own limits for ours."""
+    """Translate an annotation for msgspec: bodies become structs, and limits become `Meta`."""
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is None:
         return _struct_of(hint) if Body in getattr(hint, "__mro__", ()) else hint
     if origin is Annotated:
         return Annotated[validated_type(arguments[0]), msgspec.Meta(**arguments[1].limits)]
     if origin in {Union, UnionType}:
-        return reduce(operator.or_, (validated_type(one) for one in arguments if one is not Unset))
+        return reduce(
+            operator.or_,
+            (validated_type(argument) for argument in arguments if argument is not Unset),
+        )
     return _CONCRETE.get(origin, origin)[tuple(map(validated_type, arguments))]
 
 

@@ -1,11 +1,15 @@
 """Translates between HTTP requests and the operations of `control`.
 
-It gives every route the principal and the request's context, waits for the
-revision that the client has seen, and turns results into responses.
+Operations know nothing of HTTP. So for every route, `Edge` turns the connection's certificate into
+a *principal*, a caller with their current rights, and turns the operation's result into a response.
 
-`LocalEdge` does so on the admin socket, for root of a manager's machine, when no operator can log
-in. The caller is always `local-root`, whose rights are in `cluster.control.policy`. The network's
-limits and certificates do not apply there.
+A client may use another manager for each request, and must still see its own writes. So responses
+carry the store's revision, the client sends it back, and `Edge` waits until this manager has
+reached it.
+
+`LocalEdge` serves the admin socket, which root on a manager's machine can use when no operator can
+log in. Its caller is always `local-root`, whose rights are in `cluster.control.policy`. The
+network's limits and certificates do not apply there.
 """
 
 import asyncio
@@ -47,11 +51,11 @@ async def long_poll(
     wait_s: float,
     rest_s: Callable[[T], float] = lambda _found: 0.0,
 ) -> T:
-    """Return the result of `look` once `is_over` accepts it, or after `wait_s` seconds; 0: at once.
+    """Call `look` until `is_over` accepts its result or `wait_s` has passed; return the result.
 
-    Calls `look` after each change of the view, `rest_s` seconds later so that changes in quick
-    succession cost one call. `look` authorises the principal that `Edge.current` returns, so that
-    a wait ends when the rights are revoked.
+    With a `wait_s` of 0 it is called once. Otherwise it is called `rest_s` seconds after each
+    change of the view, so that changes in quick succession cost one call. `look` must authorise the
+    principal from `Edge.current`, so that the wait ends if the caller loses their rights.
     """
     changed = asyncio.Event()
 
@@ -75,9 +79,9 @@ async def long_poll(
 
 
 WAITING: Final = 256
-"""Long polls at the same time: half of all requests, so that others are served."""
+"""The most concurrent long polls: half of all request slots, so that other requests are served."""
 RESERVED_WAITING: Final = 64
-"""Of them, reserved for admins."""
+"""How many of the `WAITING` slots are reserved for admins."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,20 +93,26 @@ class Edge:
     _waiting: FairSlots = field(default_factory=lambda: FairSlots(WAITING, RESERVED_WAITING))
 
     async def principal(self, request: Request) -> Principal:
-        """Wait until this manager has caught up, and return the caller with their current
-        rights."""
+        """Authenticate a request, and return the caller with their current rights.
+
+        First waits for the revision that the client has seen. Raises NoQuorum for an operator if
+        this manager has lost the majority.
+        """
         if self.store.majority.is_lost:
             self._refuse_operator(request)
         return await self.last_known_principal(request)
 
     def _refuse_operator(self, request: Request) -> None:
-        """Raise NoQuorum for an operator: the majority may have changed the records, and may have
-        removed or added this operator."""
+        """Raise NoQuorum if the caller is an operator; for use when the majority is lost.
+
+        The other managers may have changed any record meanwhile, and may have added or removed this
+        operator.
+        """
         caller = caller_of(request.scope)
         if caller is None or caller.identity.kind is not Kind.OPERATOR:
             return
         with suppress(ClusterError):
-            principal_of(caller, self.store.view)  # only a known operator learns where to go on
+            principal_of(caller, self.store.view)  # only known operators get the other addresses
             request.scope[MANAGERS] = _list_managers(self.store.view)
         raise NoQuorum
 
@@ -138,13 +148,14 @@ class Edge:
         return str(self.store.revision(self.store.view.revision))
 
     async def context(self, request: Request) -> RequestContext:
-        """Return the principal, the request id and a digest of the request, for a write.
+        """Authenticate a write, and return its caller, request id and digest.
 
-        A request without an id gets a new one, and then cannot be resent.
+        The digest lets `Requests` distinguish a repetition from another request with the same id. A
+        request without an id gets a new one, and then cannot be repeated safely.
         """
         principal = await self.principal(request)
-        sent = request.headers.get(REQUEST_ID_HEADER)
-        if sent is not None and not is_id(sent):
+        sent_id = request.headers.get(REQUEST_ID_HEADER)
+        if sent_id is not None and not is_id(sent_id):
             raise InvalidRequest(
                 f"{REQUEST_ID_HEADER} takes 26 characters of base32; draw a fresh one"
             )
@@ -155,13 +166,15 @@ class Edge:
         )
         return RequestContext(
             principal=principal,
-            request_id=sent or request.scope.get(REQUEST_ID) or self.entropy.id(),
+            request_id=sent_id or request.scope.get(REQUEST_ID) or self.entropy.id(),
             digest=self._digest(content),
         )
 
     def _digest(self, content: bytes) -> str:
-        """Return a keyed digest: from a plain one, a reader of the store could guess short
-        values."""
+        """Return a keyed digest of a request.
+
+        An unkeyed digest would let a reader of the store guess short secret values.
+        """
         return self.store.engine_key("request-digest", hashlib.sha256(content).hexdigest()).hex()
 
     @asynccontextmanager
@@ -179,8 +192,10 @@ class Edge:
                 yield
 
     async def catch_up(self, request: Request) -> None:
-        """Wait until this manager has the revision that the caller has seen: read-your-writes on
-        any manager."""
+        """Wait until this manager has the revision in the request's header.
+
+        This lets a client read its own writes on any manager.
+        """
         text = request.headers.get(error_map.REVISION_HEADER)
         if text is None:
             return
@@ -192,7 +207,7 @@ class Edge:
             await self.store.catch_up(seen)
 
     def respond(self, result: Result[Mapping[str, object]]) -> Response:
-        """Return a result with the revision at which it is true."""
+        """Return a result as a JSON response, with the store's revision in a header."""
         revision = result.body.get("revision")
         header = revision if isinstance(revision, str) else self.revision()
         return error_map.json_response(
@@ -230,9 +245,9 @@ class LocalEdge(Edge):
 
 
 def with_cluster(admin: ASGIApp, cluster: Callable[[], ASGIApp]) -> ASGIApp:
-    """Return `admin` with the cluster's routes under /v1.
+    """Return an application that sends `/v1` paths to the cluster, and all others to `admin`.
 
-    `cluster`: returns their application, and raises while the manager is locked.
+    `cluster` returns the cluster's application, and raises while the manager is locked.
     """
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:

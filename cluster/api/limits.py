@@ -23,13 +23,15 @@ from strongroom.cluster.protocol.errors import ClusterError, PayloadTooLarge, To
 from strongroom.cluster.protocol.networks import network_of
 
 CALLERS_REMEMBERED: Final = 10_000
-"""Bounds the table of buckets: during a flood of addresses the oldest are dropped."""
+"""The most callers whose request rate is tracked; the least recent ones are dropped first."""
 CLOSE: Final = (b"connection", b"close")
 VALUE_BYTES: Final = 512_000
-"""More than a secret's largest value: the use case then refuses it with an error that names the
-limit."""
+"""The body limit of routes that take a secret's value.
+
+It is just above the largest value, so that the operation's own error can name the exact limit.
+"""
 LENGTH_DIGITS: Final = 18
-"""A longer Content-Length counts as too large."""
+"""The most digits in a Content-Length header; a longer one counts as too large."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,34 +75,34 @@ class RateLimiter:
 class Limits:
     """ASGI middleware: rate per caller, concurrent requests in total, bytes per body.
 
-    A request takes one of `concurrency` slots while its body arrives, and one of as many others
-    while it is answered, so slow bodies do not block answers. `FairSlots` shares the slots between
-    callers.
+    There are two pools of `concurrency` slots: for requests whose body is arriving, and for
+    requests that are being handled. So slow uploads do not block other requests. `FairSlots` shares
+    the slots between callers.
     """
 
     app: ASGIApp
     limiter: RateLimiter
     sessions: RateLimiter
-    """For WebSockets: each opening writes to the store."""
+    """Limits how often a caller opens a WebSocket, because each opening writes to the store."""
     concurrency: int
     body_bytes: Callable[[str], int]
     """Returns the largest body that a path takes."""
     limited: LimitedLog
     count_refused: CountRefused = ignore_refusal
     kept: int = 0
-    """Slots that nodes cannot take."""
+    """How many slots are reserved for operators and managers."""
     _arriving: FairSlots = field(init=False)
-    _answered: FairSlots = field(init=False)
+    _handling: FairSlots = field(init=False)
 
     def __post_init__(self) -> None:
         self._arriving = FairSlots(self.concurrency, self.kept)
-        self._answered = FairSlots(self.concurrency, self.kept)
+        self._handling = FairSlots(self.concurrency, self.kept)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass the request on, or refuse it."""
         key, preferred = caller_identity(scope) or (_address(scope), False)
         if scope["type"] == "websocket" and not self.sessions.allow(key):
-            # Closing before accepting answers the handshake with 403.
+            # Closing before accepting rejects the handshake with 403.
             self._note(scope, Refused.SESSIONS)
             await send({"type": "websocket.close"})
         elif scope["type"] != "http":
@@ -108,7 +110,9 @@ class Limits:
         else:
             why = await self._pass_on(key, preferred, scope, receive, send)
             if why is not None:
-                self._note(scope, why, named=why is not Refused.CONCURRENCY or self._has_some(key))
+                self._note(
+                    scope, why, named=why is not Refused.CONCURRENCY or self._holds_slots(key)
+                )
                 error = self._too_large(scope) if why is Refused.BODY else TooManyRequests()
                 await _refusal(error)(scope, receive, send)
 
@@ -132,23 +136,23 @@ class Limits:
             if not self._arriving.take(key, preferred=preferred):
                 return Refused.CONCURRENCY
             try:
-                body = await _received(receive, limit)
+                body = await _receive_body(receive, limit)
             finally:
                 self._arriving.free(key, preferred=preferred)
             if body is None:
                 return Refused.BODY
-            receive = _replayed(body, receive)
-        if not self._answered.take(key, preferred=preferred):
+            receive = _replay_messages(body, receive)
+        if not self._handling.take(key, preferred=preferred):
             return Refused.CONCURRENCY
         try:
             await self.app(scope, receive, send)
         finally:
-            self._answered.free(key, preferred=preferred)
+            self._handling.free(key, preferred=preferred)
         return None
 
-    def _has_some(self, key: str) -> bool:
-        """Return whether a caller has slots; one without has not exceeded a limit of their own."""
-        return bool(self._arriving.of(key) or self._answered.of(key))
+    def _holds_slots(self, key: str) -> bool:
+        """Return whether a caller occupies a slot. If not, others caused the overload."""
+        return bool(self._arriving.of(key) or self._handling.of(key))
 
     def _note(self, scope: Scope, why: Refused, *, named: bool = True) -> None:
         self.count_refused(why)
@@ -157,7 +161,7 @@ class Limits:
             self.limited.note(caller_of(scope), client[0] if client else "", why)
 
 
-async def _received(receive: Receive, limit: int) -> list[Message] | None:
+async def _receive_body(receive: Receive, limit: int) -> list[Message] | None:
     """Return the messages of a body, also if the client disconnects before its end.
 
     Returns None once it exceeds `limit`: chunked bodies declare no length.
@@ -174,7 +178,7 @@ async def _received(receive: Receive, limit: int) -> list[Message] | None:
             return messages
 
 
-def _replayed(messages: list[Message], receive: Receive) -> Receive:
+def _replay_messages(messages: list[Message], receive: Receive) -> Receive:
     """Return a `receive` that replays these messages before it reads on."""
     messages.reverse()
 

@@ -1,4 +1,4 @@
-"""What routes need of the running manager, which is a layer above them and implements these."""
+"""The interfaces through which routes call the running manager, which they may not import."""
 
 from typing import Protocol
 

@@ -12,9 +12,12 @@ from strongroom.cluster.protocol.api.declaration import Operation
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _STEMS: Final = {"confine": "confin", "canary": "canar"}
-"""The restricting parameters, and what their other word forms contain."""
+"""Each parameter that restricts delivery, with the stem that its other word forms contain."""
 _SIMILARITY: Final = 0.82
-"""Reached with one wrong, missing, added or swapped letter; not by `config` or `confirm`."""
+"""The similarity from which an unknown parameter counts as a misspelling.
+
+One wrong, missing, added or swapped letter reaches it; `config` and `confirm` do not.
+"""
 
 
 def restrictions_of(operation: Operation[..., object]) -> list[str]:

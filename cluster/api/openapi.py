@@ -166,7 +166,7 @@ class _Schemas:
             return _with_limits(self.of(arguments[0], null=null), arguments[1].limits)
         if origin in {Union, UnionType}:
             left_out = {Unset} if null else {Unset, NoneType}
-            options = [self.of(one) for one in arguments if one not in left_out]
+            options = [self.of(argument) for argument in arguments if argument not in left_out]
             return {"anyOf": options} if len(options) > 1 else options[0]
         if origin is Literal:
             return {**_SCALARS[type(arguments[0])], "enum": list(arguments)}

@@ -1,8 +1,8 @@
 """Authenticates connections by their TLS certificates, and closes them when the certificate ends.
 
 TLS checks a certificate once, in the handshake, but an agent's connection stays open for days. So
-every authenticated connection is kept in a register, and closed when its certificate expires or its
-owner is removed. The register also limits how many connections one peer may have.
+every authenticated connection is tracked in a register, and closed when its certificate expires or
+its owner is removed. The register also limits how many connections one peer may have.
 
 This is the only place where an identity enters the API; no header is trusted for it. Rights are
 checked for each request, in `control.callers` and `control.policy`.
@@ -38,15 +38,19 @@ log = structlog.get_logger()
 _CALLER: Final = "strongroom.caller"
 _WHO: Final = "strongroom.who"
 CONNECTIONS_PER_PEER: Final = 128
-"""Open connections of one identity, or of one address without a certificate: otherwise one peer
-could take all descriptors."""
+"""The most open connections for one identity, or for one address without a certificate.
+
+Without this limit, one peer could take all file descriptors.
+"""
 OTHER_DESCRIPTORS: Final = 2_048
-"""Descriptors for everything else: unfinished handshakes, unauthenticated connections, the engine,
-files."""
+"""File descriptors set aside for handshakes, anonymous connections, the engine and files."""
 RESERVED_CONNECTIONS: Final = 256
-"""Reserved from nodes, so that operators can always connect and remove nodes."""
+"""Connections that nodes may not use, so that operators can always connect and remove nodes."""
 MAX_ANONYMOUS_CONNECTIONS: Final = 512
-"""Open connections without a certificate; beyond it, the address with the most loses its oldest."""
+"""The most open connections without a certificate.
+
+At this limit, the address with the most connections loses its oldest.
+"""
 
 
 def caller_of(scope: Mapping[str, Any]) -> Caller | None:
@@ -56,13 +60,15 @@ def caller_of(scope: Mapping[str, Any]) -> Caller | None:
 
 
 def is_preferred(caller: Caller) -> bool:
-    """Return whether a caller may use the slots reserved from nodes: operators and managers may."""
+    """Return whether a caller may use the reserved slots. Operators and managers may."""
     return caller.identity.kind is not Kind.NODE
 
 
 def caller_identity(scope: Mapping[str, Any]) -> tuple[str, bool] | None:
-    """Return the caller's identity and whether it is preferred, computed once per connection; None
-    without a client certificate."""
+    """Return the caller's identity and `is_preferred`, or None without a client certificate.
+
+    The result is computed once for each connection.
+    """
     known: tuple[str, bool] | None = scope.get("state", {}).get(_WHO)
     return known or _identify(caller_of(scope))
 
@@ -178,9 +184,9 @@ class ConnectionRegistry:
         return self._cut_all(list(self._by_identity.get(identity, ())), "revoked")
 
     def cut_untrusted(self, authorities: Collection[str]) -> int:
-        """Close every connection whose certificate another authority signed; return their number.
+        """Close every connection whose certificate has an untrusted issuer; return their number.
 
-        `authorities`: the key ids of those that are trusted.
+        `authorities` are the key ids of the trusted certificate authorities.
         """
         known = list(self._by_transport.values())
         untrusted = [watched for watched in known if watched.caller.issuer not in authorities]

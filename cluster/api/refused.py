@@ -22,7 +22,7 @@ log = structlog.get_logger(__name__)
 
 LOG_INTERVAL_S: Final = 60.0
 MAX_LOGGED_CALLERS: Final = 1_000
-"""Callers that are logged within `LOG_INTERVAL_S`; further ones are not."""
+"""The most callers that are logged within one `LOG_INTERVAL_S`."""
 
 
 class Refused(StrEnum):
@@ -59,12 +59,12 @@ def ignore_refusal(_why: Refused) -> None:
 
 @dataclass(slots=True)
 class LimitedLog:
-    """The callers of one listener that were logged within the last minute."""
+    """Logs the callers that exceed a listener's limits, each at most once a minute."""
 
     clock: Clock
     listener: str
     _logged_at_s: dict[str, float] = field(default_factory=dict)
-    """By identity, oldest first."""
+    """Identity -> when it was last logged, oldest first."""
 
     def note(self, caller: Caller | None, address: str, why: Refused) -> None:
         """Log a caller that exceeded a limit, unless it was logged within the last minute."""
@@ -85,7 +85,7 @@ class LimitedLog:
         )
 
     def _forget_before(self, moment_s: float) -> None:
-        """Delete the entries up to a time; they are in the order of their times."""
+        """Forget the callers that were logged at or before `moment_s`."""
         while self._logged_at_s:
             oldest = next(iter(self._logged_at_s))
             if self._logged_at_s[oldest] > moment_s:

@@ -4,8 +4,8 @@ The request id is in every response and in every log event of its request. A req
 one gets a new one here. Nothing else that a client sends is copied into a response's headers.
 
 The event has the route's template, not the path, which the client chooses. Successful reads are not
-logged, because there are too many. A request that the manager's end interrupts is answered here,
-as the server's own answer would be a 500, and no client asks another manager after that.
+logged, because there are too many. If the manager stops during a request, the error response is
+sent from here. uvicorn would send a 500, after which no client tries another manager.
 """
 
 import asyncio
@@ -39,10 +39,10 @@ _MANAGERS_HEADER: Final = b"strongroom-managers"
 
 
 class RequestCounters:
-    """Is told of each request. This class counts nothing; a feature extends it."""
+    """The interface for counting requests. It counts nothing until a feature overrides it."""
 
     def request(self, listener: str, method: str, route: str, status: int, took_s: float) -> None:
-        """Count an answered request; `route` is a template, or empty where no route matched."""
+        """Count a completed request; `route` is a template, or empty if no route matched."""
 
     def refusing(self, _listener: str, _reasons: Iterable[str], /) -> Callable[[str], None]:
         """Return a function that counts refusals of one listener, by reason."""
@@ -69,7 +69,7 @@ class RequestLog:
         request_id = sent_request_id(scope) or self.entropy.id()
         scope[REQUEST_ID] = request_id
 
-        async def noting(message: Message) -> None:
+        async def send_with_headers(message: Message) -> None:
             nonlocal status
             if message["type"] == "http.response.start":
                 status = message["status"]
@@ -83,10 +83,12 @@ class RequestLog:
 
         bound = structlog.contextvars.bind_contextvars(request_id=request_id)
         try:
-            await self.app(scope, receive, noting)
+            await self.app(scope, receive, send_with_headers)
         except asyncio.CancelledError:
             if not status:
-                await error_response(_stopping(scope["method"]))(scope, receive, noting)
+                await error_response(_interruption_error(scope["method"]))(
+                    scope, receive, send_with_headers
+                )
             raise
         finally:
             status = status or 500
@@ -111,7 +113,7 @@ class RequestLog:
         )
 
 
-def _stopping(method: str) -> Unavailable:
+def _interruption_error(method: str) -> Unavailable:
     """Return the error for a request that was interrupted: a write may have been applied."""
     return Unavailable() if method in _READS else OutcomeUnknown()
 

@@ -1,4 +1,4 @@
-"""Recovery keys, and what operators decide after a restore."""
+"""Routes for recovery keys, and for admitting nodes and handling lost versions after a restore."""
 
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router
@@ -31,7 +31,10 @@ def routes(edge: Edge, requests: Requests, enrolment: Enrolment) -> Router:
 
 
 def lost_routes(edge: Edge, lost: LostVersions) -> Router:
-    """Return the routes for what nodes have that a restored store lacks."""
+    """Return the routes that list, rotate or discard lost versions.
+
+    These are versions that nodes hold, and that are newer than a restored backup.
+    """
     router = Router(edge)
     router.read(lost_api.list_lost_versions)(lost.list)
     router.write(lost_api.rotate_lost_versions)(lost.rotate)

@@ -1,4 +1,4 @@
-"""`/v1/backup`: sends a backup as one file. `/v1/audit-exports`: for other managers' copies."""
+"""Routes that send files: backups (`/v1/backup`), and audit exports that other managers copy."""
 
 from collections.abc import AsyncGenerator
 from typing import Final
@@ -20,9 +20,9 @@ from strongroom.cluster.protocol.ids import Revision
 log = structlog.get_logger(__name__)
 
 MAX_CONCURRENT: Final = 3
-"""Backups at the same time on one manager, one for each caller; each uses the CPU."""
+"""The most backups that a manager creates at once, to limit CPU use. Each caller gets one."""
 RESERVED: Final = 1
-"""Of them, reserved for admins."""
+"""How many of the `MAX_CONCURRENT` slots are reserved for admins."""
 
 
 def backup_routes(edge: Edge, backups: Backups) -> Router:

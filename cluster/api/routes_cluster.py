@@ -40,7 +40,7 @@ def key_routes(edge: Edge, keys: Keys, root_key: RootKey) -> Router:
 
 
 def exposure_routes(edge: Edge, exposure: Exposure, evictions: Evictions) -> Router:
-    """Return the routes on where secrets are, and on evictions."""
+    """Return the routes that show which nodes have a secret, and that evict a node."""
     router = Router(edge)
     router.read(exposure_api.locate_secret)(exposure.where)
     router.read(exposure_api.show_node_exposure)(exposure.of_node)

@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.api import previews as api
 
 
 def routes(edge: Edge, previews: Previews) -> Router:
-    """Return the routes; they decide as writes do, and commit nothing."""
+    """Return the routes for dry runs, which validate like writes but commit nothing."""
     router = Router(edge)
     router.write(api.preview_node)(previews.preview_node)
     router.write(api.preview_secret)(previews.check_secret)

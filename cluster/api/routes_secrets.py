@@ -1,7 +1,10 @@
-"""`/v1/secrets`: secrets, their versions, schedules and rotations; `/v1/hooks`; and `/v1/configs`.
+"""The routes under `/v1/secrets`, `/v1/hooks` and `/v1/configs`.
 
-Values of secrets are only received: no route here can return one. Operators can read the content of
-configs.
+Each route is declared in `cluster.protocol.api`, and bound here to its operation in `control`. A
+function such as `rotate_secret` lies in between where query parameters have to be converted first.
+
+A secret's value arrives as the request's body, and no route here can return one. Operators can read
+the content of configs.
 """
 
 from collections.abc import Sequence
@@ -132,7 +135,7 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
             return await long_poll(
                 edge.store.view,
                 lambda: scheduled.inspect(edge.current(principal), name, operation),
-                _is_settled,
+                _is_ended_or_retiring,
                 wait,
             )
 
@@ -143,7 +146,7 @@ def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Route
     return router
 
 
-def _is_settled(status: rotations.RotationStatus) -> bool:
+def _is_ended_or_retiring(status: rotations.RotationStatus) -> bool:
     return status["rotation"] is None or status["rotation"]["settled"]
 
 

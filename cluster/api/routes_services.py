@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.api import rollouts as rollouts_api
 from strongroom.cluster.protocol.api import services as api
 
 PAUSE_PER_TASK_S: Final = 1e-4
-"""Pause per task between two reads of a long poll: about six times what the read takes."""
+"""How long a rollout's long poll pauses for each task: about six times the cost of reading it."""
 
 
 def routes(edge: Edge, services: Services) -> Router:
