@@ -2,7 +2,7 @@
 
 Routes are copied into the application instead of included as routers: matching an included router
 costs more than a short request itself. Routes are tried in order, so the busiest come first. Every
-request passes FastAPI's middleware and its route's dependencies.
+request that reaches a handler has passed FastAPI's middleware and its route's dependencies.
 """
 
 import re
@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 from fastapi import APIRouter, FastAPI
-from starlette.types import Receive, Scope, Send
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from strongroom.cluster.api import error_map
 from strongroom.cluster.api.openapi import describe
@@ -66,12 +66,26 @@ class Application(FastAPI):
         """Respond to one request, or run one WebSocket."""
         if scope.get("query_string", b"").count(b"&") < QUERY_PARAMETERS:
             self.load_deferred(scope.get("path", ""))
-            await super().__call__(scope, receive, send)
+            respond = self._refuse_undeclared_head(scope) or super().__call__
+            await respond(scope, receive, send)
         elif scope["type"] == "http":
             await error_map.error_response(_MANY_PARAMETERS)(scope, receive, send)
         else:
             # Closing before accepting responds to the handshake with 403.
             await send({"type": "websocket.close"})
+
+    def _refuse_undeclared_head(self, scope: Scope) -> ASGIApp | None:
+        """Return a 405 response if the request is HEAD and no route of its path declares HEAD.
+
+        FastAPI would run the handler of GET, which may write to the audit log or start a stream.
+        """
+        if scope.get("method") != "HEAD":
+            return None
+        routes = error_map.find_routes_of_path(self, scope)
+        if not routes or any("HEAD" in (route.methods or ()) for route in routes):
+            return None
+        scope["route"] = routes[0]  # for the request log and the metrics
+        return error_map.refuse_method(routes)
 
 
 def application(

@@ -14,7 +14,8 @@ from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
-from starlette.routing import Match
+from starlette.routing import Match, Route
+from starlette.types import Scope
 
 from strongroom.cluster.host.tracebacks import describe_failure
 from strongroom.cluster.protocol import errors
@@ -87,9 +88,7 @@ def _describe_location(location: tuple[int | str, ...]) -> str:
 async def _http_error(request: Request, error: Exception) -> Response:
     status = error.status_code if isinstance(error, HTTPException) else 500
     if status == errors.MethodNotAllowed.status:
-        return error_response(
-            errors.MethodNotAllowed(), {"allow": ", ".join(_methods_of_path(request))}
-        )
+        return refuse_method(find_routes_of_path(request.app, request.scope))
     if status == errors.NotFound.status:
         return error_response(errors.NotFound("there is no such path; see /openapi.json"))
     message = "the request is not valid"
@@ -98,11 +97,16 @@ async def _http_error(request: Request, error: Exception) -> Response:
     )
 
 
-def _methods_of_path(request: Request) -> list[str]:
-    """Return the methods that a path takes; the framework names those of its first route only."""
-    scope = request.scope
-    found = (one for one in request.app.routes if one.matches(scope)[0] is not Match.NONE)
-    return sorted({method for route in found for method in route.methods})
+def find_routes_of_path(app: FastAPI, scope: Scope) -> list[Route]:
+    """Return the routes that match a request's path, whatever their methods are."""
+    routes = (route for route in app.routes if isinstance(route, Route))
+    return [route for route in routes if route.matches(scope)[0] is not Match.NONE]
+
+
+def refuse_method(routes: list[Route]) -> Response:
+    """Return 405 with the methods of all `routes`; FastAPI would name only those of the first."""
+    methods = sorted({method for route in routes for method in route.methods or ()})
+    return error_response(errors.MethodNotAllowed(), {"allow": ", ".join(methods)})
 
 
 async def _gone(_request: Request, _error: Exception) -> Response:

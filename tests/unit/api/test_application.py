@@ -47,6 +47,13 @@ async def test_denying_middleware_stops_every_route(listener: str) -> None:
     assert set((await statuses(app)).values()) == {403}
 
 
+async def test_head_is_served_only_where_it_is_declared(lab: ApiLab) -> None:
+    refused = await lab.ask("HEAD", "/v1/secrets")
+    assert (refused.status, refused.headers.get("allow")) == (405, "GET, POST")
+    assert (await lab.ask("HEAD", "/nowhere")).status == 404
+    assert (await lab.stranger("HEAD", "/healthz")).status == 200
+
+
 # --- what a function may take ---------------------------------------------------------------------
 
 
