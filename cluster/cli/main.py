@@ -85,11 +85,13 @@ COMMANDS: Final = {name: line for lines in _BY_HEADING.values() for name, line i
 """Maps each command to its line in the help."""
 
 _COMMON_FLAGS: Final = ("--context", "--format", "-q", "--quiet", "-v", "--verbose")
-"""May stand before the command as well."""
+"""The flags that may also come before the command's name."""
 
 _COLLECT_AT: Final = 50_000
-"""Objects between two runs of the cyclic garbage collector. Most commands end before the first, and
-with Python's default of 700 each spends a tenth of its time on them."""
+"""The number of allocations after which the cyclic garbage collector runs.
+
+Most commands end before that. With Python's default of 700, collections take a tenth of their time.
+"""
 
 _EPILOG: Final = """\
 example, from a temporary cluster to a program that reads its secret:

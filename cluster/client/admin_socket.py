@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from strongroom.cluster.protocol.api.admin import Step
 
 CALL_TIMEOUT_S: Final = 60.0
-"""`strongroom init` starts an engine and flushes disks."""
+"""The request timeout, long enough for `strongroom init` to start an engine and flush disks."""
 STEP_TIMEOUT_S: Final = 600.0
 """The longest time between two lines of progress: a joining manager copies the whole store."""
 _JSON: Final = {"content-type": "application/json"}
@@ -25,7 +25,7 @@ Line = TypeVar("Line", bound=Mapping[str, object])
 
 
 def send(socket_path: str, request: ApiRequest[R], timeout_s: float = CALL_TIMEOUT_S) -> R:
-    """Return the local manager's response."""
+    """Send a declared API request to the local manager, and return its typed response."""
     body, headers = request.encode_body(), request.headers
     content = call(socket_path, request.method, request.target, body, headers, timeout_s)
     return request.typed_response(content)
@@ -39,7 +39,7 @@ def call(
     headers: Mapping[str, str] = _JSON,
     timeout_s: float = CALL_TIMEOUT_S,
 ) -> dict[str, object]:
-    """Return the local manager's response."""
+    """Send an HTTP request to the local manager, and return its parsed JSON response."""
     with _socket_advice(socket_path):
         response = send_request(
             [f"unix:{socket_path}"],
@@ -91,7 +91,7 @@ def stream(
     body: SecretBytes | None = None,
     timeout_s: float = STEP_TIMEOUT_S,
 ) -> Iterator[LineStream]:
-    """Give a successful response of the local manager as it arrives."""
+    """Yield the local manager's response as a stream; raise if its status is an error."""
     with (
         _socket_advice(socket_path),
         stream_lines(

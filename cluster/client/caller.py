@@ -28,9 +28,10 @@ def find_caller() -> pwd.struct_passwd:
 
 
 def find_home_owner(directory: Path) -> pwd.struct_passwd | None:
-    """Return the user whose ids root must take to write in a directory: it is in their home.
+    """Return the user whose home contains a directory, so that root can write as that user.
 
-    None also for a directory there that is root's own, unless a symbolic link leads to it.
+    Returns None if this process is not root's, or the directory is in no user's home. Also returns
+    None if root owns the directory, unless the path to it has a symbolic link.
     """
     if os.getuid() != 0:
         return None

@@ -69,7 +69,7 @@ def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[
 
 
 def of_lockouts(response: LockoutWarnings) -> Iterator[str]:
-    """Warn of the logins that a rotation by a hook will cost."""
+    """Warn about logins that will fail when a hook rotates the secret."""
     yield from map(describe_lockout, response.get("lockouts") or ())
     if more := response.get("more_lockouts"):
         yield f"other services that a rotation may lock out: {more}; an admin sees which"
@@ -137,7 +137,8 @@ def of_lost_records(node: NodeExposure | EvictionReport) -> Iterator[str]:
 def has_wiped(exposure: NodeExposure) -> bool:
     """Return whether an evicted node has reported that its files are gone.
 
-    The report closes its receipts. If none was open, nothing records whether it came.
+    The report is recorded only in the receipts of the files that the node still held. For a node
+    without files, the result is therefore False.
     """
     evicted_at = exposure.get("evicted_at")
     if evicted_at is None or exposure.get("held", 0):

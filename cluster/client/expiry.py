@@ -13,7 +13,10 @@ from strongroom.cluster.protocol.certificate_dates import CLOCK_ADVICE, describe
 from strongroom.cluster.protocol.fallback_addresses import has_local_manager
 
 WRAPPED_CONTEXT: Final = "STRONGROOM_WRAPPED_CONTEXT"
-"""Set by the small cluster's wrapper, which opens the admin socket for this context's user."""
+"""The variable in which the small cluster's wrapper script names its context.
+
+The wrapper gives that context's user the admin socket, so they can renew without sudo.
+"""
 
 
 def read_beginning_s(context: Context) -> float:
@@ -36,7 +39,7 @@ def describe_expiry(context: Context, files: ContextFiles, now_s: float | None =
 
 
 def describe_refusal(context: Context, files: ContextFiles, now_s: float) -> str:
-    """Return the message for a certificate that TLS refuses, which tells no reason."""
+    """Return the message for a certificate that was rejected in TLS, which gives no reason."""
     dates = describe_dates(read_beginning_s(context), context.not_after, now_s)
     return (
         f"the manager does not accept this certificate ({dates}); {CLOCK_ADVICE}; if they are "
@@ -73,7 +76,7 @@ def advise_new_token(context: Context) -> str:
 
 
 def advise_new_admin(context: Context | None) -> str:
-    """Return the way back once no admin is left; `context`: that of a removed admin."""
+    """Return advice on creating an admin when none is left; `context` is the removed admin's."""
     if context is not None and context.sign_on is None:
         name, enrol = context.operator, f"--again --context {context.name}"
     else:

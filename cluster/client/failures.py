@@ -20,7 +20,7 @@ _EXIT_CODES: Final[tuple[tuple[type[errors.ClusterError], ExitCode], ...]] = (
     (errors.TooManyRequests, ExitCode.UNAVAILABLE),
 )
 _OF_STREAMS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
-"""Ordinary failures of input and output. Any other error without a file's name needs its place."""
+"""Ordinary I/O errors, which are reported without a source location."""
 _LOCAL_TIMEOUT_S: Final = 2.0
 _NOT_TRUSTED: Final = (
     "check the address and the clocks; if the cluster was restored from a backup or has a new "
@@ -37,7 +37,7 @@ _PROBABLY_LOCKED: Final = (
 def explain(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> ExitCode:
     """Print what went wrong and what to do next, and return the exit code.
 
-    `admin_socket`: where a manager of this machine answers root, if no manager answers operators.
+    `admin_socket`: the local manager's socket, which is asked for the cause if no manager responds.
     """
     return complain(*explanation(error, admin_socket))
 
@@ -80,7 +80,7 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
 def _local_advice(admin_socket: str) -> str:
     """Return what a manager of this machine needs before it can serve, or "".
 
-    Only root can ask it. After a restart, this is the usual reason why no manager answers.
+    Only root can ask it. After a restart, this is the usual reason why no manager responds.
     """
     from strongroom.cluster.client.admin_socket import send
     from strongroom.cluster.protocol.api.admin import read_local_status

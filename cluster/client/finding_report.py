@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.finding_codes import MAY_BEGIN_WITH_NAME, Code
 
 PROGRAM: Final = "strongroom "
 _ON_A_MACHINE: Final = frozenset({"doctor", "init", "join", "manager", "store", "ui", "unlock"})
-"""Commands for a manager's machine, where the operator's contexts are not."""
+"""The commands that get no `--context`, because they are run on a manager's machine."""
 _ORDER: Final = ("cluster", "node", "service", "rollout")
 """Kinds whose findings come first: one of them is often the cause of many others."""
 _BEGIN_WITH_WORD: Final = frozenset(Code) - MAY_BEGIN_WITH_NAME
@@ -39,14 +39,14 @@ def select_findings(status: ClusterSummary) -> tuple[list[Finding], str]:
 
 
 def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
-    """Return exposed secrets, then what is unhealthy, then what is weak; each code in one run."""
+    """Sort findings into exposed secrets, unhealthy and weak, keeping equal codes together."""
     ranked = sorted(findings, key=_rank)
     runs = [(finding.get("level"), finding.get("code") or at) for at, finding in enumerate(ranked)]
     return [ranked[at] for at in sorted(range(len(runs)), key=lambda at: runs.index(runs[at]))]
 
 
 def _rank(finding: Finding) -> tuple[bool, bool, int]:
-    kind = next((one["kind"] for one in finding.get("objects") or []), "")
+    kind = next((affected["kind"] for affected in finding.get("objects") or []), "")
     place = _ORDER.index(kind) if kind in _ORDER else len(_ORDER)
     return not is_exposure(finding), finding.get("level") != "unhealthy", place
 

@@ -75,7 +75,7 @@ def say(line: str) -> None:
 
 def show_progress(*lines: str) -> None:
     """Draw the progress, on a terminal only."""
-    if _draws():
+    if _can_draw():
         # One column stays free: a full line would wrap, and `clear_progress` would miss a line.
         room = terminal_width(sys.stderr) - 1
         drawn = "\n".join(printable(line)[:room] for line in lines)
@@ -97,19 +97,19 @@ def waiting_for(what: str) -> Iterator[None]:
 
 def log_progress(line: str) -> None:
     """Print a line of progress on standard error, where `show_progress` cannot draw."""
-    if not _draws():
+    if not _can_draw():
         warn(line)
 
 
 def clear_progress() -> None:
     """Remove the progress."""
-    if _draws():
+    if _can_draw():
         sys.stderr.write("\r\x1b[J")
         sys.stderr.flush()
 
 
 def terminal_width(stream: TextIO) -> int:
-    """Return the columns of a stream's terminal: $COLUMNS, else its own answer, else 80."""
+    """Return a terminal's width from $COLUMNS or from the terminal itself, or else 80."""
     if (given := os.environ.get("COLUMNS", "")).isdecimal() and int(given):
         return int(given)
     try:
@@ -118,7 +118,7 @@ def terminal_width(stream: TextIO) -> int:
         return _DEFAULT_WIDTH
 
 
-def _draws() -> bool:
+def _can_draw() -> bool:
     """Return whether standard error is a terminal that can move its cursor."""
     return sys.stderr.isatty() and os.environ.get("TERM") not in {None, "", "dumb"}
 

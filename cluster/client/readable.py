@@ -1,4 +1,4 @@
-"""Times, periods, sizes and people as the web page and a terminal show them."""
+"""Formats times, durations, sizes and identities for the terminal and the web page."""
 
 from datetime import datetime
 from typing import Final
@@ -50,7 +50,7 @@ def relative_time(time: str, now_s: float) -> str:
 
 
 def rough_period(seconds: float) -> str:
-    """Return a period in the largest unit of which it has two, such as `3 hours`."""
+    """Format a duration in the largest unit that fits at least twice, such as `3 hours`."""
     for unit, unit_s in _AGES_S:
         if seconds >= 2 * unit_s:
             return f"{round(seconds / unit_s)} {unit}"

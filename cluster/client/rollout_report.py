@@ -1,4 +1,4 @@
-"""How the command and the web page say how far a rollout has come."""
+"""Describes a rollout's progress in words, for the command line and the web page."""
 
 from typing import Final
 
@@ -55,7 +55,7 @@ def list_missing(progress: RolloutProgress) -> list[str]:
 
 
 def describe_failed_program(progress: RolloutProgress) -> str:
-    """Return why a rotation without a policy is paused, and the way back; "" for other rollouts."""
+    """Return why a rotation without an update policy is paused and how to recover, or ""."""
     if progress.get("state") != "paused" or progress.get("policy"):
         return ""
     if repair := progress.get("repair"):

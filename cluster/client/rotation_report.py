@@ -1,4 +1,4 @@
-"""What was observed of a requested rotation, for the command and the web page. Pure.
+"""Describes the result of a requested rotation, for the command line and the web page. Pure.
 
 A report is only about the rotation that carries out its own request, never about the one that it
 is queued behind.
@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.api import rotations as api
 
 QUEUED: Final = "queued"
 _UNDER_WAY: Final = frozenset({"due", "failing", "waiting"})
-"""The states of revocations that end without an operator and without an overlap."""
+"""The states in which a revocation proceeds by itself, and is not waiting for an overlap."""
 
 
 def describe_queue(name: str, started: api.RotationStarted) -> str:
@@ -55,13 +55,22 @@ def is_over(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
     if rotation.get("step") == "failed":
         return True
     awaited = _UNDER_WAY if started.get("urgent") else {"due"}
-    return not any(one.get("state") in awaited for one in _owed(progress, rotation))
+    return not any(
+        revocation.get("state") in awaited
+        for revocation in _list_owed_revocations(progress, rotation)
+    )
 
 
-def _owed(progress: api.RotationStatus, rotation: api.Rotation) -> list[api.OwedRevocation]:
-    """Return the revocations of versions before the rotation's."""
+def _list_owed_revocations(
+    progress: api.RotationStatus, rotation: api.Rotation
+) -> list[api.OwedRevocation]:
+    """Return the outstanding revocations of versions older than the rotation's new version."""
     version = rotation.get("version") or 0
-    return [one for one in progress.get("revocations", []) if one["version"] < version]
+    return [
+        revocation
+        for revocation in progress.get("revocations", [])
+        if revocation["version"] < version
+    ]
 
 
 def describe_result(
@@ -70,12 +79,12 @@ def describe_result(
     rotation: api.Rotation,
     revoked: list[api.RevokedVersion],
 ) -> Iterator[str]:
-    """Yield what became of the new version and the old ones. `where`: the new one's state."""
+    """Yield a line for the new version and each old one; `where` is the new version's state."""
     yield f"version {rotation['version']} is {where}{_describe_login(rotation)}"
-    for one in revoked:
-        seen = "the server refuses it" if one.get("checked") else _not_checked(one)
-        yield f"version {one.get('version')} is revoked; {seen}"
-    for owed in _owed(progress, rotation):
+    for revocation in revoked:
+        seen = "the server refuses it" if revocation.get("checked") else _not_checked(revocation)
+        yield f"version {revocation.get('version')} is revoked; {seen}"
+    for owed in _list_owed_revocations(progress, rotation):
         if owed.get("state") == "overlap":
             yield f"version {owed.get('version')} is in its overlap until {owed.get('due_at')}"
 
@@ -99,15 +108,15 @@ def _not_checked(check: api.LoginCheck) -> str:
 def describe_remains(
     progress: api.RotationStatus, rotation: api.Rotation, revoked: list[api.RevokedVersion]
 ) -> Iterator[str]:
-    """Yield what can still get into the account besides the new version and an overlap."""
-    for owed in _owed(progress, rotation):
+    """Yield warnings about unrevoked versions, open sessions and other valid passwords."""
+    for owed in _list_owed_revocations(progress, rotation):
         if owed.get("state") != "overlap":
             yield f"version {owed.get('version')} must still be revoked: {owed.get('reason')}"
-    for one in revoked:
-        if one.get("open_sessions"):
+    for revocation in revoked:
+        if revocation.get("open_sessions"):
             yield (
-                f"open sessions that may have logged in with version {one.get('version')}: "
-                f"{one['open_sessions']}; a revocation does not close them"
+                f"open sessions that may have logged in with version {revocation.get('version')}: "
+                f"{revocation['open_sessions']}; a revocation does not close them"
             )
     for other in progress.get("other_passwords", []):
         yield f"the account accepts other passwords: {other}"
@@ -115,4 +124,4 @@ def describe_remains(
 
 def revoked_since(progress: api.RotationStatus, since: str) -> list[api.RevokedVersion]:
     """Return the revocations that were done since a time."""
-    return [one for one in progress.get("revoked", []) if one["at"] >= since]
+    return [revocation for revocation in progress.get("revoked", []) if revocation["at"] >= since]

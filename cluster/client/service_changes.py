@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.ids import strip_directory
 
 
 def changed_spec(service: services.Service, changes: ServiceDraft) -> ServiceDraft:
-    """Return the spec of a service that was read, with changes."""
+    """Return a service's current spec with the changes applied."""
     # A global spec shows null for its replicas, which managers of 0.1.0 refuse.
     present = {
         key: value for key, value in service["spec"].items() if (key, value) != ("replicas", None)
@@ -28,7 +28,7 @@ def update_request(
 
 def references_of(spec: ServiceSpec) -> list[ReferenceDraft]:
     """Return the references of a spec that was read, to be sent back unchanged."""
-    return [ReferenceDraft(source=one["source"]).over(one) for one in spec["references"]]
+    return [ReferenceDraft(source=stored["source"]).over(stored) for stored in spec["references"]]
 
 
 def find_removed(references: Sequence[ReferenceDraft], name: str) -> list[ReferenceDraft]:

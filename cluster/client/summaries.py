@@ -1,4 +1,4 @@
-"""What both the command and the web page derive from a response."""
+"""Extracts details from API responses, for both the command line and the web page."""
 
 from typing import TYPE_CHECKING
 
@@ -8,12 +8,13 @@ if TYPE_CHECKING:
 
 
 def with_delivery_names(entry: "AuditLogEntry") -> "AuditLogEntry":
-    """Return an entry for people: a delivery has names in place of ids, where they are known."""
+    """Return an audit entry with a delivery's ids replaced by names, where they are known."""
     delivery = entry.get("delivery")
     if delivery is None:
         return entry
     objects = (
-        f"{one['resource'] or one['id']} version {one['version']}" for one in delivery["objects"]
+        f"{delivered['resource'] or delivered['id']} version {delivered['version']}"
+        for delivered in delivery["objects"]
     )
     caller = f"node/{delivery['node']}" if delivery["node"] else entry["caller"]
     return {**entry, "caller": caller, "detail": ", ".join(objects)}
@@ -21,5 +22,5 @@ def with_delivery_names(entry: "AuditLogEntry") -> "AuditLogEntry":
 
 def list_api_addresses(status: "ClusterSummary") -> list[str]:
     """Return the API addresses of the managers that have joined."""
-    joined = (one for one in status["managers"] if one.get("state") != "joining")
+    joined = (manager for manager in status["managers"] if manager.get("state") != "joining")
     return [manager["api_address"] for manager in joined if manager.get("api_address")]

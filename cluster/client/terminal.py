@@ -1,8 +1,8 @@
-"""Lines for a person at a terminal: their width, colours and wrapping.
+"""Prints coloured and wrapped lines on a terminal.
 
-Import this module only where `output.is_for_people` holds. Colour travels beside the text, in a
-`Span`, and `write_line` adds it after `printable` has seen the text. So no string that a caller
-holds contains an escape sequence, and text of users cannot bring one.
+Import this module only where `output.is_for_people` is true. A `Span` holds its colour separately
+from its text, and `write_line` adds the colour codes after `printable` has escaped the text. So
+text from users cannot inject an escape sequence.
 """
 
 import os
@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.name_lists import join_first
 from strongroom.cluster.protocol.printable import printable
 
 _WORD: Final = re.compile(r"(?:`[^`]*`|[^ ])+")
-"""A command in backticks is one word, so that it can be copied from one line."""
+"""Matches a word for wrapping. A command in backticks is one word, so that it stays whole."""
 
 
 class Tone(StrEnum):

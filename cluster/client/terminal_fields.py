@@ -8,7 +8,7 @@ from strongroom.cluster.client.terminal_table import NOTHING, TIME, describe, pa
 
 _INDENT: Final = "  "
 _SHOWN_WHEN_ZERO: Final = {"checked", "gid", "keep", "size", "uid", "verified"}
-"""Fields whose `no` or 0 says something. For the others it means that they are not in use."""
+"""The fields that are shown even if false or 0; other fields then count as unset."""
 _PAIRS: Final = {"labels"}
 """Fields that are written as KEY=VALUE; their keys are the user's."""
 

@@ -1,7 +1,7 @@
-"""Tables that fit a terminal. A value's type, and its column's heading, decide how it reads.
+"""Tables that fit a terminal. Each value is formatted by its type and its column's heading.
 
-Empty columns go first. While the table is too wide even with its lists shortened, columns leave it,
-the least important first, for one of three places:
+Empty columns are dropped. While the table is too wide even with its lists shortened, columns are
+moved out of it, the least important first, to one of three places:
 
 - below the table, if every row has the same value;
 - below their rows, if they are sentences, states, versions or file names, or few rows use them;
@@ -27,13 +27,13 @@ TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 _PERSON: Final = re.compile(r"spiffe://[^/ ]+/(operator|manager|node)/")
 _GAP: Final = "  "
 _FEW: Final = 4
-"""Rows: a column may move below so many of them, or below one in so many."""
+"""The threshold for a sparse column: at most this many rows use it, or one row in this many."""
 
 _NAMING: Final = {"ID", "NAME", "NODE", "SECRET", "SERVICE"}
 _STATES: Final = {"AVAILABILITY", "HEALTH", "NODE STATE", "OUTCOME", "STATE", "STEP", "VERDICT"}
 _SENTENCES: Final = {"ERROR", "HEALTH", "NEXT", "PROBLEM", "REASON", "THROUGH", "WAITS FOR", "WHY"}
 _LAST: Final = {"MOUNTED", "TARGET", "VERSION"}
-"""The columns that leave last, unless that costs few lines."""
+"""The columns that are moved out of the table last, unless moving them adds few lines."""
 _NEEDED: Final = {"DESIRED", *_SENTENCES, *_STATES, *_LAST}
 """The columns that are never left out, unless they are minor."""
 _MINOR: Final = (
@@ -50,8 +50,10 @@ _MINOR: Final = (
     "CREATED BY",
     "VALUE",
 )
-"""The columns that are left out first, in this order. TARGET has the files' names, so it is minor
-only where it repeats another column, the secrets' names."""
+"""The columns that are left out first, in this order.
+
+TARGET holds the file names, and counts as minor only if they are the same as the secrets' names.
+"""
 
 
 class _Place(Enum):
@@ -65,7 +67,7 @@ class _Place(Enum):
 class _Column:
     heading: str
     cells: list[list[str]]
-    """For each row the items of a list, one text, or nothing."""
+    """Each row's cell, as a list of texts that is empty if the value is unset."""
     width: int
     is_minor: bool
     place: _Place = _Place.TABLE
@@ -73,17 +75,17 @@ class _Column:
     def texts(self, width: int | None = None) -> list[str]:
         """Return each row's text; with `width`, lists are shortened to it where they can be."""
         return [
-            ", ".join(one) if width is None else terminal.fit_names(one, width)
-            for one in self.cells
+            ", ".join(items) if width is None else terminal.fit_names(items, width)
+            for items in self.cells
         ]
 
     def measure(self, width: int | None = None) -> int:
-        """Return the columns of the screen that `texts` and the heading need."""
+        """Return the width that this column needs, with lists shortened to `width`."""
         return max(map(terminal.text_width, [self.heading, *self.texts(width)]))
 
 
 def describe(heading: str, value: object, *, exact: bool = False) -> list[str]:
-    """Return a field for people: the items of a list, one text, or nothing if it is unset."""
+    """Format a field as a list of texts: one per item, or none if the field is unset."""
     match value:
         case None | "" | "-":
             return []
@@ -136,7 +138,7 @@ def print_fitted(
     for number, heading in enumerate(headings):
         cells = [describe(heading, row[number], exact=exact) for row in rows]
         if any(cells):
-            has_file_names = heading == "TARGET" and all(one.cells != cells for one in columns)
+            has_file_names = heading == "TARGET" and all(other.cells != cells for other in columns)
             is_minor = heading in _MINOR and not has_file_names
             column = _Column(heading.removesuffix(" S"), cells, 0, is_minor)
             column.width = column.measure(None if exact else 0)
@@ -146,39 +148,43 @@ def print_fitted(
         return
     room = terminal.screen_width() - len(indent)
     _place_columns(columns, room, exact=exact)
-    _widen_lists(_at(_Place.TABLE, columns), room)
+    _widen_lists(_filter_by_place(_Place.TABLE, columns), room)
     _print_rows(columns, indent)
-    if shared := _at(_Place.BELOW_TABLE, columns):
+    if shared := _filter_by_place(_Place.BELOW_TABLE, columns):
         terminal.write_line(indent, terminal.Span("In every row:", terminal.Tone.FAINT))
-        _print_notes([(one.heading, one.texts()[0]) for one in shared], indent + _GAP)
+        _print_notes([(other.heading, other.texts()[0]) for other in shared], indent + _GAP)
     has_times = exact and any(TIME.fullmatch(str(value)) for row in rows for value in row)
     if remarks := [*(["Times are in UTC."] if has_times else []), *_list_omissions(columns)]:
         terminal.write_wrapped(terminal.Span(" ".join(remarks), terminal.Tone.FAINT), first=indent)
 
 
-def _at(place: _Place, columns: Sequence[_Column]) -> list[_Column]:
-    return [one for one in columns if one.place is place]
+def _filter_by_place(place: _Place, columns: Sequence[_Column]) -> list[_Column]:
+    return [column for column in columns if column.place is place]
 
 
-def _spare(columns: Sequence[_Column], room: int) -> int:
-    return room + len(_GAP) - sum(one.width + len(_GAP) for one in _at(_Place.TABLE, columns))
+def _measure_spare_width(columns: Sequence[_Column], room: int) -> int:
+    return (
+        room
+        + len(_GAP)
+        - sum(column.width + len(_GAP) for column in _filter_by_place(_Place.TABLE, columns))
+    )
 
 
 def _place_columns(columns: Sequence[_Column], room: int, *, exact: bool) -> None:
-    movable = [one for one in reversed(columns[1:]) if one.heading not in _NAMING]
+    movable = [column for column in reversed(columns[1:]) if column.heading not in _NAMING]
     moved = []
     for column in sorted(movable, key=_rank):
-        if _spare(columns, room) < 0:
+        if _measure_spare_width(columns, room) < 0:
             column.place = _choose_place(column, exact=exact)
             moved.append(column)
     # A wide column that left last may have made room for a narrow one that left before it.
     for column in reversed(moved):
-        if _spare(columns, room) >= column.width + len(_GAP):
+        if _measure_spare_width(columns, room) >= column.width + len(_GAP):
             column.place = _Place.TABLE
 
 
 def _rank(column: _Column) -> tuple[object, ...]:
-    """Return the order in which columns leave the table; equals leave from the right."""
+    """Return the sort key that decides which column is moved out of the table first."""
     heading = column.heading
     minor = _MINOR.index(heading) if column.is_minor else len(_MINOR)
     is_cheap = _is_rare(column) or _is_shared(column)
@@ -201,17 +207,20 @@ def _is_rare(column: _Column) -> bool:
 
 
 def _is_shared(column: _Column) -> bool:
-    return len(column.cells) >= _FEW and all(one == column.cells[0] for one in column.cells)
+    return len(column.cells) >= _FEW and all(items == column.cells[0] for items in column.cells)
 
 
 def _widen_lists(columns: Sequence[_Column], room: int) -> None:
     """Give the spare room to the shortened lists, first to those that need little."""
-    for column in sorted(columns, key=lambda one: one.measure() - one.width):
-        column.width = column.measure(column.width + max(_spare(columns, room), 0))
+    for column in sorted(columns, key=lambda candidate: candidate.measure() - candidate.width):
+        column.width = column.measure(column.width + max(_measure_spare_width(columns, room), 0))
 
 
 def _print_rows(columns: Sequence[_Column], indent: str) -> None:
-    shown, noted = _at(_Place.TABLE, columns), _at(_Place.BELOW_ROW, columns)
+    shown, noted = (
+        _filter_by_place(_Place.TABLE, columns),
+        _filter_by_place(_Place.BELOW_ROW, columns),
+    )
 
     def print_row(spans: Sequence[terminal.Span]) -> None:
         parts: list[str | terminal.Span] = [indent]
@@ -220,14 +229,19 @@ def _print_rows(columns: Sequence[_Column], indent: str) -> None:
         terminal.write_line(*parts)
 
     def notes_of(row: int) -> list[tuple[str, str]]:
-        return [(one.heading, ", ".join(one.cells[row])) for one in noted if one.cells[row]]
+        return [
+            (column.heading, ", ".join(column.cells[row])) for column in noted if column.cells[row]
+        ]
 
-    print_row([terminal.Span(one.heading, terminal.Tone.STRONG) for one in shown])
-    cells = [[paint(one.heading, text or "-") for text in one.texts(one.width)] for one in shown]
+    print_row([terminal.Span(column.heading, terminal.Tone.STRONG) for column in shown])
+    cells = [
+        [paint(column.heading, text or "-") for text in column.texts(column.width)]
+        for column in shown
+    ]
     for notes, group in groupby(range(len(columns[0].cells)), notes_of):
         rows = list(group)
         for row in rows:
-            print_row([one[row] for one in cells])
+            print_row([spans[row] for spans in cells])
         if notes and len(rows) > 1:
             _print_common_notes(notes, len(rows), indent + _GAP)
         else:
@@ -265,13 +279,15 @@ def _print_notes(notes: Sequence[tuple[str, str]], indent: str) -> None:
 
 def _fits(indent: str, spans: Sequence[terminal.Span]) -> bool:
     return (
-        terminal.text_width(indent + "".join(one.text for one in spans).rstrip())
+        terminal.text_width(indent + "".join(span.text for span in spans).rstrip())
         <= terminal.screen_width()
     )
 
 
 def _list_omissions(columns: Sequence[_Column]) -> list[str]:
-    if absent := [one.heading for one in _at(_Place.NOWHERE, columns)]:
+    if absent := [column.heading for column in _filter_by_place(_Place.NOWHERE, columns)]:
         return [f"No room for {', '.join(absent)}; {SEE_ALL}."]
-    is_shortened = any(one.width < one.measure() for one in _at(_Place.TABLE, columns))
+    is_shortened = any(
+        column.width < column.measure() for column in _filter_by_place(_Place.TABLE, columns)
+    )
     return [f"Lists are shortened; {SEE_ALL}."] if is_shortened else []

@@ -1,5 +1,4 @@
-"""`strongroom backup`: creates backups of the whole store, verifies them, and lists those in a
-directory.
+"""`strongroom backup`: creates, verifies, lists and restores backups of the whole store.
 
 A backup is a file of ciphertext. Verifying needs no manager: this machine opens every record with
 the unlock key or a recovery key.
@@ -142,7 +141,7 @@ def add_commands(parser: arguments.Parser) -> None:
 
 
 def add_opening_key(parser: arguments.Parser, *, required: bool = False) -> None:
-    """Add the flags that name the key of a backup."""
+    """Add the flags for the unlock key or recovery key that decrypts a backup."""
     keys = parser.add_mutually_exclusive_group(required=required)
     keys.add_argument(
         "--unlock-key-file",
@@ -190,7 +189,7 @@ def _add_key_verbs(verbs: arguments.Verbs) -> None:
 
 
 def add_files(parser: arguments.Parser) -> None:
-    """Add the files of one backup."""
+    """Add the positional argument for a full backup and its increments."""
     parser.add_argument(
         "files",
         nargs="+",
@@ -205,11 +204,16 @@ def add_files(parser: arguments.Parser) -> None:
 def _create(args: Namespace) -> None:
     from strongroom.cluster.cli.backups.backup_create import create_backup
 
-    head, name, links = create_backup(args)
-    shown = {**_shown(head), "file": name, "links": links, "audit_exports": head.exports}
-    what = f"{head.records} records, {links} audit links"
+    head, name, audit_records = create_backup(args)
+    shown = {
+        **_describe_head(head),
+        "file": name,
+        "links": audit_records,
+        "audit_exports": head.exports,
+    }
+    what = f"{head.records} records, {audit_records} audit links"
     if head.base:
-        what = f"{head.records} of {head.listed} records, {links} new audit links"
+        what = f"{head.records} of {head.listed} records, {audit_records} new audit links"
     if head.exports:
         what += f", {head.exports} audit export{'s' * (head.exports > 1)}"
     kind = "increment" if head.base else "backup"
@@ -225,7 +229,7 @@ def _create(args: Namespace) -> None:
 
 
 def opening_key(args: Namespace) -> "OpeningKey | None":
-    """Return the key that a flag names."""
+    """Read the recovery key or unlock key that the flags name; None if they name neither."""
     from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
     from strongroom.cluster.client.credentials import read_credential
 
@@ -255,7 +259,11 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
 
     key = opening_key(args)
     cover = read_covers(paths)[-1]
-    shown = {**_shown(cover.head), "opened_by": opened_by(cover.slots), "verified": key is not None}
+    shown = {
+        **_describe_head(cover.head),
+        "opened_by": opened_by(cover.slots),
+        "verified": key is not None,
+    }
     if key is None:
         check_files(paths)
     else:
@@ -265,12 +273,12 @@ def _verify_files(args: Namespace, paths: list[Path]) -> int:
             output.show_progress(f"verified {done} of {count} records and their audit")
         output.clear_progress()
         checkpoint = verification.checkpoint
-        shown["contains"] = {**verification.records, "audit-link": verification.links}
-        shown["audit_trimmed_at"] = None if checkpoint is None else _time(checkpoint.at)
+        shown["contains"] = {**verification.records, "audit-link": verification.audit_record_count}
+        shown["audit_trimmed_at"] = None if checkpoint is None else _format_time(checkpoint.at)
         if checkpoint is not None:
             shown["audit_exports"] = len(verification.exports)
         if args.format == "json":
-            # Whom a restore lists; too long for people.
+            # These lists are too long for the text output.
             shown |= {"nodes": verification.nodes, "operators": verification.operators}
     layouts.print_object(args, shown, name=None)
     if key is None:
@@ -288,7 +296,7 @@ def _list(args: Namespace) -> None:
     for listed in list_backups(Path(args.directory)):
         row: dict[str, object] = {"file": listed.path.name, "bytes": listed.size}
         if listed.head is not None:
-            row |= _shown(listed.head)
+            row |= _describe_head(listed.head)
             row["continues"] = None if listed.base is None else listed.base.path.name
             if listed.head.without_quorum:
                 row["problem"] = "written without a quorum; earlier backups may have newer data"
@@ -301,9 +309,9 @@ def _list(args: Namespace) -> None:
     )
 
 
-def _shown(head: "Head") -> dict[str, object]:
+def _describe_head(head: "Head") -> dict[str, object]:
     return {
-        "as_of": _time(head.at),
+        "as_of": _format_time(head.at),
         "cluster": head.trust_domain,
         "cluster_id": head.cluster_id,
         "revision": head.revision,
@@ -313,7 +321,7 @@ def _shown(head: "Head") -> dict[str, object]:
     }
 
 
-def _time(unix_s: float) -> str:
+def _format_time(unix_s: float) -> str:
     from datetime import UTC, datetime
 
     return datetime.fromtimestamp(unix_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
@@ -393,11 +401,11 @@ def _restore(args: Namespace) -> None:
         raise
     output.clear_progress()
     restored = present(restored, "reply")
-    print_restore_report(args, restored, _time(restored.get("as_of") or 0.0), name)
+    print_restore_report(args, restored, _format_time(restored.get("as_of") or 0.0), name)
 
 
 def _show_step(step: str) -> None:
-    """Print a step once, and draw its progress."""
+    """Print a restore step, or update the progress line if it reports copied records."""
     if step.startswith("copied "):
         output.show_progress(step)
     elif step:

@@ -25,7 +25,7 @@ from strongroom.cluster.protocol.api.status import read_status
 TIMEOUT_S: Final = 60.0
 """The longest time without any data from the manager."""
 COPY_TIMEOUT_S: Final = 600.0
-"""The same for a manager that has to copy and open its engine's data first."""
+"""The longer timeout for a manager that must first copy and open its engine's data."""
 SHOWN_EVERY: Final = 1_000
 _SCHEDULED_NAME: Final = re.compile(r"strongroom-.+-\d{4}-\d\d-\d\dT\d\d-\d\d-\d\dZ\.backup")
 
@@ -37,12 +37,12 @@ class CreatedBackup(NamedTuple):
 
     head: Head
     name: str
-    """Of the file; - is standard output."""
-    links: int
+    """The backup's file name, or `-` for standard output."""
+    audit_records: int
 
 
 def create_backup(args: Namespace) -> CreatedBackup:
-    """Store a backup, and warn of what it lacks."""
+    """Download and save a backup, and warn if it may be outdated or incomplete."""
     target = api.create_backup().target if args.since is None else _request_increment(args.since)
     connection, timeout_s = connect(args), TIMEOUT_S
     if args.since is None and _waits_for_quorum(args):
@@ -55,7 +55,7 @@ def create_backup(args: Namespace) -> CreatedBackup:
         _new_file(args.file, args.since) as (write, name),
         connection.stream(target, timeout_s=timeout_s) as response,
     ):
-        head, links = _receive(response.chunks(), write)
+        head, audit_records = _receive(response.chunks(), write)
     if head.due:
         _report_stored(connection, head)
     if head.without_quorum:
@@ -70,7 +70,7 @@ def create_backup(args: Namespace) -> CreatedBackup:
         )
     if args.since is not None:
         _warn_of_chain(Path(args.since), name)
-    return CreatedBackup(head, name, links)
+    return CreatedBackup(head, name, audit_records)
 
 
 def _waits_for_quorum(args: Namespace) -> bool:
@@ -93,21 +93,21 @@ def _request_increment(name: str) -> str:
 
 
 def _receive(chunks: Iterator[bytes], write: Write) -> tuple[Head, int]:
-    """Write a backup while checking it; return its head and the number of audit links."""
+    """Write a backup while checking it; return its head and the number of audit records."""
     parts = _explain_damage(read_parts(io.BufferedReader(_Received(chunks, write)).read))
     head = decode_head(next(parts).content)
-    records = links = 0
+    records = audit_records = 0
     for part in parts:
         records += part.type is PartType.RECORD
-        links += part.type is PartType.LINK
-        if (records + links) % SHOWN_EVERY == 0:
-            show_progress(f"{records} of {head.records} records, {links} audit links")
+        audit_records += part.type is PartType.AUDIT_RECORD
+        if (records + audit_records) % SHOWN_EVERY == 0:
+            show_progress(f"{records} of {head.records} records, {audit_records} audit links")
     clear_progress()
-    return head, links
+    return head, audit_records
 
 
 def _explain_damage(parts: Iterator[Part]) -> Iterator[Part]:
-    """Yield the parts; the advice for a damaged file does not fit one that is being written."""
+    """Yield a backup's parts, and report damage as an incomplete download."""
     try:
         yield from parts
     except (errors.IntegrityError, errors.InvalidRequest):
@@ -118,7 +118,7 @@ def _explain_damage(parts: Iterator[Part]) -> Iterator[Part]:
 
 
 def _report_stored(connection: Connection, head: Head) -> None:
-    """Only this side knows that the file is on a disk."""
+    """Tell the manager that the backup was saved, so that `status` stops asking for one."""
     try:
         due = connection.send(api.record_stored_backup(body=api.StoredBackup(keys=head.keys)))
     except (errors.ClusterError, TimeoutError):
@@ -153,7 +153,7 @@ def _is_beside(base: Path, name: str) -> bool:
 
 
 class _Received(io.RawIOBase):
-    """Reads a response like a file, and writes everything on the way."""
+    """A readable file over a streamed response, which also passes each chunk to `write`."""
 
     def __init__(self, chunks: Iterator[bytes], write: Write) -> None:
         self._chunks = (chunk for chunk in chunks if chunk)
@@ -165,7 +165,7 @@ class _Received(io.RawIOBase):
         return True
 
     def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]  # BufferedReader passes one
-        """Fill the buffer with what has arrived; wait if that is nothing."""
+        """Copy received bytes into the buffer, waiting for the next chunk if none are left."""
         if not self._rest:
             chunk = next(self._chunks, b"")
             self._write(chunk)
@@ -177,7 +177,7 @@ class _Received(io.RawIOBase):
 
 
 class _StandardOutput:
-    """Standard output, which may be a file on a disk that is too small."""
+    """Writes a backup to standard output, and reports the needed space if the disk fills up."""
 
     def __init__(self) -> None:
         self._size = 0
@@ -209,7 +209,7 @@ class _StandardOutput:
 
 @contextmanager
 def _new_file(name: str, base: str | None) -> Iterator[tuple[Write, str]]:
-    """Give the writer of a new file of mode 0600, and its name; - is standard output.
+    """Yield the write function and the name of a new 0600 file; `-` is standard output.
 
     It has a temporary name until the end of the block, and is deleted after an error.
     """

@@ -1,4 +1,4 @@
-"""Gives the backups that a command names as regular files, also those that come through a pipe.
+"""Makes a command's backup arguments available as regular files, even if they are pipes.
 
 A backup is read several times, and from its end, which a pipe does not allow. So it is copied to
 a temporary directory first; it is ciphertext.
@@ -28,7 +28,10 @@ def check_standard_input(*sources: str | None) -> None:
 
 @contextmanager
 def backup_files(names: Sequence[str]) -> Iterator[list[Path]]:
-    """Give a regular file for each name; - is standard input. Copies are deleted at the end."""
+    """Yield a regular file for each name, and delete temporary copies afterwards.
+
+    The name `-` is standard input.
+    """
     with ExitStack() as stack:
         paths = []
         for name in names:
@@ -42,7 +45,7 @@ def backup_files(names: Sequence[str]) -> Iterator[list[Path]]:
 
 
 def _copy_stream(stream: BinaryIO, name: str, stack: ExitStack) -> Path:
-    """Return a temporary copy, whose file name is `name`: messages show it."""
+    """Copy a stream to a temporary file, called `name` so that errors show that name."""
     if stream.isatty():
         raise InvalidRequest("a backup is binary data; name a file, or redirect standard input")
     if stream.read(len(MAGIC)) != MAGIC:

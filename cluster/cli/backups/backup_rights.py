@@ -82,8 +82,10 @@ def _decide(args: Namespace) -> int:
     operation = api.admit_right if admits else api.discard_right
 
     def decide_matching(wanted: str) -> None:
-        waiting = [one["id"] for one in connection.send(api.list_waiting_rights())["rights"]]
-        below = [one for one in waiting if one.startswith(f"{wanted.rstrip('/')}/")]
+        waiting = [right["id"] for right in connection.send(api.list_waiting_rights())["rights"]]
+        below = [
+            waiting_id for waiting_id in waiting if waiting_id.startswith(f"{wanted.rstrip('/')}/")
+        ]
         if wanted not in waiting and not below:
             raise NotFound(f"no right '{wanted}' waits; see `strongroom backup rights ls`")
         for right_id in [wanted] if wanted in waiting else below:

@@ -18,11 +18,11 @@ _REFUSALS: Final = (
     errors.PermissionDenied,
     errors.StorageFull,
 )
-"""Errors that the manager reports when it has ended the restore, unlike a lost connection."""
+"""The errors that prove that the manager aborted the restore; a lost connection does not."""
 
 
 def send_backup(socket_path: str, paths: list[Path], engine: str) -> None:
-    """Send a backup to the local manager, which may not see these files.
+    """Upload a backup to the local manager, which may be unable to read the files itself.
 
     Raises StorageFull before anything is sent if the whole restore does not fit on its disk.
     """

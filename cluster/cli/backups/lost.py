@@ -1,4 +1,4 @@
-"""`strongroom backup lost`: lists what a restored store lacks, and takes decisions about it."""
+"""`strongroom backup lost`: lists, rotates or discards versions that a restored store lacks."""
 
 from argparse import Namespace
 from collections.abc import Sequence
@@ -29,7 +29,7 @@ DESCRIPTION: Final = (
     "See docs/how-to/backup.md#restore."
 )
 _MUST_ROTATE: Final = "must be rotated"
-"""The outcome of a secret of which the store has only older versions."""
+"""The outcome shown for a secret whose stored versions are older than those on the nodes."""
 _ROTATING: Final = "rotating"
 _HEADINGS: Final = ("SECRET", "VERSIONS", "NODES", "SERVICES", "OUTCOME", "NEXT")
 _NAMES: Final[Columns[api.LostSecret]] = (("SECRET", lambda row: row.get("secret")),)
@@ -197,15 +197,19 @@ def _print_lost(args: Namespace, rows: Sequence[api.LostSecret]) -> None:
         nodes = cell(row["nodes"]) + ("" if _is_held(row) else " (no longer held)")
         places: list[tuple[object, object, object]] = [
             (
-                one["version"],
-                one["node"] + ("" if one["admitted"] else " (not admitted)"),
-                one["services"],
+                held["version"],
+                held["node"] + ("" if held["admitted"] else " (not admitted)"),
+                held["services"],
             )
-            for one in row.get("held", [])
+            for held in row.get("held", [])
         ] or [(row["versions"], nodes, "")]
-        lines += [[name, *map(cell, one), row["outcome"], cell(row["detail"])] for one in places]
+        lines += [
+            [name, *map(cell, place), row["outcome"], cell(row["detail"])] for place in places
+        ]
     by_heading = [dict(zip(_HEADINGS, line, strict=True)) for line in lines]
-    print_rows(args, by_heading, [(one, itemgetter(one)) for one in _HEADINGS], exact=True)
+    print_rows(
+        args, by_heading, [(heading, itemgetter(heading)) for heading in _HEADINGS], exact=True
+    )
 
 
 def _is_held(row: api.LostSecret) -> bool:

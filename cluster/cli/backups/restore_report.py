@@ -26,7 +26,7 @@ def choose_context_name(files: ContextFiles, wanted: str | None) -> str:
 
 
 def print_restore_report(args: Namespace, result: api.Restored, as_of: str, context: str) -> None:
-    """Print what was restored, and the commands that admit what the backup had admitted."""
+    """Print what was restored, and the commands that admit the backup's nodes and operators."""
     say(f"the cluster of {as_of} is restored")
     say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
     if args.new_unlock_key_file is not None:
@@ -46,7 +46,7 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
 
 
 def print_recovery_report(review: api.Review, admin_socket: str) -> None:
-    """Print what a quorum recovery left in force, and the commands that admit what it suspended."""
+    """Print who still has access after a quorum recovery, and how to admit the others."""
     rights, nodes = review.get("rights", []), review.get("waiting_nodes", [])
     if operators := ", ".join(review["operators"]):
         which = "the admitted" if nodes else "all"
@@ -78,7 +78,7 @@ def print_recovery_report(review: api.Review, admin_socket: str) -> None:
 
 
 def advise_on_old_passwords(names: Sequence[str], context: str | None = None) -> None:
-    """Print on standard error how secrets with a hook get a password that works."""
+    """Warn that restored passwords may be outdated, and print the commands that rotate them."""
     if names:
         warn(
             "if a hook changed a password after the backup, logins with the restored one fail. "
@@ -116,7 +116,7 @@ def _print_node_steps(commands: PrintedCommands, result: api.Restored) -> None:
 
 
 def _print_trust_steps(commands: PrintedCommands, result: api.Restored) -> None:
-    """Print how the nodes come over to new authorities, and what else remains to be done."""
+    """Print the commands that make each node trust the new authorities, and the final steps."""
     addresses = result["reply"].get("join_addresses")
     address = cell(addresses[0]) if addresses else "HOST:7444"
     for name in (cell(node.get("name")) for node in result["nodes"]):

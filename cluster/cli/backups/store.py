@@ -15,10 +15,9 @@ _CONSENT: Final = "data may be lost"
 
 
 def recover(args: Namespace) -> None:
-    """Make the local manager the only one of the cluster, after showing what is lost and asking for
-    consent; return the exit code."""
+    """Make the local manager the cluster's only one, after the operator accepts the loss."""
     loss = admin_socket.send(args.admin_socket, api.inspect_lost_quorum())
-    _explain(loss)
+    _explain_loss(loss)
     if not args.await_admission:
         warn(
             "without --await-admission, lost restrictions and removals are undone at once: nodes "
@@ -26,7 +25,7 @@ def recover(args: Namespace) -> None:
             "operators and nodes have access again"
         )
     if not args.yes:
-        _ask(awaits_admission=args.await_admission)
+        _ask_for_consent(awaits_admission=args.await_admission)
     body = api.RecoverRequest(data_may_be_lost=True)
     if args.await_admission:  # released managers refuse the field
         body = api.RecoverRequest(data_may_be_lost=True, await_admission=True)
@@ -46,7 +45,7 @@ def recover(args: Namespace) -> None:
         print_recovery_report(review, args.admin_socket)
 
 
-def _explain(loss: api.LostQuorum) -> None:
+def _explain_loss(loss: api.LostQuorum) -> None:
     voters, unreachable = loss["voters"], loss["unreachable"]
     warn(f"{len(unreachable)} of {len(voters)} managers do not answer: {', '.join(unreachable)}")
     for address in voters:
@@ -64,7 +63,7 @@ def _explain(loss: api.LostQuorum) -> None:
     )
 
 
-def _ask(*, awaits_admission: bool) -> None:
+def _ask_for_consent(*, awaits_admission: bool) -> None:
     if not sys.stdin.isatty():
         raise InvalidRequest("this needs your consent; run it on a terminal, or with --yes")
     if not awaits_admission:

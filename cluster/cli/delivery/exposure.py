@@ -1,11 +1,11 @@
 """`secret where`, `node exposure` and `node evict`: which nodes may have received which secrets.
 
 When a node is stolen, the first question is what the thief has. A manager writes a *receipt* before
-it sends a value, so the receipts answer that without trusting the node: by secret in `secret
+it sends a value, so the receipts show that without trusting the node: by secret in `secret
 where`, and by node in `node exposure`. That a node has dropped a file is only the node's own
 report.
 
-`node evict` acts on the answer. One request shuts the node out, and with `--rotate` starts the
+`node evict` acts on that list. One request shuts the node out, and with `--rotate` starts the
 rotations of its secrets. The rest of the command only watches: it waits briefly for the node to
 report that it wiped its files, and then until the old versions no longer work.
 """
@@ -48,7 +48,7 @@ def _secret_cell(receipt: api.Receipt) -> str:
 
 
 def _in_use_cell(receipt: api.Receipt) -> str:
-    """Return the cell IN USE; "no" only where nothing is left for the third party to revoke."""
+    """Return a receipt's IN USE column, which is "no" only if no revocation is outstanding."""
     if receipt.get("live"):
         return "yes"
     if receipt.get("revocation_owed"):
@@ -320,9 +320,9 @@ def _fetch_exposure(
 def _wait_for_rotations(
     args: Namespace, connection: Connection, response: api.EvictionReport
 ) -> tuple[ExitCode, api.EvictionReport]:
-    """Wait until no version that the node had works any more, or only an operator can end that.
+    """Wait until the evicted node's secrets are rotated, need an operator, or time runs out.
 
-    Returns the eviction's report with what is known by then.
+    Returns the exit code and the updated eviction report.
     """
     report = {cell(row.get("secret")): row for row in response["secrets"]}
     started = {name for name, row in report.items() if row.get("outcome") == _ROTATING}

@@ -1,4 +1,4 @@
-"""`node update` and `secret update --confine`: preview, confirmation and change."""
+"""Previews, confirms and applies changes to a node's reservation or a secret's confinement."""
 
 from argparse import Namespace
 from collections.abc import Iterator
@@ -19,14 +19,18 @@ def update_reservation(args: Namespace, *, has_other_changes: bool) -> ExitCode 
     connection = connect(args)
     change = api.RestrictionChange(add=args.reserve, remove=args.reserve_rm)
     preview = connection.send(api.preview_reservation(args.name, body=change))
-    if not _agree(args, preview, _describe_reservation(preview), "Change the reservation?"):
+    if not _ask_for_consent(
+        args, preview, _describe_reservation(preview), "Change the reservation?"
+    ):
         return ExitCode.DONE
-    done = connection.send(api.update_reservation(args.name, body=_confirm(args, change, preview)))
+    done = connection.send(
+        api.update_reservation(args.name, body=_with_confirmation(args, change, preview))
+    )
     return _report(args, done, _describe_reservation(done), has_other_changes=has_other_changes)
 
 
 def print_node_preview(args: Namespace, node: NodePreview) -> None:
-    """Print `node update --dry-run` for labels or availability, and for a reservation with them."""
+    """Print the result of `node update --dry-run`, including any change of the reservation."""
     labels = f"the labels {cell(node['labels'])}" if node["labels"] else "no labels"
     outcomes = [f"node {node['name']} has {labels}, and availability {node['availability']}"]
     impact: api.RestrictionImpact = node
@@ -52,9 +56,13 @@ def update_confinement(args: Namespace, *, has_other_changes: bool) -> ExitCode 
             f"no node satisfies {' and '.join(preview['confined_to'])}; an admin sets a node's "
             "labels with `strongroom node update NAME --label-add KEY=VALUE`"
         )
-    if not _agree(args, preview, _describe_confinement(preview), "Change the confinement?"):
+    if not _ask_for_consent(
+        args, preview, _describe_confinement(preview), "Change the confinement?"
+    ):
         return ExitCode.DONE
-    done = connection.send(api.update_confinement(args.name, body=_confirm(args, change, preview)))
+    done = connection.send(
+        api.update_confinement(args.name, body=_with_confirmation(args, change, preview))
+    )
     return _report(args, done, _describe_confinement(done), has_other_changes=has_other_changes)
 
 
@@ -76,8 +84,13 @@ def describe_tagged(service: str) -> str:
     )
 
 
-def _agree(args: Namespace, preview: api.RestrictionImpact, outcome: str, question: str) -> bool:
-    """Show the preview; return False for `--dry-run`. Raises InvalidRequest for a no."""
+def _ask_for_consent(
+    args: Namespace, preview: api.RestrictionImpact, outcome: str, question: str
+) -> bool:
+    """Show the preview and ask if necessary; return False for `--dry-run`.
+
+    Raises InvalidRequest if the operator declines.
+    """
     lines = list(describe_impact(preview))
     if args.dry_run:
         print_preview(
@@ -92,7 +105,7 @@ def _agree(args: Namespace, preview: api.RestrictionImpact, outcome: str, questi
     return True
 
 
-def _confirm(
+def _with_confirmation(
     args: Namespace, change: api.RestrictionChange, preview: api.RestrictionImpact
 ) -> api.RestrictionChange:
     confirmed = args.yes or preview["needs_confirmation"]
@@ -110,7 +123,7 @@ def _report(
 
 
 def describe_impact(impact: api.RestrictionImpact) -> Iterator[str]:
-    """Yield a line for each task that a change ends, and for what it leaves open."""
+    """Yield a line for each task that a restriction ends, and for each gap that remains."""
     for task in impact["tasks"]:
         late = "" if task["is_connected"] else ", once that node is connected again"
         yield f"service {task['service']} loses its files on node {task['node']}{late}"

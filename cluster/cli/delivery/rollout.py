@@ -1,6 +1,6 @@
 """`strongroom rollout`, and how a command waits for the rollout of its change.
 
-When a manager answers `secret rotate` or `service update`, the change is stored, but the nodes may
+When a manager accepts `secret rotate` or `service update`, the change is stored, but the nodes may
 not have it yet. A script that goes on at once would meet the old value. So these commands call
 `follow`, which polls the rollout, and turns its end into an exit code:
 
@@ -225,7 +225,7 @@ POLL_S: Final = 10.0
 DRAWN_POLL_S: Final = 0.5
 """The longest poll while progress bars are drawn."""
 EARLY_POLL_S: Final = 2.0
-"""After this time, a service whose tasks have no node is told why, while the wait continues."""
+"""How long to wait before printing why the rollout is delayed, such as a lack of nodes."""
 POLL_MARGIN_S: Final = 10.0
 NOTIFICATION_WAIT_S: Final = 3.0
 """How long a restart or an on-change command may take before it is reported as outstanding."""
@@ -238,7 +238,7 @@ class Change(NamedTuple):
     """A change that a rollout delivers."""
 
     name: str
-    """Of its secret or service."""
+    """The name of the changed secret or service."""
     rollout: str | None
     output: Mapping[str, object]
     """What `--format json` prints, beside the rollout's progress."""
@@ -328,7 +328,7 @@ class _Watch:
         self._printed: dict[tuple[str, str], str] = {}
 
     def wait(self) -> api.RolloutProgress | None:
-        """Return the progress at the end of the rollout or of the time; None if never seen."""
+        """Poll until the rollout ends or times out; return its last known progress, if any."""
         clock = self._connection.clock
         began_s = clock.monotonic_s()
         progress: api.RolloutProgress | None = None
@@ -408,7 +408,7 @@ class _Watch:
 def _merge_progress(
     seen: api.RolloutProgress | None, progress: api.RolloutProgress
 ) -> api.RolloutProgress:
-    """Return a response with all tasks.
+    """Merge the changed tasks in `progress` with the full list from the previous poll.
 
     A rollout may have thousands, so after the first poll the manager sends only those that changed,
     with their `places` in the list.
@@ -443,7 +443,7 @@ def _describe_success(progress: api.RolloutProgress, what: str) -> str:
 def _report_stop(
     args: Namespace, change: Change, progress: api.RolloutProgress, what: str, wanted: str
 ) -> ExitCode:
-    """Print how a rollout ended if not as `wanted`, and the next commands."""
+    """Report a rollout that was paused, rolled back or incomplete, and advise what to run."""
     reason, rollout = progress.get("reason"), change.rollout
     if reason and is_for_people(args):
         from strongroom.cluster.client.terminal_table import describe

@@ -18,9 +18,9 @@ from strongroom.cluster.protocol.errors import AlreadyExists, ClusterError, Inva
 
 @contextmanager
 def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> Iterator[None]:
-    """Set the policy before the block creates the object, which so never exists without it.
+    """Set the signing policy before the block creates its object, so that there is no gap.
 
-    `preview`: of the object; if it is refused, no policy is set.
+    `preview` is the request that validates the new object. If it fails, no policy is set.
     """
     if not args.signed_by:
         yield
@@ -48,7 +48,10 @@ def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> I
 
 
 def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> bool:
-    """Show the preview; return False for `--dry-run`. Raises InvalidRequest for a no."""
+    """Show a policy change's effects and ask if necessary; return False for `--dry-run`.
+
+    Raises InvalidRequest if the operator declines.
+    """
     if args.dry_run and has_other_changes:
         raise InvalidRequest("--dry-run goes only with --signed-by and --signed-by-rm")
     if args.dry_run:
@@ -86,7 +89,7 @@ def _fetch_impact(args: Namespace, kind: str) -> tuple[api.SigningPolicy, list[s
 
 
 def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> ExitCode | None:
-    """Change the policy as agreed. Return None if the command goes on with other changes."""
+    """Change the signing policy; return the exit code, or None if other changes follow."""
     change = api.SigningPolicyUpdate(add=args.signed_by, remove=args.signed_by_rm)
     policy = connect(args).send(api.update_signing_policy(kind, args.name, body=change))
     for team in sorted(set(args.signed_by_rm) - set(policy["removed"])):

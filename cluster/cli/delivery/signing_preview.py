@@ -15,13 +15,13 @@ NO_IMPACT: Final = "by the nodes' last reports, no running container has an affe
 
 def name_services(preview: api.Impact) -> str:
     """Return the affected services that are placed on a node, for a message; "" if none is."""
-    placed = (one for one in preview["services"] if one.get("nodes"))
-    return ", ".join(one["name"] for one in placed)
+    placed = (service for service in preview["services"] if service.get("nodes"))
+    return ", ".join(service["name"] for service in placed)
 
 
 def describe_impact(preview: api.Impact) -> list[str]:
     """Return a line for each container, node and hidden service that may lose its files."""
-    lines = [line for one in preview["services"] for line in _describe_service(one)]
+    lines = [line for service in preview["services"] for line in _describe_service(service)]
     if hidden := preview.get("hidden_services", 0):
         lines.append(f"services that you may not view are affected too: {hidden}")
     return lines
@@ -29,12 +29,13 @@ def describe_impact(preview: api.Impact) -> list[str]:
 
 def _describe_service(service: api.AffectedService) -> Iterator[str]:
     name = service["name"]
-    for one in service["containers"]:
-        outcome = "loses its files" if one.get("loses_files") else "may lose its files"
-        reason = "" if one.get("loses_files") else " (its node did not report the image)"
+    for container in service["containers"]:
+        outcome = "loses its files" if container.get("loses_files") else "may lose its files"
+        reason = "" if container.get("loses_files") else " (its node did not report the image)"
         yield (
-            f"service {name}: container {cell(one.get('container'))} on {cell(one.get('node'))} "
-            f"{outcome} in volume {cell(one.get('volume'))}{reason}"
+            f"service {name}: container {cell(container.get('container'))} "
+            f"on {cell(container.get('node'))} "
+            f"{outcome} in volume {cell(container.get('volume'))}{reason}"
         )
     if service.get("unsupported_nodes"):
         yield (

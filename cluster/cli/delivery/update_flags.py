@@ -44,7 +44,7 @@ def add_policy_flags(parser: Parser, prefix: str = "", suffix: str = "") -> None
 
 
 def add_health_flags(parser: Parser, *, change: bool) -> None:
-    """Add the flags of a health check; `change`: also the one that removes it."""
+    """Add the flags of a health check; with `change`, also add `--health-none`."""
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument(
         "--health-cmd",
@@ -89,9 +89,10 @@ def add_health_flags(parser: Parser, *, change: bool) -> None:
 
 
 def command_of(given: Sequence[Sequence[str]]) -> list[str]:
-    """Return the words of all flags. Refuses a whole command line in place of the program.
+    """Join the values of a repeated command flag into one argument list.
 
-    A JSON list with one entry is taken as it is: a program's path may contain blanks.
+    Raises InvalidRequest if the program's name contains spaces, because it is probably a whole
+    command line. A JSON list is exempt, so that a path with spaces can be given.
     """
     words = [word for part in given for word in part]
     if isinstance(given[0], _Typed) and len(words[0].split()) != 1:
@@ -103,20 +104,20 @@ def command_of(given: Sequence[Sequence[str]]) -> list[str]:
 
 
 def _split_line(line: str, more: Sequence[str]) -> list[str]:
-    """Return the words that run a command line: by a shell, as in Docker, unless it needs none."""
+    """Convert a command line to an argument list, with `/bin/sh -c` if it needs a shell."""
     if line.startswith("/") and shlex.join(line.split()) == line:
         return [*line.split(), *more]
     return ["/bin/sh", "-c", " ".join([line, *map(shlex.quote, more)])]
 
 
 class _Typed(tuple[str]):
-    """One word that is no JSON list."""
+    """Marks a flag value that was given as a plain word, and not as a JSON list."""
 
     __slots__ = ()
 
 
 def command_word(text: str) -> tuple[str, ...]:
-    """Return the words in a JSON list, or the one word that `text` is."""
+    """Parse a flag value that is either a JSON list of arguments or a single argument."""
     if not text.startswith("["):
         return _Typed((text,))
     try:
@@ -131,7 +132,10 @@ def command_word(text: str) -> tuple[str, ...]:
 
 
 def has_step_flags(args: Namespace) -> bool:
-    """Return whether a policy's flag without a prefix, other than --on-failure, was given."""
+    """Return whether a flag for a staged rollout was given, such as `--canary`.
+
+    `--on-failure` does not count.
+    """
     return any(getattr(args, name) is not None for name in _POLICY)
 
 
@@ -149,7 +153,7 @@ def given_update(args: Namespace, present: UpdatePolicy | None) -> UpdateDraft |
 
 
 def given_health(args: Namespace, present: Health | None) -> HealthDraft | None:
-    """Return the health check after the flags: a new kind, or the present one with new timing."""
+    """Return the health check with the flags applied, or None if no flag changes it."""
     timing = HealthDraft(
         interval_s=args.health_interval,
         timeout_s=args.health_timeout,

@@ -36,7 +36,7 @@ _ROOT_WARNING: Final = (
 )
 POLL_S: Final = 1.0
 NAMED_AFTER_S: Final = 15.0
-"""After this time in one step, those that it waits for are named."""
+"""How long a rotation step may take before the command prints whom it is waiting for."""
 _NAMED: Final = 10
 
 
@@ -123,14 +123,16 @@ def _rotate(args: Namespace) -> int:
         )
         ask_for_backup(args, connection, is_finished=False)
         return output.ExitCode.DONE
-    tells = args.format == "table" and not args.quiet
-    if tells and not response.get("started"):
+    prints_progress = args.format == "table" and not args.quiet
+    if prints_progress and not response.get("started"):
         output.say("it is being replaced already")
     try:
         if args.authority == "root":
-            _follow_intermediates(connection, tells=tells)
+            _follow_intermediates(connection, prints_progress=prints_progress)
         else:
-            _follow(connection, args.authority, response["id"], tells=tells)
+            _wait_for_rotation(
+                connection, args.authority, response["id"], prints_progress=prints_progress
+            )
     except KeyboardInterrupt:
         return output.complain(
             "interrupted; the managers continue, and `strongroom ca ls` shows their progress",
@@ -143,7 +145,7 @@ def _rotate(args: Namespace) -> int:
 
 
 def _start_root(args: Namespace, connection: Connection) -> api.AuthorityRotation:
-    """Replace the root if the operator agrees, unless they only repeat an interrupted command."""
+    """Start replacing the root CA after confirmation, or return the rotation in progress."""
     for row in connection.send(api.list_authorities())["authorities"]:
         if row.get("waits_for_intermediates"):
             return {"id": row["id"], "role": "root", "started": False}
@@ -159,12 +161,12 @@ def _start_root(args: Namespace, connection: Connection) -> api.AuthorityRotatio
     return response
 
 
-def _follow_intermediates(connection: Connection, *, tells: bool) -> None:
+def _follow_intermediates(connection: Connection, *, prints_progress: bool) -> None:
     """Wait for the two rotations that a new root has started. They run at the same time."""
     for role in ("control", "workload"):
         for row in _fetch_authorities(connection):
             if row["role"] == role and row.get("step") is not None:
-                _follow(connection, role, row["id"], tells=tells)
+                _wait_for_rotation(connection, role, row["id"], prints_progress=prints_progress)
 
 
 def _fetch_authorities(connection: Connection) -> list[api.AuthorityState]:
@@ -177,12 +179,14 @@ def _fetch_authorities(connection: Connection) -> list[api.AuthorityState]:
             time.sleep(POLL_S)
 
 
-def _follow(connection: Connection, role: str, authority: str, *, tells: bool) -> None:
+def _wait_for_rotation(
+    connection: Connection, role: str, authority: str, *, prints_progress: bool
+) -> None:
     """Wait until the new authority has replaced the old one, and print the progress."""
     clock, step, since_s, named = connection.clock, None, 0.0, False
     while True:
         rows = _fetch_authorities(connection)
-        row = next((one for one in rows if one.get("id") == authority), None)
+        row = next((candidate for candidate in rows if candidate.get("id") == authority), None)
         if row is None:
             raise NotFound("another rotation has replaced this authority; see `strongroom ca ls`")
         if (current := row.get("step")) is None:
@@ -190,13 +194,13 @@ def _follow(connection: Connection, role: str, authority: str, *, tells: bool) -
             return
         if current != step:
             step, since_s, named = current, clock.monotonic_s(), False
-            if tells:
+            if prints_progress:
                 output.say(f"step {_step(row)}: {_STEPS[role][current - 1]}")
-        waits_for = _waits_for(row)
+        waits_for = _describe_waiting(row)
         if waits_for and not named and clock.monotonic_s() - since_s >= NAMED_AFTER_S:
             named = True
-            output.warn(f"waiting for {waits_for}; {_way_on(row)}")
-        if tells:
+            output.warn(f"waiting for {waits_for}; {_advise_on_waiting(row)}")
+        if prints_progress:
             output.show_progress(f"waiting for {waits_for or 'applications to load their files'}")
         time.sleep(POLL_S)
 
@@ -205,8 +209,8 @@ def _step(row: api.AuthorityState) -> str:
     return "" if row.get("step") is None else f"{row['step']} of {row.get('steps')}"
 
 
-def _way_on(row: api.AuthorityState) -> str:
-    """Return how the rotation continues without those that it waits for."""
+def _advise_on_waiting(row: api.AuthorityState) -> str:
+    """Return advice on how to unblock the rotation's current step."""
     if row.get("waits_for_admission"):
         return (
             "nodes of the restored backup await admission; run `strongroom node admit NAME` or "
@@ -222,13 +226,13 @@ def _way_on(row: api.AuthorityState) -> str:
     return f"their old certificates expire by {ends_at}, and then it continues without them"
 
 
-def _waits_for(row: api.AuthorityState) -> str:
-    """Return whom a step waits for, with the services of nodes."""
+def _describe_waiting(row: api.AuthorityState) -> str:
+    """Return the managers, nodes and operators that a rotation step waits for, as text."""
     waiting = row["waiting"] if row.get("waiting") else []
     named = [
-        f"{output.cell(one.get('kind'))} {output.cell(one.get('name'))}"
-        + (f" ({output.cell(one['services'])})" if one.get("services") else "")
-        for one in waiting
+        f"{output.cell(holder.get('kind'))} {output.cell(holder.get('name'))}"
+        + (f" ({output.cell(holder['services'])})" if holder.get("services") else "")
+        for holder in waiting
     ]
     more = [f"{len(named) - _NAMED} more"] if len(named) > _NAMED else []
     return ", ".join([*named[:_NAMED], *more])
@@ -239,5 +243,5 @@ _COLUMNS: layouts.Columns[api.AuthorityState] = (
     ("SIGNS", lambda row: row.get("signs")),
     ("EXPIRES", lambda row: row.get("expires_at")),
     ("STEP", _step),
-    ("WAITS FOR", _waits_for),
+    ("WAITS FOR", _describe_waiting),
 )

@@ -121,8 +121,7 @@ def _init(args: Namespace) -> int:
 
 
 def _advise_to_move_the_key(context: Context, managers: Sequence[str]) -> None:
-    """Warn that an admin's key is on a manager's disk, and print how to replace it by one
-    elsewhere."""
+    """Warn that the admin's key is on a manager's disk, and print how to replace it."""
     own = context.operator
     enrol = f"strongroom operator enrol --manager {managers[0]} --token-file NAME.token"
     say(
@@ -144,7 +143,7 @@ def _require_empty(socket_path: str) -> None:
 
 
 def _new_unlock_key(socket_path: str, engine: str) -> SecretBytes:
-    """Return a new key, or raise if the manager finds no program for the engine."""
+    """Have the manager generate an unlock key; this fails if the engine is not installed."""
     response = admin_socket.send(socket_path, api.generate_unlock_key(engine=engine))
     return SecretBytes(response["unlock_key"].encode())
 

@@ -1,6 +1,6 @@
 """`strongroom key`: rotates the keys that seal the store, and manages unlock keys.
 
-This machine creates a new unlock key, and the cluster gets only what it needs to seal to it.
+A new unlock key is generated on this machine. The cluster gets only a part that cannot decrypt.
 """
 
 import time
@@ -24,11 +24,14 @@ _STEPS: Final = (
 )
 POLL_S: Final = 1.0
 LONG_S: Final = 60.0
-"""Even a large store takes no longer for the last step."""
+"""How long the last step of a root key rotation may take before a warning is printed."""
 LOG_EVERY_S: Final = 10.0
-"""Between two lines of progress in a log."""
+"""The interval between progress lines when standard error is not a terminal."""
 WHOLE_ROTATION_S: Final = 86_400.0
-"""A manager before 0.5.0 responds only at the end, and would rotate again for a second request."""
+"""The timeout for a key rotation that is done in a single request.
+
+A manager before 0.5.0 responds only at the end, and would rotate again if the request were retried.
+"""
 
 
 def add_commands(parser: Parser) -> None:
@@ -70,7 +73,7 @@ def _rotate(args: Namespace) -> int:
 
 
 def _rotate_record_key(args: Namespace, connection: Connection) -> api.KeyEpoch:
-    """Start an epoch and have the managers reseal, with progress on standard error."""
+    """Create a new record key, and re-encrypt all records with it while showing progress."""
     started = connection.send_if_offered(api.start_key_epoch())
     if started is not None and _reseal(args, connection, started["epoch"], started["left"]):
         return {"epoch": started["epoch"], "resealed": started["left"]}
@@ -104,7 +107,7 @@ def _reseal(args: Namespace, connection: Connection, epoch: int, total: int) -> 
 def _rotate_root(args: Namespace) -> int:
     connection = connect(args)
     response = connection.send(api.rotate_root_key(again=args.again))
-    tells = args.format == "table" and not args.quiet
+    prints_progress = args.format == "table" and not args.quiet
     if not response.get("started"):
         if response.get("step") is None:
             replaced = f"the root key was replaced at {output.cell(response.get('replaced_at'))}"
@@ -115,7 +118,7 @@ def _rotate_root(args: Namespace) -> int:
                 name=response.get("replaced_at"),
             )
             return output.ExitCode.DONE
-        if tells:
+        if prints_progress:
             output.say("it is being replaced already")
     if args.detach:
         if not response.get("started") and response.get("removals_since"):
@@ -130,7 +133,7 @@ def _rotate_root(args: Namespace) -> int:
         ask_for_backup(args, connection, is_finished=False)
         return output.ExitCode.DONE
     try:
-        found = _follow(connection, tells=tells)
+        found = _wait_for_root_key(connection, prints_progress=prints_progress)
     except KeyboardInterrupt:
         return output.complain(
             "interrupted; the managers continue, and the same command shows their progress",
@@ -141,7 +144,7 @@ def _rotate_root(args: Namespace) -> int:
         return _rotate_root(args)
     line = "the root key is replaced; the old one opens nothing that is written from now on"
     output.print_result(args, found, line, name=found.get("replaced_at"))
-    if tells:
+    if prints_progress:
         _print_remaining_keys(found)
     ask_for_backup(args, connection)
     return output.ExitCode.DONE
@@ -164,8 +167,8 @@ def _print_remaining_keys(root_key: api.RootKeyState) -> None:
             )
 
 
-def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
-    """Wait until the root key is replaced, print the progress, and return the last answer."""
+def _wait_for_root_key(connection: Connection, *, prints_progress: bool) -> api.RootKeyState:
+    """Wait until the root key is replaced, print the progress, and return the last response."""
     clock, step, since_s, named = connection.clock, 0, 0.0, False
     while True:
         try:
@@ -180,12 +183,12 @@ def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
         waiting = ", ".join(found["waiting"])
         if number != step:
             # A short step can begin and end between two polls.
-            for begun in range(step + 1 if step else number, number + 1) if tells else ():
+            for begun in range(step + 1 if step else number, number + 1) if prints_progress else ():
                 output.say(f"step {begun} of {len(_STEPS)}: {_STEPS[begun - 1]}")
             step, since_s, named = number, clock.monotonic_s(), False
         elif waiting and not named:
             named = True  # at the second look: managers that run need less than a second
-            running = {str(one.get("name")) for one in fetch_ready_managers(connection)}
+            running = {str(manager.get("name")) for manager in fetch_ready_managers(connection)}
             advice = advise_on_root_key(found["waiting"], running)
             output.warn(f"waiting for {advice}; the old root key stays in use until then")
         elif step == len(_STEPS) and not named and clock.monotonic_s() - since_s > LONG_S:
@@ -193,7 +196,7 @@ def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
             output.warn(
                 "the audit cannot be exported; `strongroom status` or a manager's log says why"
             )
-        if tells:
+        if prints_progress:
             output.show_progress(f"waiting for {waiting or 'the managers'}"[:79])
         time.sleep(POLL_S)
 
@@ -201,7 +204,10 @@ def _follow(connection: Connection, *, tells: bool) -> api.RootKeyState:
 # Unlock keys: one for each person.
 
 WAIT_S: Final = 5
-"""How long a change waits for the managers; those that are down take it when they are back."""
+"""How long to wait for the managers to apply a change of the unlock keys.
+
+A manager that is down applies it after its next start.
+"""
 MARGIN_S: Final = 10.0
 _COLUMNS: layouts.Columns[api.UnlockKeyState] = (
     ("NAME", lambda key: key.get("name")),
@@ -308,7 +314,7 @@ def _create(
     connection: Connection,
     request_for: Callable[[api.UnlockKeyDraft], ApiRequest[api.ChangedUnlockKey]],
 ) -> api.ChangedUnlockKey:
-    """Create a key, hand it over, and let the cluster seal to it."""
+    """Generate an unlock key, save or print it, and send its public part to the cluster."""
     from strongroom.cluster.backup.keys import UnlockKey
     from strongroom.cluster.client.credentials import keep_new_key
     from strongroom.cluster.host.system import Entropy
@@ -333,7 +339,7 @@ def _report(
     *,
     leaver: bool = False,
 ) -> None:
-    """Wait until the managers have taken over the change, and name those that have not."""
+    """Wait until the managers have applied the change, and name those that have not."""
     output.show_progress("waiting for the managers")
     found: api.UnlockKeyList | None
     waiting: list[str] | None
@@ -364,7 +370,7 @@ def _report(
 
 
 def _warn_of_self_unlocking(keys: api.UnlockKeyList | None, *, was_removed: bool) -> None:
-    """Name the managers whose next start stays locked, or after a removal, may stay locked."""
+    """Warn about managers that unlock automatically with a key that is, or may be, invalid."""
     for manager in keys.get("self_unlocking", ()) if keys else ():
         name, then = manager.get("manager"), "its next start stays locked; give it a valid key"
         if manager.get("valid") is False:

@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.api import managers as api
 from strongroom.cluster.protocol.errors import Unavailable
 
 POLL_S: Final = 0.3
-"""The time between two looks at the list of managers during a removal."""
+"""The interval at which the list of managers is polled during a removal."""
 _TWO: Final = 2
 
 
@@ -21,7 +21,7 @@ def remove(args: Namespace) -> int:
     connection = connect(args)
     response = connection.send(api.remove_manager(args.name))
     name = response["name"]
-    is_gone = not args.detach and _is_gone(connection, response["id"], args.timeout)
+    is_gone = not args.detach and _wait_until_removed(connection, response["id"], args.timeout)
     output.warn(
         f"the disk of {name} still has the store, which its unlock keys decrypt; erase it once "
         "the manager is removed, see docs/how-to/managers.md#replace-a-manager"
@@ -45,7 +45,7 @@ def remove(args: Namespace) -> int:
     return output.ExitCode.DONE
 
 
-def _is_gone(connection: Connection, manager_id: str, timeout_s: float) -> bool:
+def _wait_until_removed(connection: Connection, manager_id: str, timeout_s: float) -> bool:
     """Return whether the manager disappeared from the list of managers in time."""
     until = connection.clock.monotonic_s() + timeout_s
     while True:
@@ -54,9 +54,9 @@ def _is_gone(connection: Connection, manager_id: str, timeout_s: float) -> bool:
         except Unavailable:
             connection.report_outage()
             managers = None  # perhaps the leader was removed; the removal itself is durable
-        if managers is not None and all(one.get("id") != manager_id for one in managers):
+        if managers is not None and all(manager.get("id") != manager_id for manager in managers):
             output.clear_progress()
-            connection.remember_managers([one["api_address"] for one in managers])
+            connection.remember_managers([manager["api_address"] for manager in managers])
             return True
         if connection.clock.monotonic_s() >= until:
             output.clear_progress()

@@ -85,10 +85,10 @@ def add_commands(parser: arguments.Parser) -> None:
 
 def _list(args: Namespace) -> None:
     nodes = [
-        one
+        node
         for page in connect(args).pages(api.list_nodes())
-        for one in page["nodes"]
-        if matches(args.filter, one.get("name"), one.get("labels"))
+        for node in page["nodes"]
+        if matches(args.filter, node.get("name"), node.get("labels"))
     ]
     has_reserved = any(node.get("reserved_for") for node in nodes)
     print_rows(args, nodes, (*_COLUMNS, *_RESERVED) if has_reserved else _COLUMNS)
@@ -175,7 +175,7 @@ def _remove(args: Namespace) -> int:
 
 
 def _confirm_removal(node: api.Node) -> None:
-    """Ask on the terminal before a node in use is removed. Raises InvalidRequest for a no."""
+    """Ask before removing a node with tasks; raise InvalidRequest if the operator declines."""
     tasks = node.get("tasks", 0)
     if node.get("state") != "ready" or not tasks:
         return

@@ -1,4 +1,4 @@
-"""`strongroom node admit` and `node trust`: the ways back for a node that the cluster refuses."""
+"""`strongroom node admit` and `node trust`: let a node that the cluster refuses connect again."""
 
 import select
 from argparse import Namespace
@@ -13,7 +13,10 @@ from strongroom.cluster.protocol.api import tokens
 from strongroom.cluster.protocol.api.nodes import inspect_node
 
 CALL_WAIT_S: Final = 15.0
-"""For all named nodes together: how long their agents have to call, and then to connect."""
+"""How long to wait for the agents to contact a manager, and again for their sessions.
+
+The limit is shared by all nodes that the command names.
+"""
 _POLL_S: Final = 0.2
 
 
@@ -92,7 +95,7 @@ def _admit(args: Namespace) -> int:
 
 
 def _session_of(connection: Connection, name: str) -> object:
-    """Return what tells a ready node's session from that in the backup; None if it is not ready."""
+    """Return a value that identifies a node's current session; None if the node is not ready."""
     node = connection.send(inspect_node(name))
     return (node.get("manager"), node.get("state_since")) if node.get("state") == "ready" else None
 

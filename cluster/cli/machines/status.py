@@ -117,16 +117,16 @@ def _print(status: api.ClusterSummary) -> None:
     managers = status["managers"]
     rows = (
         (
-            one.get("name"),
-            one.get("state"),
-            one.get("leader"),
-            one.get("api_address"),
-            one.get("join_address"),
+            manager.get("name"),
+            manager.get("state"),
+            manager.get("leader"),
+            manager.get("api_address"),
+            manager.get("join_address"),
         )
-        for one in managers
+        for manager in managers
     )
     output.print_table(_HEADINGS, [list(map(output.cell, row)) for row in rows])
-    _print_unlocking([(one.get("name"), one.get("unlocking")) for one in managers])
+    _print_unlocking([(manager.get("name"), manager.get("unlocking")) for manager in managers])
     findings = status["findings"]
     output.say("")
     for finding in findings:
@@ -136,17 +136,17 @@ def _print(status: api.ClusterSummary) -> None:
 
 
 def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:
-    """Print what gives each manager its key, and what its data are to thieves and to root."""
+    """Print how each manager is unlocked, and whether a thief or root could read its data."""
     rows = [
         [
             output.cell(name),
-            output.cell(one.get("by")),
-            output.cell(one.get("stolen_disk")),
-            output.cell(one.get("stolen_machine")),
-            output.cell(one.get("root")),
+            output.cell(unlocking.get("by")),
+            output.cell(unlocking.get("stolen_disk")),
+            output.cell(unlocking.get("stolen_machine")),
+            output.cell(unlocking.get("root")),
         ]
-        for name, one in managers
-        if one is not None  # a manager of 0.1.0 does not send it
+        for name, unlocking in managers
+        if unlocking is not None  # a manager of 0.1.0 does not send it
     ]
     if rows:
         output.say("")

@@ -1,4 +1,4 @@
-"""`strongroom status` for a person: the verdict, the problems with their steps, the cluster."""
+"""Formats `strongroom status` for a terminal: a summary, each problem and its fix, then details."""
 
 import re
 import shlex
@@ -38,11 +38,11 @@ class _Problem(NamedTuple):
     text: str
     steps: _Steps = _Steps()
     names: Sequence[str] = ()
-    """All its objects, if `text` only counts them."""
+    """The names of the affected objects, if `text` gives only their number."""
 
 
 def print_status(status: Status, context: str | None) -> None:
-    """Print the status of the cluster. `context`: what the printed commands must name."""
+    """Print the cluster's status; suggested commands get `--context` if `context` is set."""
     findings, omission = finding_report.select_findings(status)
     exposed = status.get("exposed")
     if exposed is not None:
@@ -58,7 +58,7 @@ def print_status(status: Status, context: str | None) -> None:
 
 
 def print_local_status(status: "LocalStatus", socket: str) -> None:
-    """Print the status of the cluster as one manager sees it, or why that does not serve."""
+    """Print the cluster's status as the local manager sees it, or why it is not serving."""
     name, state = cell(status.get("name")), cell(status.get("state"))
     if (cluster := status.get("cluster")) is not None:
         findings, omission = finding_report.select_findings(cluster)
@@ -148,7 +148,7 @@ def _print_verdict(status: ClusterSummary, problems: Sequence[_Problem]) -> None
 
 
 def _print_problems(problems: Sequence[_Problem], context: str | None) -> None:
-    """Print the problems; neighbours with the same steps share them."""
+    """Print the problems; consecutive problems with the same fix show it only once."""
     for is_unhealthy, heading, tone in ((True, "Unhealthy", Tone.BAD), (False, "Weak", Tone.WARN)):
         section = [problem for problem in problems if problem.is_unhealthy is is_unhealthy]
         if section:
@@ -220,9 +220,15 @@ def _print_cluster(status: ClusterSummary, omission: str) -> None:
 
 def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:
     rows = [
-        [name, one.get("by"), one.get("stolen_disk"), one.get("stolen_machine"), one.get("root")]
-        for name, one in managers
-        if one is not None  # a manager of 0.1.0 does not send it
+        [
+            name,
+            unlocking.get("by"),
+            unlocking.get("stolen_disk"),
+            unlocking.get("stolen_machine"),
+            unlocking.get("root"),
+        ]
+        for name, unlocking in managers
+        if unlocking is not None  # a manager of 0.1.0 does not send it
     ]
     if rows:
         write_line()

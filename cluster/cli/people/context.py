@@ -72,7 +72,7 @@ def _list(args: Namespace) -> None:
     rows = []
     for name in files.names():
         try:
-            rows.append(_shown(files, files.load(name), name == used))
+            rows.append(_describe_context(files, files.load(name), name == used))
         except errors.InvalidName:
             warn(
                 f"{files.directory}/{name}.json is not a valid file name for a context; rename or "
@@ -87,7 +87,7 @@ def _list(args: Namespace) -> None:
 def _show(args: Namespace) -> None:
     files = ContextFiles(read_settings())
     context = files.chosen(args.name or args.context)
-    shown = _shown(files, context, is_used=False)
+    shown = _describe_context(files, context, is_used=False)
     del shown["used"]
     print_object(args, {**shown, "revision": files.seen(context.name).revision}, name=context.name)
 
@@ -116,7 +116,7 @@ def _remove(args: Namespace) -> None:
     )
 
 
-def _shown(files: ContextFiles, context: Context, is_used: bool) -> dict[str, object]:
+def _describe_context(files: ContextFiles, context: Context, is_used: bool) -> dict[str, object]:
     expires = datetime.fromtimestamp(context.not_after, UTC)
     return {
         "used": "*" if is_used else " ",

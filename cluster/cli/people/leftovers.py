@@ -1,4 +1,7 @@
-"""`strongroom operator leftovers` and `accept`, and what `operator rm` says of leftovers."""
+"""`strongroom operator leftovers` and `accept`, and the list that `operator rm` prints.
+
+A leftover is something that a removed operator created and that still gives access, such as a key.
+"""
 
 from argparse import Namespace
 from typing import TYPE_CHECKING, Final
@@ -16,7 +19,7 @@ _PAGE: Final = "docs/how-to/teams.md#remove-somebody-who-left"
 
 
 def add_leftover_verbs(verbs: Verbs) -> None:
-    """Add the verbs for what removed operators made."""
+    """Add `operator leftovers` and `operator accept`."""
     leftovers = verbs.add_parser(
         "leftovers",
         help="list what removed operators made that still gives access",
@@ -40,7 +43,7 @@ def add_leftover_verbs(verbs: Verbs) -> None:
 
 
 def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]", more: int) -> None:
-    """Print what an operator who was just removed has left; `more`: how many are not listed."""
+    """Print the commands that remove an operator's leftovers; `more` counts unlisted ones."""
     from strongroom.cluster.cli.backups.backup_rights import print_rights
 
     if args.quiet or args.format == "json":
@@ -57,7 +60,7 @@ def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]",
 def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> None:
     from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
 
-    if any(one["kind"] in {"recovery-key", "unlock-key", "manager"} for one in leftovers):
+    if any(leftover["kind"] in {"recovery-key", "unlock-key", "manager"} for leftover in leftovers):
         comment = "then, because a removed key still opens the root key in an earlier backup"
         commands = PrintedCommands(args.context, for_people=is_for_people(args))
         commands.show(["key", "rotate", "--root"], comment)

@@ -190,7 +190,11 @@ def _is_last_admin(connection: Connection, name: str) -> bool:
         errors.PermissionDenied,
     ):  # the removal is still tried
         return False
-    admins = [one["name"] for one in operators if one["role"] == "admin" and one.get("enrolled")]
+    admins = [
+        operator["name"]
+        for operator in operators
+        if operator["role"] == "admin" and operator.get("enrolled")
+    ]
     return admins == [name]
 
 

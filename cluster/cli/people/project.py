@@ -1,4 +1,4 @@
-"""`strongroom project`: limits for what carries a label."""
+"""`strongroom project`: manages quotas for all objects that have a given label."""
 
 from argparse import ArgumentTypeError, Namespace
 from typing import Final

@@ -1,4 +1,4 @@
-"""`strongroom team`: who works together, and what they may do with which labels."""
+"""`strongroom team`: manages teams, their members, and their access to labelled objects."""
 
 from argparse import ArgumentTypeError, Namespace
 from contextlib import suppress
@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.api.directory import review_directory_group
 
 LEVELS: Final = ("none", "view", "use", "control")
 _Levels: TypeAlias = dict[str, dict[str, str]]
-"""For members, groups and grants, the level of each name."""
+"""Access levels by kind (member, group or grant), and then by name."""
 _Wanted: TypeAlias = dict[str, dict[str, api.LevelName]]
 _COLUMNS: Columns[api.Team] = (
     ("NAME", lambda team: team["name"]),
@@ -182,7 +182,7 @@ def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, li
 
 
 def _named_levels(wanted: _Wanted, team: _Levels) -> _Levels:
-    """Return the entries that an update names; somebody else may change the others meanwhile."""
+    """Return only the entries that this update changes, to ignore concurrent changes."""
     return {
         kind: {name: level for name, level in levels.items() if name in wanted[kind]}
         for kind, levels in team.items()
@@ -215,14 +215,15 @@ def _warn_of_groups(args: Namespace, team: api.Team) -> None:
 
 
 def _warn_of_remaining_reach(team: str, response: api.RemainingReach) -> None:
-    for one in response.get("still_reached", ()):
-        who = ", ".join(one["operators"]) or f"team {team}"
-        kind, name = one["kind"], one["name"]
+    for reached in response.get("still_reached", ()):
+        who = ", ".join(reached["operators"]) or f"team {team}"
+        kind, name = reached["kind"], reached["name"]
         verb = "update" if kind == "service" else "label"
-        flags = " ".join(f"--label-rm {key}" for key in one["through"])
+        flags = " ".join(f"--label-rm {key}" for key in reached["through"])
         warn(
-            f"{kind} {name} stays in reach of {who} ({one['level']}) through "
-            f"{cell(one['through'])}; to end that, run `strongroom {kind} {verb} {name} {flags}`"
+            f"{kind} {name} stays in reach of {who} ({reached['level']}) through "
+            f"{cell(reached['through'])}; to end that, "
+            f"run `strongroom {kind} {verb} {name} {flags}`"
         )
     if more := response.get("still_reached_more"):
         warn(f"{more:,} more objects stay in reach through these or other labels")
@@ -233,7 +234,7 @@ def _list(args: Namespace) -> None:
 
 
 def _as_flags(levels: dict[str, str], implied: str = "") -> list[str]:
-    """Return members, groups or grants as the flags take them, without the `implied` level."""
+    """Format members, groups or grants as `NAME:LEVEL`, omitting the `implied` level."""
     return [key if level == implied else f"{key}:{level}" for key, level in levels.items()]
 
 

@@ -24,7 +24,7 @@ _COLUMNS: Columns[api.Config] = (
     ("UPDATED", lambda config: config.get("updated_at")),
 )
 _DRIVER = "golang"
-"""Docker Swarm's name for its templates, of which these are a part."""
+"""Docker Swarm's name for its template language, of which Strongroom supports a subset."""
 
 
 def add_commands(parser: arguments.Parser) -> None:
@@ -100,10 +100,10 @@ def _create(args: Namespace) -> None:
 
 def _list(args: Namespace) -> None:
     configs = [
-        one
+        config
         for page in connect(args).pages(api.list_configs(label=bulk.label_filters(args.filter)))
-        for one in page["configs"]
-        if bulk.matches(args.filter, one.get("name"), one.get("labels"))
+        for config in page["configs"]
+        if bulk.matches(args.filter, config.get("name"), config.get("labels"))
     ]
     print_rows(args, configs, _COLUMNS, for_people=[("USED BY", bulk.list_users)])
 

@@ -30,7 +30,7 @@ class _Generators(tuple[str, ...]):
 
 KINDS: Final = ("password", "hex", "rsa", "ed25519", "ssh-ed25519")
 SCHEDULE: Final = "schedule"
-"""Means: the kind of value that the secret's schedule names."""
+"""The value of `--generate` that selects the generator from the secret's schedule."""
 
 
 def add_generation(parser: arguments.Parser, default: str | None = None) -> None:
@@ -214,7 +214,7 @@ def warn_if_exposed(response: api.PrimarySet) -> None:
 
 
 def warn_of_hook(response: api.SecretRotated) -> None:
-    """Warn if a version was set by hand, which no hook passes on to the third party."""
+    """Warn if a manual rotation skipped the hook, or the application reads the value only once."""
     for line in (*cautions.of_skipped_hook(response), *cautions.of_read_once(response)):
         output.warn(line)
 
@@ -242,7 +242,7 @@ def rotate(args: Namespace) -> output.ExitCode:
 
 
 def add_terms(parser: arguments.Parser, *, keep: bool, never: bool = False) -> None:
-    """Add the flags on how long versions are kept and valid.
+    """Add the flags for how long versions are retained and valid.
 
     `keep`: add --keep. `never`: let --expires take "never".
     """
@@ -270,7 +270,7 @@ def add_terms(parser: arguments.Parser, *, keep: bool, never: bool = False) -> N
 
 
 def terms_of(args: Namespace) -> api.VersionTerms:
-    """Return the values of these flags in the API's form."""
+    """Convert the flags for overlap, expiry and retention to the API's `VersionTerms`."""
     keep = args.keep if "keep" in args else None
     decides = args.owner_decides if "owner_decides" in args else None
     terms = api.VersionTerms(overlap_s=args.overlap, keep=keep, owner_decides=decides)
@@ -293,7 +293,7 @@ def expiry(text: str) -> api.VersionTerms:
 
 
 def _parse_new_expiry(text: str) -> api.VersionTerms:
-    """Do as `expiry` for a new version, for which `never` is refused."""
+    """Parse the expiry of a new version, like `expiry` but without accepting `never`."""
     if text == "never":
         raise argparse.ArgumentTypeError("never is the default; leave the flag out")
     return expiry(text)

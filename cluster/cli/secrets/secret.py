@@ -1,5 +1,7 @@
-"""`strongroom secret`: manages secrets. Values are read from files or standard input, and no
-command prints them."""
+"""`strongroom secret`: manages secrets.
+
+Values are read from files or standard input, and no command prints them.
+"""
 
 from argparse import Namespace
 from collections import Counter
@@ -90,10 +92,10 @@ def _add_all(verbs: Verbs) -> None:
 
 def _list(args: Namespace) -> None:
     secrets = [
-        one
+        secret
         for page in connect(args).pages(api.list_secrets(label=bulk.label_filters(args.filter)))
-        for one in page["secrets"]
-        if bulk.matches(args.filter, one.get("name"), one.get("labels"))
+        for secret in page["secrets"]
+        if bulk.matches(args.filter, secret.get("name"), secret.get("labels"))
     ]
     has_confined = any(secret.get("confined_to") for secret in secrets)
     columns = (*_COLUMNS, *_CONFINED) if has_confined else _COLUMNS
@@ -128,7 +130,9 @@ def _print_public_keys(args: Namespace) -> int:
 
     def fetch_public_key(name: str) -> None:
         versions = connection.send(api.list_versions(name))["versions"]
-        found = next((one.get("public_key") for one in versions if one["state"] == "primary"), "")
+        found = next(
+            (version.get("public_key") for version in versions if version["state"] == "primary"), ""
+        )
         if not found:
             raise NotFound(
                 f"no public key of secret {name} is stored: only keys that a manager generated "

@@ -57,14 +57,14 @@ def start(
         print_result(
             args,
             output,
-            f"the rotation of {args.name} {state}; {_see(args)}",
+            f"the rotation of {args.name} {state}; {_advise_inspect(args)}",
             name=started.get("name"),
         )
         return ExitCode.DONE
     try:
         progress = _wait(args, connection, started)
     except KeyboardInterrupt:
-        why = f"interrupted; the rotation continues, {_see(args)}"
+        why = f"interrupted; the rotation continues, {_advise_inspect(args)}"
         return complain(why, ExitCode.INTERRUPTED)
     clear_progress()
     rotation = rotation_report.own_rotation(progress, started)
@@ -73,7 +73,7 @@ def start(
     if args.format == "json":
         print_json({**output, **_revocation_fields(progress), "rotation": rotation})
     if progress is None or rotation is None:
-        return _complain_of_absence(args, progress, started)
+        return _report_unknown_result(args, progress, started)
     return _report(args, connection, started, progress, rotation)
 
 
@@ -84,7 +84,7 @@ def give_up(args: Namespace) -> ExitCode:
     print_result(
         args,
         response,
-        f"the rotation of {args.name} {state}; {_see(args)}",
+        f"the rotation of {args.name} {state}; {_advise_inspect(args)}",
         name=response.get("name"),
     )
     if response.get("step") == "failed":
@@ -101,9 +101,9 @@ def show(args: Namespace) -> int:
 def warn_of_owed(
     args: Namespace, owed: Sequence[int] | None, former_hooks: Sequence[str] | None = None
 ) -> None:
-    """Warn if a change leaves revocations that a reader might think it had ended."""
+    """Warn about versions that must still be revoked, and hooks that are no longer called."""
     if owed:
-        warn(f"version {cell(owed)} must still be revoked; {_see(args)}")
+        warn(f"version {cell(owed)} must still be revoked; {_advise_inspect(args)}")
     if former_hooks:
         warn(
             f"rotations no longer call hook {cell(former_hooks)}: its third party gets no new "
@@ -111,14 +111,14 @@ def warn_of_owed(
         )
 
 
-def _see(args: Namespace) -> str:
+def _advise_inspect(args: Namespace) -> str:
     return f"see `strongroom secret rotation {args.name}`"
 
 
 def _wait(
     args: Namespace, connection: Connection, started: api.RotationStarted
 ) -> api.RotationStatus | None:
-    """Return the last state seen of the rotation and the revocations; None if none was."""
+    """Poll until the rotation ends or times out; return its last known status, if any."""
     clock = connection.clock
     end_s = clock.monotonic_s() + args.timeout
     requested = started.get("requested_operation") or ""
@@ -149,7 +149,10 @@ def _wait(
 def _is_waiting_for_tasks(
     connection: Connection, started: api.RotationStarted, progress: api.RotationStatus
 ) -> bool:
-    """Return whether the open rotation waits for programs or groups, which the managers limit."""
+    """Return whether the rotation is waiting for program restarts or a staged rollout.
+
+    The managers limit these waits, so the command can extend its own timeout.
+    """
     own = rotation = rotation_report.own_rotation(progress, started)
     if own is None and started.get("step") != "retire":
         rotation = connection.send(api.inspect_rotation(started["name"])).get("rotation")
@@ -161,7 +164,9 @@ def _is_waiting_for_tasks(
         return bool(rollout.get("taking_up"))
     # Without a hook, `_follow_rollout` goes on to wait for the groups.
     is_staged = own is not None and bool(own.get("hook")) and rollout.get("state") == "running"
-    return is_staged and any(one["state"] in {"pending", "released"} for one in rollout["targets"])
+    return is_staged and any(
+        target["state"] in {"pending", "released"} for target in rollout["targets"]
+    )
 
 
 def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBacklog:
@@ -178,10 +183,9 @@ def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBackl
 
 
 def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Rotation) -> bool:
-    """Return whether the rotation's rollout goes out in groups or has stopped: the rollout tells
-    why, and what to do."""
-    is_settled = rotation.get("settled") is True and rotation.get("step") != "failed"
-    if is_settled or (found := _fetch_rollout(connection, rotation)) is None:
+    """Return whether to follow the rotation's rollout, because it is staged or has stopped."""
+    has_succeeded = rotation.get("settled") is True and rotation.get("step") != "failed"
+    if has_succeeded or (found := _fetch_rollout(connection, rotation)) is None:
         return False
     if found.get("policy") is None or found.get("state") in {"finished", "superseded"}:
         return False
@@ -202,20 +206,21 @@ def _follow_rollout(
     return rollout.follow(args, connection, change, f"version {rotation.get('version')}")
 
 
-def _complain_of_absence(
+def _report_unknown_result(
     args: Namespace, progress: api.RotationStatus | None, started: api.RotationStarted
 ) -> ExitCode:
     if progress is None:
-        why = f"no manager reports the state of the rotation; it continues, {_see(args)}"
+        why = f"no manager reports the state of the rotation; it continues, {_advise_inspect(args)}"
         return complain(why, ExitCode.STILL_WAITING)
     if rotation_report.is_still_queued(progress, started):
         why = (
             f"the rotation of {args.name} is still queued after {args.timeout:g} s, and the value "
-            f"is not replaced; it starts after the one before it, {_see(args)}"
+            f"is not replaced; it starts after the one before it, {_advise_inspect(args)}"
         )
         return complain(why, ExitCode.STILL_WAITING)
     return complain(
-        f"the result of the rotation is not known, because a later one followed it; {_see(args)}"
+        "the result of the rotation is not known, because a later one followed it; "
+        f"{_advise_inspect(args)}"
     )
 
 
@@ -230,7 +235,9 @@ def _report(
     if rotation.get("step") == "failed":
         is_unchanged = not rotation.get("rollout")
         then = f"version {rotation.get('previous')} was not replaced, " if is_unchanged else ""
-        return complain(f"the rotation of {args.name} failed: {error}; {then}{_see(args)}")
+        return complain(
+            f"the rotation of {args.name} failed: {error}; {then}{_advise_inspect(args)}"
+        )
     rollout = _fetch_rollout(connection, rotation)
     if rollout is not None:
         from strongroom.cluster.cli.delivery.rollout import warn_of_old_values
@@ -244,7 +251,7 @@ def _report(
             why += f"; {missing}"
         return complain(
             f"the rotation of {args.name} is in step {rotation.get('step')} after "
-            f"{args.timeout:g} s{why}; it continues, {_see(args)}",
+            f"{args.timeout:g} s{why}; it continues, {_advise_inspect(args)}",
             ExitCode.STILL_WAITING,
         )
     # Revocations can be done between the request and the start of its rotation.
@@ -260,7 +267,7 @@ def _report(
     code = ExitCode.DONE if rollout is None else _report_missing(rotation, rollout)
     if started.get("urgent") and not rotation_report.is_over(progress, started):
         why = f"an old version is not revoked after {args.timeout:g} s; the attempts continue"
-        return complain(f"{why}, {_see(args)}", ExitCode.STILL_WAITING)
+        return complain(f"{why}, {_advise_inspect(args)}", ExitCode.STILL_WAITING)
     return code
 
 
@@ -275,7 +282,7 @@ def _fetch_rollout(connection: Connection, rotation: api.Rotation) -> RolloutPro
 
 
 def _report_missing(rotation: api.Rotation, rollout: RolloutProgress) -> ExitCode:
-    """Name the tasks that lack the version of a settled rotation, and return the exit code."""
+    """Report the tasks that lack the rotation's new version, and return the exit code."""
     see = f"see `strongroom rollout inspect {rotation.get('rollout')}`"
     if failure := rollout_report.describe_failed_program(rollout):
         why = f"version {rotation.get('version')} is delivered, but failed"

@@ -248,7 +248,7 @@ def _update(args: Namespace) -> int:
 
 
 def _warn_of_unchanged_value(args: Namespace, schedule: rotations.Schedule | None) -> None:
-    """Say what replaces the value: in other tools, `update` stores a new one."""
+    """Warn that `secret update` stores no new value, unlike `update` in other tools."""
     rotate = f"strongroom secret rotate {args.name}"
     if schedule is None:
         output.warn(
@@ -314,7 +314,7 @@ def _prune_one(connection: Connection, name: str, args: Namespace) -> api.Secret
 
 
 def _describe_versions(numbers: Sequence[int]) -> str:
-    """Return version numbers so that they do not read as counts."""
+    """Format version numbers as "versions 1,2", so that they are not mistaken for counts."""
     return f"version{'s' * (len(numbers) > 1)} {output.cell(numbers)}" if numbers else "none"
 
 

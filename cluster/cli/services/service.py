@@ -33,7 +33,11 @@ def _describe_tasks(service: api.Service) -> str:
 
 def _sources(service: api.Service, *, config: bool) -> list[str | None]:
     references = service["spec"]["references"]
-    return [one.get("source") for one in references if bool(one.get("config")) is config]
+    return [
+        reference.get("source")
+        for reference in references
+        if bool(reference.get("config")) is config
+    ]
 
 
 _COLUMNS: Columns[api.Service] = (
@@ -184,14 +188,14 @@ def _roll_back(args: Namespace) -> int:
 
 def _list(args: Namespace) -> None:
     services = [
-        one
+        service
         for page in connect(args).pages(api.list_services())
-        for one in page["services"]
-        if matches(args.filter, one.get("name"), one["spec"].get("labels"))
+        for service in page["services"]
+        if matches(args.filter, service.get("name"), service["spec"].get("labels"))
     ]
-    has_configs = any(_sources(one, config=True) for one in services)
+    has_configs = any(_sources(service, config=True) for service in services)
     layouts.print_rows(
-        args, services, [one for one in _COLUMNS if has_configs or one[0] != "CONFIGS"]
+        args, services, [column for column in _COLUMNS if has_configs or column[0] != "CONFIGS"]
     )
 
 
@@ -228,7 +232,9 @@ def _names(args: Namespace) -> None:
     connection = connect(args)
     if not args.give_up:
         pages = connection.pages(api.list_service_names())
-        layouts.print_rows(args, [one for page in pages for one in page["names"]], _NAME_COLUMNS)
+        layouts.print_rows(
+            args, [reserved for page in pages for reserved in page["names"]], _NAME_COLUMNS
+        )
         return
     for name in args.give_up:
         response = connection.send(api.release_service_name(name))

@@ -28,10 +28,10 @@ _FLAGS: Final = {
 def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) -> Entries:
     """Return the secrets, configs, labels, constraints and other settings of a spec."""
     fields: Mapping[str, Any] = spec.to_json() if isinstance(spec, Body) else spec
-    references = [service_specs.ReferenceDraft(**one) for one in fields["references"]]
+    references = [service_specs.ReferenceDraft(**reference) for reference in fields["references"]]
     return {
-        "secret": _list_sources([one for one in references if not one.config]),
-        "config": _list_sources([one for one in references if one.config]),
+        "secret": _list_sources([reference for reference in references if not reference.config]),
+        "config": _list_sources([reference for reference in references if reference.config]),
         "label": fields["labels"],
         "constraint": {"".join(text.split()): "" for text in fields["constraints"]},
         "setting": dict(_list_others(fields)),
@@ -39,9 +39,10 @@ def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) 
 
 
 def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> service_specs.ServiceSpec:
-    """Return what a rollback makes of the previous spec, by the managers' rule of the same name.
+    """Return the spec that a rollback would restore, by the same rule as the managers.
 
-    A rollback gives no account back, and no further node to a service with an account.
+    A rollback never restores a removed `--account`, and never relaxes the constraints of a service
+    that has one.
     """
     if not former.get("account"):
         return former
@@ -55,28 +56,28 @@ def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> servic
 def _list_sources(references: list[service_specs.ReferenceDraft]) -> dict[str, str]:
     """Return each source with the options of its references; a source may have several files."""
     options: dict[str, list[str]] = {}
-    for one in references:
-        options.setdefault(one.source, []).append(_format_options(one))
+    for reference in references:
+        options.setdefault(reference.source, []).append(_format_options(reference))
     return {
         source: " and ".join(sorted(text or "defaults" for text in texts)) if any(texts) else ""
         for source, texts in options.items()
     }
 
 
-def _format_options(one: service_specs.ReferenceDraft) -> str:
+def _format_options(reference: service_specs.ReferenceDraft) -> str:
     """Return the options of a reference that differ from the defaults, as `--secret` takes them."""
-    mode, version = str(one.mode).zfill(4), str(one.version).lstrip("0")
+    mode, version = str(reference.mode).zfill(4), str(reference.version).lstrip("0")
     options = {
-        "target": None if one.target in {"", one.source} else one.target,
-        "uid": one.uid,
-        "gid": one.gid,
+        "target": None if reference.target in {"", reference.source} else reference.target,
+        "uid": reference.uid,
+        "gid": reference.gid,
         "mode": None if mode == service_specs.ReferenceDraft.mode else mode,
         "version": None if version == service_specs.ReferenceDraft.version else version,
-        "on-lease-loss": None if one.on_lease_loss == "keep" else one.on_lease_loss,
-        "lease": one.lease_s and duration(one.lease_s),
+        "on-lease-loss": None if reference.on_lease_loss == "keep" else reference.on_lease_loss,
+        "lease": reference.lease_s and duration(reference.lease_s),
     }
     given = [f"{name}={value}" for name, value in options.items() if value is not None]
-    return ",".join([*given, "previous"] if one.previous else given)
+    return ",".join([*given, "previous"] if reference.previous else given)
 
 
 def _list_others(fields: Mapping[str, Any]) -> Iterator[tuple[str, Value]]:

@@ -127,7 +127,7 @@ _REMOVED: Final[Mapping[str, Sequence[str]]] = {
     "account-rm": ("account",),
     "health-none": ("health-interval", "health-timeout", "health-retries", "health-replace"),
 }
-"""Flags that remove a setting, each with those that set it and are not in a group with it."""
+"""For each flag that removes a setting, the conflicting flags that argparse does not catch."""
 
 
 def contradiction(args: Namespace) -> str:
@@ -180,7 +180,7 @@ def spec_changes(args: Namespace, spec: service_specs.ServiceSpec) -> service_sp
 
 
 def _without(present: Sequence[str], removed: Sequence[str], service: str, noun: str) -> list[str]:
-    """Return the expressions that stay; blanks do not matter. Warns of those that are not there."""
+    """Return `present` without `removed`, ignoring spaces; warn about entries not found."""
     wanted = {"".join(text.split()): text for text in removed}
     for bare, text in wanted.items():
         if bare not in present:
@@ -214,7 +214,7 @@ def refuse_changes(args: Namespace) -> None:
 def _given(
     args: Namespace, present: service_specs.ServiceSpec | None
 ) -> service_specs.ServiceDraft:
-    """Return the service's name and the parts of a spec that flags name."""
+    """Return a draft with the service's name, and only those fields that the flags set."""
     given = service_specs.ServiceDraft(
         name=args.name,
         constraints=args.constraint,
@@ -270,7 +270,7 @@ _READ: Final[Mapping[str, Callable[[str], object]]] = {
     "lease": arguments.duration,
 }
 _ALSO_CALLED: Final = {"src": "source", "dst": "target", "destination": "target"}
-"""Names of fields that Docker takes too."""
+"""Docker's aliases for the fields of a reference."""
 _FILE_SETTINGS: Final = {
     "uid": "uid={}",
     "gid": "gid={}",
@@ -311,7 +311,7 @@ def _reference_of(flags: Namespace) -> service_specs.ReferenceDraft:
 
 
 def _parse_reference(text: str) -> Namespace:
-    """Return the parts of a reference like flags: None for those that are not given."""
+    """Parse a reference's options into a namespace, with None for each omitted option."""
     fields = {"source": text} if "=" not in text and "," not in text else _split_reference(text)
     return Namespace(
         **{key.replace("-", "_"): fields.get(key) for key in (*_REFERENCE_FIELDS, "previous")}
@@ -393,33 +393,37 @@ def changed_references(
 ) -> list[service_specs.ReferenceDraft]:
     """Return the references after the changes of the `-add` and `-rm` flags."""
     return [
-        *_changed(_of_kind(references, config=False), args.secret_add, args.secret_rm, "secret"),
-        *_changed(_of_kind(references, config=True), args.config_add, args.config_rm, "config"),
+        *_apply_reference_changes(
+            _of_kind(references, config=False), args.secret_add, args.secret_rm, "secret"
+        ),
+        *_apply_reference_changes(
+            _of_kind(references, config=True), args.config_add, args.config_rm, "config"
+        ),
     ]
 
 
 def _of_kind(
     references: Sequence[service_specs.ReferenceDraft], *, config: bool
 ) -> list[service_specs.ReferenceDraft]:
-    return [one for one in references if one.config is config]
+    return [draft for draft in references if draft.config is config]
 
 
-def _changed(
+def _apply_reference_changes(
     references: Sequence[service_specs.ReferenceDraft],
     added: Sequence[service_specs.ReferenceDraft],
     removed: Sequence[str],
     kind: str,
 ) -> list[service_specs.ReferenceDraft]:
-    by_target = {_target(one): one for one in references}
+    by_target = {_target(draft): draft for draft in references}
     for name in removed:
         gone = find_removed(references, name)
         if not gone:
-            present = dict.fromkeys(one.source for one in by_target.values())
+            present = dict.fromkeys(draft.source for draft in by_target.values())
             absent = arguments.describe_absent("the service", f"reference to {kind}", name, present)
             raise InvalidRequest(f"{absent}; see `strongroom service inspect NAME`")
         for found in gone:
             by_target.pop(_target(found), None)
-    return [*({**by_target, **{_target(one): one for one in added}}).values()]
+    return [*({**by_target, **{_target(draft): draft for draft in added}}).values()]
 
 
 def warn_of_lost_settings(
@@ -441,5 +445,5 @@ def warn_of_lost_settings(
             )
 
 
-def _target(one: service_specs.ReferenceDraft) -> str:
-    return one.target or one.source
+def _target(draft: service_specs.ReferenceDraft) -> str:
+    return draft.target or draft.source

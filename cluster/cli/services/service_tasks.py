@@ -91,17 +91,20 @@ def _describe_node(row: _Row) -> str | None:
 
 
 def _all_tasks(response: api.TaskList) -> list[api.Task]:
-    """Return the tasks, an entry for each other node with blocked containers, and ended tasks."""
+    """Return the current tasks and the ended tasks.
+
+    A node that has blocked containers but no task gets an entry too.
+    """
     by_node: dict[str, list[api.HeldContainer]] = {}
-    for one in response.get("held") or ():
-        by_node.setdefault(one["node_id"], []).append(one)
+    for container in response.get("held") or ():
+        by_node.setdefault(container["node_id"], []).append(container)
     placed = {task.get("node_id") for task in response["tasks"]}
     others = [
         _not_placed(blocked[0]) for node_id, blocked in by_node.items() if node_id not in placed
     ]
     tasks = [
-        _add_blocked(one, by_node.get(one.get("node_id", ""), []))
-        for one in (*response["tasks"], *others)
+        _add_blocked(task, by_node.get(task.get("node_id", ""), []))
+        for task in (*response["tasks"], *others)
     ]
     return [*tasks, *response["ended"]]
 
@@ -128,7 +131,9 @@ def _not_placed(blocked: api.HeldContainer) -> _TaskWithBlocked:
 def _add_blocked(task: api.Task, blocked: list[api.HeldContainer]) -> api.Task:
     if not blocked:
         return task
-    names = list(dict.fromkeys(one["container"] for one in blocked if one.get("container")))
+    names = list(
+        dict.fromkeys(container["container"] for container in blocked if container.get("container"))
+    )
     if len(names) > 1:
         subject = f"containers {', '.join(names)} are"
     else:

@@ -86,7 +86,10 @@ def roll_back(args: Namespace) -> int:
 def _send_update(
     connection: Connection, args: Namespace, service: api.Service, draft: ServiceDraft
 ) -> tuple[api.Service, ServiceDraft, api.ServiceChanged]:
-    """Return the service and the changes that the manager accepted, with its response."""
+    """Send the update, and retry on the new spec if the service was changed concurrently.
+
+    Returns the service as last read, the changes that were sent, and the response.
+    """
     for _attempt in range(_UPDATE_ATTEMPTS - 1):
         try:
             return service, draft, connection.send(update_request(service, draft))
@@ -119,7 +122,7 @@ def _preview(
 
 
 def _validate(connection: Connection, service: api.Service, draft: ServiceDraft) -> bool:
-    """Raise the error that the change would get; return False if the manager cannot tell."""
+    """Have the manager validate a change; return False if it is too old to do that."""
     plan = ServicePlan(spec=changed_spec(service, draft))
     return connection.preview(preview_service(draft.name, body=plan)) is not None
 
@@ -139,7 +142,7 @@ def _is_restorable(connection: Connection, old: api.Service, present: changes.En
 
 
 def _fetch_changed(connection: Connection, response: api.ServiceChanged) -> api.Service | None:
-    """Return the service if it still has the spec of the response; None also if that is unknown."""
+    """Fetch the changed service; return None if that fails, or if it has changed again."""
     with suppress(ClusterError, TimeoutError):  # the change is made, so the command must not fail
         service = connection.send(api.inspect_service(response["name"]))
         if service["spec_number"] == response["spec_number"]:

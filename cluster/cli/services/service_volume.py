@@ -1,6 +1,6 @@
-"""`service create --volume`: a service whose files a container gets by `driver: strongroom`.
+"""`service create --volume`: a service whose files reach a container as a Docker volume.
 
-The cluster knows it as any service; owner and mode of the files stand in the compose file.
+To the cluster it is an ordinary service. The compose file sets the files' owner and mode.
 """
 
 from collections.abc import Iterable
@@ -24,13 +24,13 @@ volumes:
 
 
 def require_sources(connection: Connection, wanted: Iterable[ReferenceDraft]) -> None:
-    """Raise InvalidReference if secrets or configs are missing; it names all, with the command."""
+    """Raise InvalidReference with a `create` command for each missing secret or config."""
     missing = []
-    for one in wanted:
-        kind, source = "config" if one.config else "secret", one.source
+    for reference in wanted:
+        kind, source = "config" if reference.config else "secret", reference.source
         try:
-            connection.send(inspect_config(source) if one.config else inspect_secret(source))
-        except (NotFound, PermissionDenied):  # the second is a deployer's response for both
+            connection.send(inspect_config(source) if reference.config else inspect_secret(source))
+        except (NotFound, PermissionDenied):  # a deployer is denied, not told "not found"
             missing.append(f"`strongroom {kind} create {source} FILE`")
     if missing:
         raise InvalidReference(

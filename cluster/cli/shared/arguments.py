@@ -25,7 +25,7 @@ _ID = re.compile(r"-?[0-9]{1,18}")
 
 
 class _IdleFormatter:
-    """Stands for the formatter until help is printed: accepts every call and does nothing.
+    """A help formatter that does nothing, used until help is actually printed.
 
     Argparse creates a formatter to check each flag that is added. A real one queries the terminal's
     size, and in Python 3.14 imports 20 modules for its colours.
@@ -68,7 +68,7 @@ class Parser(argparse.ArgumentParser):
 
     @property
     def actions(self) -> Sequence[argparse.Action]:
-        """The flags and arguments. Only for hints: argparse has no public list of them."""
+        """The parser's flags and arguments, from a private attribute; use them only for hints."""
         return getattr(self, "_actions", ())
 
     def format_help(self) -> str:
@@ -83,7 +83,7 @@ class Parser(argparse.ArgumentParser):
         return super().format_usage()
 
     def add_argument(self, *words: str, **how: Any) -> argparse.Action:  # noqa: ANN401  # argparse's options
-        """Add a flag, or an argument, which refuses an empty text."""
+        """Add a flag or a positional argument; by default, the latter rejects an empty string."""
         if not words[0].startswith("-"):
             how.setdefault("type", _not_empty)
         return super().add_argument(*words, **how)
@@ -157,7 +157,7 @@ class Parser(argparse.ArgumentParser):
         self.error(f"{suggestions.name_unknown_flag(flag)}{advice}")
 
     def _check_value(self, action: argparse.Action, value: object) -> None:
-        """Refuse an unknown command or choice. Does not repeat the word: see above."""
+        """Reject an unknown command or choice without echoing it, because it may be a secret."""
         if action.choices is None or value in action.choices:
             return
         from strongroom.cluster.cli.shared.habits import advise_on_habit
@@ -214,10 +214,10 @@ class _Refused(argparse.Action):
 
 
 class Verbs:
-    """Adds the verbs of a noun. Verbs that are not on the command line get no flags."""
+    """Adds a command's subcommands (verbs). For speed, only the requested verb gets its flags."""
 
     def __init__(self, parser: Parser, dest: str = "verb", *, required: bool = True) -> None:
-        """`dest` differs for verbs below a verb."""
+        """Add subparsers to `parser`; nested verbs need their own `dest`."""
         self._added = parser.add_subparsers(
             title="commands", metavar="COMMAND", dest=dest, required=required
         )
@@ -242,12 +242,12 @@ class Verbs:
         return self._asked in {None, name}
 
     def add_unused(self, name: str) -> Parser:
-        """Add only the name of a verb, which is suggested for a misspelt one."""
+        """Register a verb without building its parser, so that it can be suggested after a typo."""
         return self._verbs.setdefault(name, _UNUSED_VERB)
 
 
 class _UnusedVerb(Parser):
-    """Stands for every verb that is not on the command line: accepts flags and ignores them."""
+    """A placeholder parser for verbs that were not requested; it ignores added flags."""
 
     def add_argument(self, *_words: str, **_how: object) -> argparse.Action:
         return _IGNORED
@@ -331,7 +331,7 @@ def add_admin_socket(parser: Parser) -> None:
 
 
 def add_join_addresses(parser: Parser, *, required: bool = True) -> None:
-    """Add the flag for the managers that a newcomer asks."""
+    """Add `--manager`, for the addresses at which a new manager or operator joins."""
     from strongroom.cluster.protocol.addresses import join_address
     from strongroom.cluster.protocol.parsing import flag
 
@@ -361,7 +361,7 @@ def add_connection_or_admin_socket(parser: Parser) -> None:
 def set_api_handler(
     parser: Parser, run: Callable[[argparse.Namespace], int | None], *, admin_socket: bool = False
 ) -> None:
-    """Complete a verb that talks to the API with its function and the flags that `connect` reads.
+    """Set a verb's handler function, and add the flags that `connect` reads.
 
     `admin_socket`: root may use the local admin socket instead.
     """
@@ -389,7 +389,7 @@ def add_waiting(parser: Parser) -> None:
 
 
 def add_consent(parser: Parser, change: str) -> None:
-    """Add the flags of a change that shows a preview and asks; `change` names it in the help."""
+    """Add `--dry-run` and `--yes`; `change` describes the change in their help."""
     consent = parser.add_mutually_exclusive_group()
     consent.add_argument(
         "--dry-run",
@@ -443,7 +443,7 @@ def add_confinement(parser: Parser, *, change: bool) -> None:
 
 
 class _EachKeyOnce(argparse.Action):
-    """Collects KEY=VALUE pairs; a second value of a key is an error, not silently the only one."""
+    """Collects KEY=VALUE pairs, and rejects a key that is given two different values."""
 
     def __call__(
         self,
@@ -510,7 +510,7 @@ def label(text: str) -> tuple[str, str]:
 
 
 def output_format(text: str) -> str:
-    """Return the format; `{{json .}}`, as docker writes it, is JSON too."""
+    """Parse `--format`, accepting Docker's `{{json .}}` as an alias for `json`."""
     if "{{" not in text:
         return text
     if re.fullmatch(r"\{\{\s*json\s+\.\s*\}\}", text):
@@ -522,7 +522,7 @@ def output_format(text: str) -> str:
 
 
 def describe_absent(owner: str, noun: str, entry: str, present: Iterable[str]) -> str:
-    """Return that an entry to remove is not there, and which are; similar ones come first."""
+    """Return a message that an entry does not exist, listing similar existing entries first."""
     from strongroom.cluster.protocol.name_lists import join_first
 
     stem = re.split("[=:]", entry.lower())[0]
@@ -559,7 +559,7 @@ def positive(text: str) -> int:
 
 
 def user_id(text: str) -> int:
-    """Return a numeric uid or gid; the manager knows which are valid."""
+    """Parse a numeric uid or gid; the manager checks its range."""
     if _ID.fullmatch(text) is None:
         raise argparse.ArgumentTypeError("takes a numeric id; names can differ between nodes")
     return int(text)

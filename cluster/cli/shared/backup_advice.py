@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.errors import ClusterError
 
 
 def ask_for_backup(args: Namespace, connection: Connection, *, is_finished: bool = True) -> None:
-    """Say that a backup is due, and who creates it. `is_finished`: False after `--detach`."""
+    """Remind the operator that a backup is due; `is_finished` is False after `--detach`."""
     if args.format == "json" or args.quiet:
         return
     due = "a backup is due now" if is_finished else "a backup is due when this has finished"
@@ -35,5 +35,5 @@ def fetch_ready_managers(connection: Connection) -> list[api.Manager]:
     """Return the managers that are running and unlocked; none if that cannot be learned."""
     with suppress(ClusterError, TimeoutError):
         managers = connection.send(api.list_managers())["managers"]
-        return [one for one in managers if one.get("state") == "ready"]
+        return [manager for manager in managers if manager.get("state") == "ready"]
     return []

@@ -1,7 +1,7 @@
 """What commands on lists of objects share: filters, several names at once, labels and removal.
 
-Labels with a value are filtered by the manager where its route takes them. The rest is filtered
-here, so that managers of 0.1.0 need to know nothing of it.
+The manager applies `label=KEY=VALUE` filters on routes that support them. All other filters are
+applied here, so that they also work with managers of 0.1.0.
 """
 
 import argparse
@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.api.usage import Usage
 from strongroom.cluster.protocol.labels import carries
 
 Filter = tuple[str, str]
-"""`name` and a part of it, or `label` and `KEY=VALUE` or `KEY`."""
+"""A parsed `--filter`: ("name", substring), or ("label", "KEY=VALUE" or "KEY")."""
 
 
 class _Named(TypedDict):
@@ -32,7 +32,7 @@ _FORMS: Final = "a filter has the form name=PART, label=KEY=VALUE or label=KEY"
 
 
 def add_filter(parser: Parser, noun: str) -> None:
-    """Add the flag to a verb that lists objects, which `noun` names in the plural."""
+    """Add `--filter` to an `ls` verb; `noun` is the plural for its help, such as "nodes"."""
     parser.add_repeatable(
         "-f",
         "--filter",
@@ -44,7 +44,7 @@ def add_filter(parser: Parser, noun: str) -> None:
 
 
 def label_filters(filters: Sequence[Filter]) -> list[str]:
-    """Return the part of the filters that the routes of secrets and configs apply."""
+    """Return the `KEY=VALUE` label filters, which the manager can apply itself."""
     return [value for kind, value in filters if kind == "label" and "=" in value]
 
 
@@ -66,13 +66,13 @@ def _filter(text: str) -> Filter:
 
 
 _ENDS_ALL = (errors.Unavailable, errors.Unauthenticated, errors.TooManyRequests)
-"""Errors that every further name would meet too."""
+"""The errors that abort `for_each`, because they would recur for every remaining name."""
 
 
 def for_each(names: Sequence[str], act: Callable[[str], object]) -> int:
     """Call `act` with each name; report what fails and continue. Return the first failure's code.
 
-    Raises the error of a single name.
+    If there is only one name, its error is raised instead.
     """
     if len(names) == 1:
         act(names[0])
@@ -156,12 +156,17 @@ def usage_cell(usage: Usage) -> str:
 def list_users(usage: Usage) -> list[str]:
     """Return the services of a secret or config for a terminal, which may shorten the list."""
     former = usage.get("rollback_only", [])
-    names = [f"{one} (rollback only)" if one in former else one for one in usage.get("used_by", ())]
+    names = [
+        f"{name} (rollback only)" if name in former else name for name in usage.get("used_by", ())
+    ]
     return with_others(names, usage.get("used_by_others"))
 
 
 def with_others(names: Sequence[str], others: int | None) -> list[str]:
-    """Return names after the number of those hidden from the caller, which is thus never cut."""
+    """Return the names, preceded by the count of those that the caller may not see.
+
+    The count comes first so that shortening the list never removes it.
+    """
     return [f"{others} of others", *names] if others else list(names)
 
 

@@ -12,12 +12,12 @@ from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
 from strongroom.cluster.client.output import is_for_people, say, warn
 
 Value: TypeAlias = str | tuple[str, ...]
-"""A tuple is compared, but never shown: the words of a command may contain a password."""
+"""A setting's value. Tuples are compared but never shown, since they may hold a password."""
 Entries: TypeAlias = Mapping[str, Mapping[str, Value]]
 """An object's entries: for each kind, such as `label`, the value of each name."""
 
 _FILES: Final = frozenset({"secret", "config"})
-"""These are attached and detached, as in the audit."""
+"""The kinds whose changes are called "attached" and "detached", as in the audit log."""
 _BEFORE_VALUE: Final = {"label": "=", "member": ":", "group": ":", "grant": ":"}
 
 
@@ -32,7 +32,11 @@ class Difference(TypedDict):
 
 def compare(before: Entries, after: Entries) -> list[Difference]:
     """Return the differences between two states of an object, which have the same kinds."""
-    return [one for kind in before for one in _compare_kind(kind, before[kind], after[kind])]
+    return [
+        difference
+        for kind in before
+        for difference in _compare_kind(kind, before[kind], after[kind])
+    ]
 
 
 def _compare_kind(
@@ -61,10 +65,13 @@ def _format_entry(kind: str, name: str, *values: Value) -> str:
 
 
 def describe(differences: Sequence[Difference], replaced: Collection[str] = ()) -> list[str]:
-    """Return a line for each difference. `replaced`: the kinds whose whole list a flag gave."""
+    """Return a line for each difference.
+
+    `replaced` names the kinds whose whole list was replaced by a flag; their removals get a hint.
+    """
     lines = []
-    for one in differences:
-        change, kind, entries = one["change"], one["kind"], one["entries"]
+    for difference in differences:
+        change, kind, entries = difference["change"], difference["kind"], difference["entries"]
         line = f"{change} {kind}{'s' if len(entries) > 1 else ''}: {', '.join(entries)}"
         if kind in replaced and change in {"removed", "detached"}:
             line += f" (--{kind} replaces the list; --{kind}-add extends it)"
@@ -73,7 +80,7 @@ def describe(differences: Sequence[Difference], replaced: Collection[str] = ()) 
 
 
 def is_wanted(args: Namespace) -> bool:
-    """Return whether the command names its changes."""
+    """Return whether changes should be printed, which is not the case with `-q` or JSON."""
     return args.format == "table" and not args.quiet
 
 
@@ -91,7 +98,7 @@ def print_changes(args: Namespace, lines: Sequence[str]) -> None:
 
 
 def print_undo(args: Namespace, words: Sequence[str]) -> None:
-    """Print the command, without `strongroom`, that restores everything that was changed."""
+    """Print the command that undoes the change; `words` are its arguments."""
     if is_wanted(args):
         line = f"to undo: {PrintedCommands(args.context).format(words)}"
         (say if is_for_people(args) else warn)(line)

@@ -1,4 +1,4 @@
-"""What people type who know Docker or Vault, with what does the same here."""
+"""Suggests the equivalent Strongroom command when a user types one from Docker or Vault."""
 
 from typing import Final
 
@@ -102,7 +102,7 @@ HABITS: Final = {typed: advice for advice, habits in _ADVICE.items() for typed i
 
 
 def advise_on_habit(command: str, word: str, following: str = "") -> str:
-    """Return the clause that follows the error about `word` after `command`, or ""."""
+    """Return advice to append to the error for an unknown `word` after `command`, or ""."""
     typed = " ".join([*command.split()[1:], word])
     advice = HABITS.get(f"{typed} {following}") or HABITS.get(typed)
     return f"; {advice}" if advice else ""

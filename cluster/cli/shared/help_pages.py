@@ -125,8 +125,12 @@ def _put_common_flags_first(page: argparse.ArgumentParser, words: set[str]) -> N
     page.usage = _short_usage(page.prog, positionals._group_actions)
     common, rest = copy(flags), copy(flags)
     common.title, rest.title = "common flags", "other flags"
-    common._group_actions = [one for one in flags._group_actions if words & {*one.option_strings}]
-    rest._group_actions = [one for one in flags._group_actions if one not in common._group_actions]
+    common._group_actions = [
+        action for action in flags._group_actions if words & {*action.option_strings}
+    ]
+    rest._group_actions = [
+        action for action in flags._group_actions if action not in common._group_actions
+    ]
     page._action_groups = [positionals, common, rest, *others]
 
 

@@ -1,4 +1,4 @@
-"""What `inspect` shows on a terminal: a sentence with what matters, then the other fields."""
+"""The terminal layouts of `inspect`: a summary sentence, followed by the remaining fields."""
 
 import shlex
 from collections.abc import Callable, Mapping
@@ -17,9 +17,9 @@ from strongroom.cluster.protocol.api.usage import Usage
 
 def _show_secret(secret: secrets.Secret) -> None:
     name, users = secret["name"], ", ".join(list_users(secret))
-    primary = next((one for one in secret["versions"] if one["state"] == "primary"), None)
+    primary = next((stored for stored in secret["versions"] if stored["state"] == "primary"), None)
     version = f"version {primary['number']}" if primary else "no primary version"
-    _lead(name, f"{version}, used by {users or 'no service'}")
+    _print_summary(name, f"{version}, used by {users or 'no service'}")
     if reason := secret.get("must_rotate"):
         write_wrapped(Span(f"It {reason}.", Tone.BAD))
     if schedule := secret.get("schedule"):
@@ -31,12 +31,15 @@ def _show_secret(secret: secrets.Secret) -> None:
         elif not rotation["done"]:
             write_wrapped(Span(f"A rotation is in step {rotation['step']};", Tone.WARN), see)
     versions = [
-        {"version": one["number"], **_without(one, "number", "value", "imported", "retire_at")}
-        | {"retires": one.get("retire_at"), "destroyed": one.get("value") == "destroyed"}
-        for one in reversed(secret["versions"])
+        {
+            "version": stored["number"],
+            **_without(stored, "number", "value", "imported", "retire_at"),
+        }
+        | {"retires": stored.get("retire_at"), "destroyed": stored.get("value") == "destroyed"}
+        for stored in reversed(secret["versions"])
     ]
-    told = ("must_rotate", "schedule", "rotation", *Usage.__annotations__)
-    _print_rest({**secret, "versions": versions}, *told)
+    omitted = ("must_rotate", "schedule", "rotation", *Usage.__annotations__)
+    _print_rest({**secret, "versions": versions}, *omitted)
 
 
 def _describe_schedule(schedule: Schedule) -> str:
@@ -45,7 +48,9 @@ def _describe_schedule(schedule: Schedule) -> str:
     length = f", length {schedule['length']}" if schedule["length"] else ""
     text = f"Rotates {when} ({schedule['generator']}{length})"
     text += f" by the hook {hook}" if hook else ""
-    return f"{text}, next {_said(schedule['next_at'])}." if schedule["next_at"] else f"{text}."
+    return (
+        f"{text}, next {_format_value(schedule['next_at'])}." if schedule["next_at"] else f"{text}."
+    )
 
 
 def _show_service(service: services.Service) -> None:
@@ -53,7 +58,7 @@ def _show_service(service: services.Service) -> None:
     failing = service.get("tasks_failing")
     tasks = f"{running} of {readable.counted(desired, 'task')} running"
     tone = Tone.BAD if failing else Tone.GOOD if running >= desired else Tone.WARN
-    _lead(service["name"], Span(f"{tasks}, {failing} failing" if failing else tasks, tone))
+    _print_summary(service["name"], Span(f"{tasks}, {failing} failing" if failing else tasks, tone))
     if reason := service.get("waiting"):
         write_wrapped(Span(f"{reason}.", Tone.WARN))
     default = UpdateDraft()
@@ -69,11 +74,13 @@ def _show_service(service: services.Service) -> None:
             for key, value in (spec.get("update") or {}).items()
             if value != getattr(default, key, None)
         },
-        "configs": [_file(one, "config") for one in files if one.get("config")],
-        "secrets": [_file(one, "secret") for one in files if not one.get("config")],
+        "configs": [_describe_reference(file, "config") for file in files if file.get("config")],
+        "secrets": [
+            _describe_reference(file, "secret") for file in files if not file.get("config")
+        ],
     }
-    told = ("tasks_running", "tasks_desired", "tasks_failing", "waiting", "spec_number")
-    _print_rest(fields, "previous_spec", "owner_labels", *told)
+    omitted = ("tasks_running", "tasks_desired", "tasks_failing", "waiting", "spec_number")
+    _print_rest(fields, "previous_spec", "owner_labels", *omitted)
     if service.get("previous_spec"):
         write_wrapped(Span(f"The previous spec is left out; {SEE_ALL}.", Tone.FAINT))
 
@@ -84,8 +91,8 @@ def _with_command_line(action: Mapping[str, Any] | None) -> dict[str, object] | 
     return {**action, "command": action["command"] and f"`{shlex.join(action['command'])}`"}
 
 
-def _file(reference: Reference, noun: str) -> dict[str, object]:
-    """Return what a reference sets beyond the defaults."""
+def _describe_reference(reference: Reference, noun: str) -> dict[str, object]:
+    """Return a reference as a table row, with default values left empty."""
     usual = {"target": reference["source"], "version": "primary", "on_lease_loss": "keep"}
     rest = _without(reference, "source", "config")
     chosen = {key: None if value == usual.get(key) else value for key, value in rest.items()}
@@ -94,7 +101,7 @@ def _file(reference: Reference, noun: str) -> dict[str, object]:
 
 def _show_node(node: nodes.NodeDetails) -> None:
     state, availability = node["state"], node["availability"]
-    _lead(
+    _print_summary(
         node["name"],
         Span(f"{state},", tone_of(state)),
         Span(f"availability {availability},", tone_of(availability)),
@@ -103,23 +110,23 @@ def _show_node(node: nodes.NodeDetails) -> None:
     if node.get("waits_for_admission"):
         admit = f"`strongroom node admit {node['name']}`"
         write_wrapped(Span("It gets nothing until it is admitted:", Tone.WARN), admit)
-    told = ("state", "availability", "tasks", "waits_for_admission", "strength")
-    _print_rest({"memory": node.get("strength"), **node}, *told)
+    omitted = ("state", "availability", "tasks", "waits_for_admission", "strength")
+    _print_rest({"memory": node.get("strength"), **node}, *omitted)
 
 
 def show_rollout(rollout: rollouts.RolloutProgress) -> None:
-    """Print a rollout's state, the ways on, and its tasks."""
+    """Print a rollout's state, the commands to resume or roll it back, and its tasks."""
     state, down = rollout["state"], rollout.get("nodes_down", ())
     noun = "version" if rollout["what"] == "rotate" else "spec"
     change = "rollback to" if rollout_report.is_rollback(rollout) else "rollout of"
-    _lead(
+    _print_summary(
         rollout["name"],
         f"the {change} {noun} {rollout['version'] or rollout['spec_number']} is",
         Span(f"{state.replace('_', ' ')},", tone_of(state)),
         f"on {rollout_report.describe_reach(rollout)}",
     )
     if reason := rollout.get("reason"):
-        write_wrapped("Reason:", _said(reason))
+        write_wrapped("Reason:", _format_value(reason))
     if reason := rollout.get("waiting"):
         write_wrapped("It waits:", Span(reason, Tone.WARN))
     if reason := rollout.get("retained"):
@@ -133,47 +140,56 @@ def show_rollout(rollout: rollouts.RolloutProgress) -> None:
         write_wrapped(Span(f"Warning: {exposed}.", Tone.BAD))
     tasks = [
         {
-            "node": one["node"],
-            "service": one["service"] or rollout_report.HIDDEN_SERVICE,
-            "state": one["state"],
-            "node_state": "down" if one["node"] in down else "",
-            "since": one.get("at") or one.get("released_at"),
-            "error": one.get("error"),
+            "node": target["node"],
+            "service": target["service"] or rollout_report.HIDDEN_SERVICE,
+            "state": target["state"],
+            "node_state": "down" if target["node"] in down else "",
+            "since": target.get("at") or target.get("released_at"),
+            "error": target.get("error"),
         }
-        for one in rollout["targets"]
+        for target in rollout["targets"]
     ]
     before = f"{noun} {rollout['before']}" if rollout.get("before") else ""
-    told = ("what", "version", "spec_number", "state", "reason", "before", "can_go_back", "targets")
+    omitted = (
+        "what",
+        "version",
+        "spec_number",
+        "state",
+        "reason",
+        "before",
+        "can_go_back",
+        "targets",
+    )
     counts = ("reached", "total", "nodes_reached", "nodes", "nodes_down", "retained", "waiting")
     for_polling = ("step", "done", "elapsed_s")
     fields = {"replaces": before, **rollout, "tasks": tasks}
-    _print_rest(fields, *told, "before_exposed", "before_revoked", *counts, *for_polling)
+    _print_rest(fields, *omitted, "before_exposed", "before_revoked", *counts, *for_polling)
 
 
 def _show_team(team: teams.TeamDetails) -> None:
-    """Show members, groups and grants as the flags take them."""
+    """Print a team, with its members, groups and grants as `NAME:LEVEL`."""
     levels = {"members": team["members"], "groups": team["groups"], "grants": team["grants"]}
     as_flags = {
-        key: [f"{one}:{how}" for one, how in grants.items()] for key, grants in levels.items()
+        key: [f"{name}:{how}" for name, how in grants.items()] for key, grants in levels.items()
     }
     print_fields({**team, **as_flags})
 
 
-def _lead(name: str, *parts: str | Span) -> None:
+def _print_summary(name: str, *parts: str | Span) -> None:
     write_wrapped(Span(f"{name}:", Tone.STRONG), *parts)
 
 
-def _print_rest(content: Mapping[str, object], *told: str) -> None:
-    """Print the fields that the sentences above have not told."""
+def _print_rest(content: Mapping[str, object], *omitted: str) -> None:
+    """Print an object's fields, except its name and those in `omitted`."""
     write_line()
-    print_fields(_without(content, "name", *told))
+    print_fields(_without(content, "name", *omitted))
 
 
 def _without(content: Mapping[str, object], *keys: str) -> dict[str, object]:
     return {key: value for key, value in content.items() if key not in keys}
 
 
-def _said(value: object) -> str:
+def _format_value(value: object) -> str:
     return ", ".join(describe("", value))
 
 
@@ -183,4 +199,4 @@ VIEWS: Final[Mapping[object, Callable[[Any], None]]] = {
     services.inspect_service: _show_service,
     teams.inspect_team: _show_team,
 }
-"""By the operation whose response they show. Other objects get `print_fields`."""
+"""The terminal layout for each `inspect` operation. Others fall back to `print_fields`."""

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class PrintedCommands:
-    """The commands of one report."""
+    """Formats the commands that one report suggests, with the right connection flags."""
 
     def __init__(
         self,
@@ -22,8 +22,11 @@ class PrintedCommands:
         *,
         for_people: bool = False,
     ) -> None:
-        """`context`: the context that each command must name, because it is not the one in use.
-        `admin_socket`: the socket that they use instead. `for_people`: wrap the comments."""
+        """Choose the flags that are appended to every command.
+
+        `context` adds `--context`, and `admin_socket` adds `--admin-socket` instead. With
+        `for_people`, comments are wrapped to the terminal's width.
+        """
         self._for_people = for_people
         self._flags = ("--context", context) if context else ()
         if admin_socket:
@@ -62,6 +65,6 @@ class PrintedCommands:
 
 
 def choose_free_name(stem: str, is_taken: Callable[[str], bool], suffix: str = "") -> str:
-    """Return the first name that is not taken: without a number, or with one from 2."""
+    """Return the first free name among `stem`, `stem-2`, `stem-3`, ..., each with `suffix`."""
     names = (f"{stem}{f'-{number}' if number > 1 else ''}{suffix}" for number in count(1))
     return next(name for name in names if not is_taken(name))

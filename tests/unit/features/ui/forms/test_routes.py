@@ -338,7 +338,7 @@ def test_no_value_is_retained_with_the_entries(
 def test_an_unknown_outcome_is_reported_while_no_manager_answers(
     page: Browser, manager: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "SETTLE_S", 0)
+    monkeypatch.setattr(connection, "RETRY_UNKNOWN_FOR_S", 0)
     monkeypatch.setattr(connection, "RETRY_FOR_S", 0)
     fields = {**opened(page, "rotate?secret=db"), "value": VALUE}
     manager.on("POST /v1/secrets/db/versions", (200, None))
