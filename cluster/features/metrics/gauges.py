@@ -117,7 +117,7 @@ class Gauges:
     clock: Clock
     certificate_end_s: Callable[[], float]
     """When this manager's own certificate expires, in Unix seconds."""
-    audit_links: Callable[[], int]
+    count_audit_records: Callable[[], int]
     """Returns the number of audit records since the last trim. Only the duty holder counts."""
     _slow: tuple[float, tuple[Gauge, ...]] | None = None
 
@@ -301,7 +301,7 @@ class Gauges:
         audit_gauge = _make_gauge(
             "audit_links",
             "Audit links since the last trim; only from the holder of the duties.",
-            self.audit_links(),
+            self.count_audit_records(),
         )
         return [
             *([audit_gauge] if holds else []),

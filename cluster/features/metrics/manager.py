@@ -42,7 +42,7 @@ class PrometheusMonitor(Monitor):
             receipts=receipts,
             clock=self.clock,
             certificate_end_s=parts.certificate_end_s,
-            audit_links=parts.count_audit_records,
+            count_audit_records=parts.count_audit_records,
         )
 
     async def read(self, state: State = State.SERVING) -> bytes:
