@@ -35,6 +35,7 @@ jobs:
           - rootless
           - year
           - new-etcd
+          - newest-dependencies
           - features
           - arm64
           - readme
