@@ -1,4 +1,4 @@
-"""Runs what the arguments of `strongroom lab` ask for: a scenario, a task, or another verb."""
+"""Dispatches `strongroom lab` to a scenario, an exercise or another subcommand."""
 
 import argparse
 import os
@@ -8,7 +8,7 @@ from pathlib import Path
 from strongroom.lab import bundle, conductor
 from strongroom.lab.machine.installation import adapt_commands, find_checkout
 from strongroom.lab.machine.layout import Layout, default_runtime, default_state
-from strongroom.lab.runtime import leftovers, service_shell
+from strongroom.lab.runtime import cleanup, service_shell
 from strongroom.lab.runtime.storage import choose_storage
 from strongroom.lab.scenarios import SCENARIOS, scenario_named
 from strongroom.lab.tasks import desk, membership, trainer, verdict
@@ -21,7 +21,7 @@ _NEEDS_ETCD = " (needs etcd)"
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Do what the arguments say and return an exit code."""
+    """Run the lab command that the arguments select, and return its exit code."""
     checkout = find_checkout()
     layout = _find_sourced_lab(arguments, checkout) or Layout(
         checkout,
@@ -38,7 +38,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _advise_on_checkout(error: Exception, checkout: Path | None) -> str:
-    """Return the way on for somebody who may not write into the checkout that the lab runs from."""
+    """Return advice to append to the error if the checkout is not writable, else ""."""
     refused = error.filename if isinstance(error, PermissionError) else None
     if checkout is None or refused is None or Path(refused).parent != checkout:
         return ""
@@ -75,13 +75,13 @@ def _run(arguments: argparse.Namespace, layout: Layout) -> int:
         case "shell":
             return service_shell.run(layout, arguments.service)
         case "task":
-            return _task(arguments, layout)
+            return _run_task(arguments, layout)
         case "class":
             if arguments.class_verb == "join":
                 return _join(arguments, layout)
             return trainer.run(arguments, (layout.repository or Path()) / "class.key")
         case "reset":
-            return leftovers.reset(layout)
+            return cleanup.reset(layout)
         case "bundle":
             return bundle.run(layout.repository, arguments.output)
         case _:
@@ -100,30 +100,30 @@ def _join(arguments: argparse.Namespace, layout: Layout) -> int:
             f"{file} had the key of {replaced}, whose results stay under that name; join as "
             f"{replaced} to go back. Students who share a machine each need `--student FILE`.\n"
         )
-    told = f"You are in the class as {name}. Start an exercise with `strongroom lab task NAME`"
+    text = f"You are in the class as {name}. Start an exercise with `strongroom lab task NAME`"
     place = "" if layout.repository or arguments.student else ", in this directory"
-    sys.stdout.write(f"{adapt_commands(told)}{place}.\n")
+    sys.stdout.write(f"{adapt_commands(text)}{place}.\n")
     return 0
 
 
-def _task(arguments: argparse.Namespace, layout: Layout) -> int:
+def _run_task(arguments: argparse.Namespace, layout: Layout) -> int:
     if arguments.list_tasks:
         width = max(len(task.name) for task in TASKS)
         for task in TASKS:
-            told = f"{task.difficulty:<6}  {task.minutes:>2} min  {task.title}"
+            text = f"{task.difficulty:<6}  {task.minutes:>2} min  {task.title}"
             note = _NEEDS_ETCD if len(task.managers) > 1 else ""
-            sys.stdout.write(f"{task.name:<{width}}  {told}{note}\n")
+            sys.stdout.write(f"{task.name:<{width}}  {text}{note}\n")
         return 0
     default = (layout.repository or Path()) / "student.key"
     student = arguments.student or (default if default.exists() else None)
     if student is not None:
-        Student.load(student)  # a wrong one is told before the work
+        Student.load(student)  # report an invalid file before the exercise starts
     if arguments.word:
-        return verdict.answer(layout, arguments.word, arguments.task, student)
+        return verdict.run_command(layout, arguments.word, arguments.task, student)
     if arguments.task is None:
         raise LabError("name an exercise; `strongroom lab task --list` lists them")
     task, storage = task_named(arguments.task), choose_storage(arguments.engine, layout.repository)
-    return desk.run(task, layout, storage, student, shows=_shows(arguments))
+    return desk.run(task, layout, storage, student, shows=_should_show_page(arguments))
 
 
 def _options(arguments: argparse.Namespace) -> conductor.StoryOptions:
@@ -133,9 +133,9 @@ def _options(arguments: argparse.Namespace) -> conductor.StoryOptions:
         stays=guided or arguments.stay_up,
         keeps=arguments.keep,
         verbose=arguments.verbose,
-        shows=_shows(arguments),
+        shows=_should_show_page(arguments),
     )
 
 
-def _shows(arguments: argparse.Namespace) -> bool:
+def _should_show_page(arguments: argparse.Namespace) -> bool:
     return sys.stdout.isatty() if arguments.page is None else arguments.page

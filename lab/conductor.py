@@ -1,8 +1,10 @@
-"""Runs a scenario from a clean place to a clean place, and turns it into an exit code.
+"""Runs a scenario, cleans up before and after it, and chooses the exit code.
 
-0: all was shown as told. 1: something differs. 2: wrong usage, or the place cannot be used.
-3: something cannot be shown on this machine; under make, which calls every other code an error,
-that is 0 unless `CI` is set.
+- 0: every check had the expected result.
+- 1: a check had a different result.
+- 2: wrong usage, or the lab's directories or ports cannot be used.
+- 3: a step cannot be shown on this machine. make would report that as an error, so under make the
+  code is 0 unless `CI` is set.
 """
 
 import os
@@ -21,7 +23,7 @@ from strongroom.lab.machine.installation import find_manual_page, format_command
 from strongroom.lab.machine.layout import Layout
 from strongroom.lab.machine.processes import Processes
 from strongroom.lab.predictions import Predictions
-from strongroom.lab.runtime import leftovers, page, stage
+from strongroom.lab.runtime import cleanup, page, stage
 from strongroom.lab.runtime.stage import Lab, Step
 from strongroom.lab.runtime.storage import NEEDS_THREE_MANAGERS, Storage
 from strongroom.lab.scenarios import TOUR, Scenario
@@ -40,22 +42,22 @@ you ---> managers --+--> node1: red, blue
 
 @dataclass(frozen=True, slots=True)
 class StoryOptions:
-    """How a scenario is told."""
+    """The options for running a scenario."""
 
     waits: bool
-    """For a reader, who advances with Enter."""
+    """Whether to wait for Enter between steps."""
     stays: bool
-    """Up at the end, until Ctrl-C."""
+    """Whether the lab stays running after the last step, until Ctrl-C."""
     keeps: bool
-    """The managers' and nodes' data."""
+    """Whether to leave the managers' and nodes' data on disk at the end."""
     shows: bool = False
-    """The live picture, in a browser."""
+    """Whether to serve the live picture of the cluster for a browser."""
     verbose: bool = False
-    """Every command, also where the scenario is condensed."""
+    """Whether to print every command, even in a condensed scenario."""
 
 
 def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOptions) -> int:
-    """Run a scenario and return its exit code; raise LabError where the place cannot be used."""
+    """Run a scenario and return its exit code; raise LabError if the lab cannot start."""
     narrator = Narrator(waits=options.waits)
     if scenario.needs_etcd and storage.engine == "sqlite":
         narrator.say(f"The scenario {scenario.name} cannot run on SQLite.")
@@ -66,7 +68,7 @@ def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOpti
     try:
         story = (storage, scenario.managers, scenario.init_options)
         with lab_up(layout, narrator, *story, keeps=options.keeps) as lab:
-            _tell(lab, scenario, options)
+            _run_scenario(lab, scenario, options)
     except KeyboardInterrupt:
         narrator.say("Interrupted.")
         return INTERRUPTED
@@ -89,7 +91,7 @@ def _advise_more_rights(scenario: Scenario) -> str:
 
 
 def explain_exit_code(narrator: Narrator, code: int, meaning: str = "") -> int:
-    """Return the exit code; under make, first say what its line `Error N` is going to mean."""
+    """Return the exit code; under make, first explain the `Error N` that make will print."""
     if code and is_started_by_make():
         meaning = meaning or _MEANINGS[code]
         narrator.say(f"Exit code {code} means that {meaning}; make prints it as `Error {code}`.")
@@ -106,25 +108,25 @@ def lab_up(
     *,
     keeps: bool = False,
 ) -> Iterator[Lab]:
-    """Yield a lab in a clean place, in which nothing runs yet; leave a clean place behind.
+    """Yield a new lab with no running processes, and clean up afterwards.
 
-    Raises LabError where the place cannot be used.
+    Raises LabError if its directories or ports cannot be used.
     """
-    # Ended like this by a terminal that closes or a supervisor: clean up as after Ctrl-C, which is
-    # named too because a shell starts what runs in the background with it ignored.
+    # Clean up as after Ctrl-C when the terminal closes or a supervisor stops the lab. SIGINT is
+    # listed too, because a shell starts background jobs with it ignored.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _interrupt)
-    with leftovers.only_lab(layout):
-        _tell_left(narrator, leftovers.end_processes(layout))
+    with cleanup.only_lab(layout):
+        _print_cleanup(narrator, cleanup.end_processes(layout))
         # Before anything is removed: whoever has the ports may use the files too.
-        _check_place(layout)
-        _tell_left(narrator, leftovers.clear_away(layout))
+        _check_ports(layout)
+        _print_cleanup(narrator, cleanup.clear_away(layout))
         capabilities = probe()
         environment = environment_of(layout.programs, layout.config, CONTEXT)
         shell = Shell(narrator, environment, layout.working_directory)
         processes = Processes(layout, environment)
         try:
-            leftovers.prepare(layout, capabilities.means)
+            cleanup.prepare(layout, capabilities.means)
             stage.copy_programs(layout)
             stage.write_environment(layout, CONTEXT)
             story = (storage.limit_managers(managers), init_options, storage)
@@ -136,37 +138,37 @@ def lab_up(
             with suppress(OSError):  # the terminal was closed
                 narrator.say("Stopping all processes and removing all mounts.")
             processes.stop_all()
-            leftovers.remove_all(layout, keep=keeps)
-            leftovers.return_to_user(layout, everything=True)
+            cleanup.remove_all(layout, keep=keeps)
+            cleanup.return_to_user(layout, everything=True)
 
 
-def _tell_left(narrator: Narrator, found: list[str]) -> None:
-    for one in found:
-        narrator.say(f"left by an earlier lab: {one}")
+def _print_cleanup(narrator: Narrator, found: list[str]) -> None:
+    for message in found:
+        narrator.say(f"left by an earlier lab: {message}")
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> NoReturn:
     raise KeyboardInterrupt
 
 
-def _check_place(layout: Layout) -> None:
+def _check_ports(layout: Layout) -> None:
     taken = ports.busy(layout.ports)
     if taken:
-        told = "; ".join(
+        conflicts = "; ".join(
             f"port {port} ({layout.ports[port]}) is taken by {owner}"
             for port, owner in taken.items()
         )
-        raise LabError(f"{told}; end it, or choose other ports with --port")
+        raise LabError(f"{conflicts}; end it, or choose other ports with --port")
 
 
-def _tell(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
+def _run_scenario(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
     condensed = scenario.condensed and not options.verbose
     predictions = Predictions(lab.narrator)
     if condensed:
         _introduce_tour(lab, scenario)
     else:
         _introduce(lab, scenario)
-    _tell_steps(lab, scenario, predictions, condensed=condensed, shows=options.shows)
+    _run_steps(lab, scenario, predictions, condensed=condensed, shows=options.shows)
     if condensed:
         try:
             lab.narrator.pause()
@@ -174,7 +176,7 @@ def _tell(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
             return
     lab.narrator.summary(repeats_not_shown=not condensed)
     predictions.show_score()
-    if any(one.seen == NEEDS_THREE_MANAGERS for one in lab.narrator.observations):
+    if any(observation.seen == NEEDS_THREE_MANAGERS for observation in lab.narrator.observations):
         lab.narrator.say(f"To see what needs three managers, {lab.storage.why_sqlite}.")
     if scenario.next_task:
         lab.narrator.say(
@@ -185,7 +187,7 @@ def _tell(lab: Lab, scenario: Scenario, options: StoryOptions) -> None:
         _stay_up(lab)
 
 
-def _tell_steps(
+def _run_steps(
     lab: Lab, scenario: Scenario, predictions: Predictions, *, condensed: bool, shows: bool
 ) -> None:
     for number, step in enumerate(scenario.steps, 1):
@@ -200,7 +202,7 @@ def _tell_steps(
             lab.narrator.output("\n".join(stage.last_log_lines(lab.processes, step.involved)))
             return
         finally:
-            leftovers.return_to_user(lab.layout)
+            cleanup.return_to_user(lab.layout)
 
 
 def _run_step(lab: Lab, step: Step, predictions: Predictions, *, condensed: bool) -> None:
@@ -229,7 +231,7 @@ def _introduce_tour(lab: Lab, scenario: Scenario) -> None:
         `strongroom lab --verbose` prints every command and check. The manual is
         {find_manual_page(scenario.tutorial)}"""
     )
-    _tell_limits(lab, scenario)
+    _print_limits(lab, scenario)
     lab.narrator.pause()
 
 
@@ -244,10 +246,10 @@ def _introduce(lab: Lab, scenario: Scenario) -> None:
         `strongroom status`. If you started the lab with sudo, also use sudo there for
         `--admin-socket` and `strongroom-agent exec`."""
     )
-    _tell_limits(lab, scenario)
+    _print_limits(lab, scenario)
 
 
-def _tell_limits(lab: Lab, scenario: Scenario) -> None:
+def _print_limits(lab: Lab, scenario: Scenario) -> None:
     layout = lab.layout
     if lab.capabilities.allows_swap:
         lab.narrator.say(SWAP_WARNING)

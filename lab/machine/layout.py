@@ -1,8 +1,8 @@
-"""Where everything of one lab lies: directories, ports, programs.
+"""The directories, ports and programs of one lab.
 
-What may rest on a disk is under `state`. Sockets, mounts, the unlock key and the
-values that the lab makes up are under `runtime`: memory wherever the lab may mount, and a place
-that a service's uid can enter, which a home directory is not.
+Files that may be on a disk are under `state`. Sockets, mounts, the unlock key and the example
+values are under `runtime`, which is a tmpfs if the lab may mount. `runtime` is outside the home
+directory, because the services' uids must be able to enter it.
 """
 
 import os
@@ -16,14 +16,14 @@ from strongroom.lab.machine.installation import find_lab_python, find_programs, 
 MANAGERS = ("m1", "m2", "m3")
 NODES = ("node1", "node2")
 MARKER = ".strongroom-lab"
-"""Stands in a directory that a lab may empty."""
+"""The name of the file that marks a directory as the lab's, and so as safe to empty."""
 PORTS_PER_MANAGER = 10
 DEFAULT_PORT = 17_440
 HOST = "127.0.0.1"
 PYTHON = find_service_python()
-"""Runs the services' applications and the third party."""
+"""The interpreter for the services' applications and the third party."""
 LAB_PYTHON = find_lab_python()
-"""Runs the probes, which import Strongroom."""
+"""The interpreter for the probes, which import Strongroom."""
 
 
 def default_runtime() -> Path:
@@ -33,7 +33,7 @@ def default_runtime() -> Path:
     own = os.environ.get("XDG_RUNTIME_DIR", "")
     if own.startswith("/") and Path(own).is_dir():
         return Path(own) / "strongroom-lab"
-    return Path(f"/tmp/strongroom-lab-{os.geteuid()}")  # noqa: S108  # `leftovers` checks whose it is
+    return Path(f"/tmp/strongroom-lab-{os.geteuid()}")  # noqa: S108  # `cleanup` checks whose it is
 
 
 def default_state(checkout: Path | None) -> Path:
@@ -46,12 +46,12 @@ def default_state(checkout: Path | None) -> Path:
             home = Path(pwd.getpwuid(int(os.environ["SUDO_UID"])).pw_dir)
     if home.is_absolute() and os.access(home, os.W_OK):
         return home / ".local" / "state" / "strongroom-lab"
-    return Path(f"/var/tmp/strongroom-lab-{os.geteuid()}")  # noqa: S108  # `leftovers` checks whose it is
+    return Path(f"/var/tmp/strongroom-lab-{os.geteuid()}")  # noqa: S108  # `cleanup` checks whose it is
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The places of one lab."""
+    """The paths and ports of one lab."""
 
     repository: Path | None
     """The checkout; None for an installed package."""
@@ -66,27 +66,27 @@ class Layout:
 
     @property
     def working_directory(self) -> Path:
-        """Of the lab's commands and processes: one that the uid of every service can enter."""
+        """The working directory of the lab's processes, which every uid can enter."""
         return Path("/")
 
     @property
     def lock(self) -> Path:
-        """Locked while a lab runs; marks the state directory as the lab's."""
+        """The file that a running lab locks. It also marks the state directory as the lab's."""
         return self.state / MARKER
 
     @property
     def runtime_lock(self) -> Path:
-        """Locked while a lab runs; beside the runtime directory, which is unmounted and removed."""
+        """The runtime directory's lock file, outside it so that it survives an unmount."""
         return self.runtime.with_name(f"{self.runtime.name}.lock")
 
     @property
     def logs(self) -> Path:
-        """One file a process."""
+        """The directory with a log file for each process."""
         return self.state / "logs"
 
     @property
     def process_files(self) -> Path:
-        """One file a running process, for a lab that comes after a killed one."""
+        """The directory of pid files, with which the next lab cleans up after a killed one."""
         return self.state / "processes"
 
     @property
@@ -101,42 +101,42 @@ class Layout:
 
     @property
     def private(self) -> Path:
-        """Values, tokens and the unlock key; nobody else may enter."""
+        """The private directory for example values, join tokens and the unlock key."""
         return self.runtime / "private"
 
     @property
     def apps(self) -> Path:
-        """Copies of the applications and probes, for every uid to read."""
+        """The directory with world-readable copies of the applications and probes."""
         return self.runtime / "apps"
 
     @property
     def shared_memory(self) -> Path:
-        """Where the lab may not mount: a link to its private directory on an existing tmpfs."""
+        """A symbolic link to a directory on an existing tmpfs, used if the lab may not mount."""
         return self.runtime / "memory"
 
     @property
     def hooks(self) -> Path:
-        """The managers' hook directory, one for all of them here."""
+        """The hook directory, which all of the lab's managers share."""
         return self.private / "hooks"
 
     @property
     def task(self) -> Path:
-        """Where the learner of a task works."""
+        """The learner's working directory during an exercise."""
         return self.runtime / "task"
 
     @property
     def agent_program(self) -> Path:
-        """`strongroom-agent` as one file, for inside a service."""
+        """The single-file build of `strongroom-agent`, which runs inside a service."""
         return self.apps / "strongroom-agent"
 
     @property
     def unlock_key(self) -> Path:
-        """The cluster's unlock key, never beside the data it opens."""
+        """The unlock key's file, which is stored apart from the managers' data."""
         return self.private / "unlock-key"
 
     @property
     def third_party_socket(self) -> Path:
-        """Where the third party's own staff talks to its API."""
+        """The socket of the third party's admin console."""
         return self.private / "third-party.sock"
 
     @property
@@ -145,7 +145,7 @@ class Layout:
         return self.first_port + 5
 
     def story_port(self, number: int) -> int:
-        """Return a port that only some scenario needs; there are four."""
+        """Return one of the four spare ports for scenarios; `number` is 0 to 3."""
         return self.third_party_port + 1 + number
 
     def manager_data(self, name: str) -> Path:
@@ -161,7 +161,7 @@ class Layout:
         return self.manager_data(name) / "engine" / "store.db"
 
     def node_data(self, name: str) -> Path:
-        """Return a node's data directory: its identity."""
+        """Return a node's data directory, which holds its key and certificate."""
         return self.state / "nodes" / name
 
     def run_dir(self, name: str) -> Path:
@@ -173,13 +173,13 @@ class Layout:
         return self.run_dir(name) / "admin.sock"
 
     def address(self, manager: str, offset: int) -> str:
-        """Return a manager's host and port: 3 the API, 4 joining, 5 its engine's peers."""
+        """Return a manager's `host:port`; `offset` is 3 for the API, 4 for joins, 5 for etcd."""
         port = self.first_port + PORTS_PER_MANAGER * (MANAGERS.index(manager) + 1) + offset
         return f"{HOST}:{port}"
 
     @property
     def ports(self) -> dict[int, str]:
-        """Every port the lab needs, and what for."""
+        """The purpose of each port that the lab needs, by port number."""
         wanted = {self.third_party_port: "the third party's API"}
         for name in MANAGERS:
             for offset, use in ((3, "API"), (4, "joining"), (5, "engine")):

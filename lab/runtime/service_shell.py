@@ -1,7 +1,6 @@
-"""`shell SERVICE`: a shell as one of the lab's services, in its own view. Be the attacker.
+"""`strongroom lab shell SERVICE`: opens a shell in a service's sandbox, for trying attacks.
 
-Works against a lab that is up, from a second terminal or with commands on standard input. Starts
-nothing of the lab and ends nothing of it.
+The lab must already be running. Commands come from a second terminal or from standard input.
 """
 
 import os
@@ -12,15 +11,15 @@ from pathlib import Path
 
 from strongroom.lab.machine.installation import format_command
 from strongroom.lab.machine.layout import Layout
-from strongroom.lab.runtime import leftovers
+from strongroom.lab.runtime import cleanup
 from strongroom.lab.runtime.stage import SERVICES, Service
 from strongroom.lab.terminal.shell import LabError, environment_of
 
 
 def run(layout: Layout, name: str) -> int:
-    """Run the shell to its end; return its exit code; raise LabError where none can be had."""
+    """Run the shell and return its exit code; raise LabError if it cannot be opened."""
     service = _service_named(name)
-    if not leftovers.is_up(layout):
+    if not cleanup.is_up(layout):
         raise LabError("no lab is up; start one with `strongroom lab` and open the shell beside it")
     if os.geteuid() != 0:
         as_root = format_command(f"shell {name}", as_root=True)

@@ -1,4 +1,4 @@
-"""What is known of the task that is up. The learner's words and the task's page share it."""
+"""The saved state of the running exercise, shared by the learner's commands and the web page."""
 
 import json
 import time
@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from strongroom.lab.machine.layout import Layout
-from strongroom.lab.runtime import leftovers
+from strongroom.lab.runtime import cleanup
 from strongroom.lab.tasks import files
 from strongroom.lab.tasks.progress import MISSING_LIMIT, Progress, State
 from strongroom.lab.terminal.shell import LabError
@@ -17,18 +17,18 @@ from strongroom.lab.terminal.shell import LabError
 
 @dataclass(slots=True)
 class Memory:
-    """One run of a task."""
+    """The state of one run of an exercise."""
 
     task: str
     facts: dict[str, Any]
     student: str = ""
-    """The file with the student's line."""
+    """The path of the student's key file; empty without one."""
     started_s: float = field(default_factory=time.monotonic)
     hints: int = 0
-    """How many the learner has seen."""
+    """The number of hints that the learner has read."""
     failed_checks: int = 0
     missing: list[str] = field(default_factory=list)
-    """What the last check said."""
+    """The faults that the last check found."""
     solved: bool = False
     has_read_solution: bool = False
     wants_help: bool = False
@@ -37,15 +37,15 @@ class Memory:
     step: int = 1
     """The first step that is not done. Steps and hints are numbered from 1."""
     done_steps: list[int] = field(default_factory=list)
-    """Those that were done at the last check."""
+    """The steps that passed the last check."""
     new_steps: list[int] = field(default_factory=list)
-    """Those of them that were not done at the check before."""
+    """The steps that passed the last check, but not the check before it."""
     earlier_failed_checks: int = 0
-    """The failed checks before the last correct step."""
+    """The value of `failed_checks` when the learner last completed a step."""
     read_hints: list[int] = field(default_factory=list)
 
     def record_check(self, faults: Mapping[int, list[str]]) -> None:
-        """Enter the faults of each step that was judged. A check with a new step has not failed."""
+        """Record a check's faults by step. It counts as failed only if it completes no step."""
         done = [number for number, found in faults.items() if not found]
         self.new_steps = [number for number in done if number not in self.done_steps]
         self.done_steps = done
@@ -58,14 +58,14 @@ class Memory:
             self.failed_checks += 1
 
     def save(self, layout: Layout) -> None:
-        """Remember it for the next word."""
+        """Save the state for the learner's next command."""
         files.write_json(_file(layout), asdict(self))
 
     @classmethod
     def load(cls, layout: Layout) -> "Memory":
-        """Return what is known; raise LabError if no task is up."""
+        """Load the state; raise LabError if no exercise is running."""
         try:
-            if leftovers.is_up(layout):
+            if cleanup.is_up(layout):
                 return cls(**json.loads(_file(layout).read_text()))
         except PermissionError:
             raise LabError("the exercise was started as root: use sudo") from None
@@ -79,14 +79,14 @@ class Memory:
     @classmethod
     @contextmanager
     def changing(cls, layout: Layout) -> Iterator["Memory"]:
-        """Yield what is known, and save it afterwards."""
+        """Yield the state under a lock, and save it afterwards."""
         with files.locked(_file(layout)):
             memory = cls.load(layout)
             yield memory
             memory.save(layout)
 
     def describe_progress(self, unsolved: State) -> Progress:
-        """Return what the trainer is told."""
+        """Return the progress report for the trainer's board."""
         correct = [f"step {number} is correct" for number in self.new_steps if self.missing]
         return Progress(
             self.task,

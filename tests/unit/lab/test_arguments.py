@@ -7,7 +7,7 @@ import pytest
 
 from strongroom.cluster.cli.main import main
 from strongroom.lab.machine.layout import Layout
-from strongroom.lab.runtime import leftovers, stage
+from strongroom.lab.runtime import cleanup, stage
 from strongroom.lab.tasks import verdict
 from strongroom.lab.tasks.memory import Memory
 
@@ -24,7 +24,7 @@ def test_flags_may_be_abbreviated(words, shown, capsys):
 def running_task(tmp_path, monkeypatch):
     """Run a task in directories of its own, and source its file `env`."""
     layout = Layout(None, tmp_path / "state", tmp_path / "runtime", 24_400)
-    with leftovers.only_lab(layout):
+    with cleanup.only_lab(layout):
         layout.private.mkdir(parents=True)
         stage.write_environment(layout, "lab")
         Memory("move-it", {}).save(layout)

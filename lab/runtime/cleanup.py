@@ -1,7 +1,7 @@
-"""Before a lab and after it: a clean place, whatever an earlier one left.
+"""Prepares the lab's directories, and removes the processes, mounts and files that a lab left.
 
-Ends only processes that a lab started, unmounts only below the lab's own runtime directory, and
-empties only directories that bear a lab's mark. Raises LabError when a place is not a lab's.
+It stops only processes that a lab started, and unmounts only below the lab's runtime directory. It
+empties only directories that have the lab's marker file, and raises LabError for others.
 """
 
 import fcntl
@@ -18,26 +18,26 @@ from pathlib import Path
 from strongroom.cluster.features.dev.directory import find_memory_directories
 from strongroom.lab.machine.capabilities import Means
 from strongroom.lab.machine.layout import MARKER, NODES, Layout
-from strongroom.lab.machine.processes import end_leftovers
+from strongroom.lab.machine.processes import end_orphans
 from strongroom.lab.terminal.shell import LabError
 
 _FRESH = ("managers", "nodes", "config", "logs", "scratch")
 _MEMORY_PREFIX = "strongroom-lab-secrets-"
 _TMPFS = "mode=0711,size=32m,nosuid,nodev"
-"""Not noexec, as the mounts of services are: a manager's hook is a program in it."""
+"""The runtime directory's mount options. `noexec` is omitted because hooks run from there."""
 
 
 @contextmanager
 def only_lab(layout: Layout) -> Iterator[None]:
-    """Hold the right to run a lab in these directories; another one is named and left alone."""
-    _refuse_strange(layout.state)
-    _refuse_strange(layout.runtime)
+    """Lock the lab's directories; raise LabError if another lab is using them."""
+    _refuse_foreign_directory(layout.state)
+    _refuse_foreign_directory(layout.runtime)
     # Two checkouts have two state directories, but by default one runtime directory.
     layout.runtime_lock.parent.mkdir(parents=True, exist_ok=True)
-    with _taken(layout.runtime_lock):
+    with _hold_lock(layout.runtime_lock):
         try:
             _create_state(layout.state)
-            with _taken(layout.lock):
+            with _hold_lock(layout.lock):
                 yield
         finally:
             layout.runtime_lock.unlink(missing_ok=True)
@@ -51,12 +51,12 @@ def _create_state(state: Path) -> None:
 
 
 @contextmanager
-def _taken(file: Path) -> Iterator[None]:
+def _hold_lock(file: Path) -> Iterator[None]:
     """Hold a lock file; raise LabError with the pid of the lab that holds it already."""
     descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o644)
     try:
-        # The one before removes its file while it holds it: a lock on that would keep nobody out.
-        if not _locked(descriptor) or not os.fstat(descriptor).st_nlink:
+        # The previous lab deletes the file before it unlocks, and a deleted file excludes nobody.
+        if not _try_lock(descriptor) or not os.fstat(descriptor).st_nlink:
             owner = os.pread(descriptor, 32, 0).decode().strip()
             raise LabError(
                 f"a lab is already running (pid {owner}); stop it with Ctrl-C in its terminal, or "
@@ -70,18 +70,18 @@ def _taken(file: Path) -> Iterator[None]:
 
 
 def is_up(layout: Layout) -> bool:
-    """Return whether a lab holds these directories now."""
+    """Return whether a lab is running in these directories."""
     try:
         descriptor = os.open(layout.lock, os.O_RDWR | os.O_CLOEXEC)
     except FileNotFoundError:
         return False
     try:
-        return not _locked(descriptor)
+        return not _try_lock(descriptor)
     finally:
         os.close(descriptor)
 
 
-def _locked(descriptor: int) -> bool:
+def _try_lock(descriptor: int) -> bool:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -90,7 +90,7 @@ def _locked(descriptor: int) -> bool:
 
 
 def reset(layout: Layout) -> int:
-    """End and remove all that a killed lab left, logs as well; return an exit code.
+    """Remove a killed lab's processes, mounts, files and logs; return an exit code.
 
     Raises LabError while a lab runs.
     """
@@ -108,13 +108,13 @@ def reset(layout: Layout) -> int:
 
 
 def end_processes(layout: Layout) -> list[str]:
-    """End the processes that an earlier lab left; return what was found, for a person."""
+    """Stop the processes that an earlier lab left, and return a message for each."""
     layout.process_files.mkdir(parents=True, exist_ok=True)
-    return [f"ended {name}" for name in end_leftovers(layout.process_files)]
+    return [f"ended {name}" for name in end_orphans(layout.process_files)]
 
 
 def clear_away(layout: Layout) -> list[str]:
-    """Remove the files and mounts that an earlier lab left; return what was found."""
+    """Remove an earlier lab's files and mounts, and return a message for each mount."""
     found = [f"unmounted {path}" for path in unmount_below(layout.runtime)]
     _remove_runtime(layout)
     for part in _FRESH:
@@ -125,10 +125,10 @@ def clear_away(layout: Layout) -> list[str]:
 
 
 def prepare(layout: Layout, means: Means) -> None:
-    """Make the directories; the runtime directory is memory where the lab may mount."""
+    """Create the lab's directories, with a tmpfs as runtime directory if the lab may mount."""
     for part in _FRESH[:-1]:
         (layout.state / part).mkdir(mode=0o700, parents=True, exist_ok=True)
-    # A stranger's directory of this name would be a stranger's trap: `mkdir` fails then.
+    # Another user could have planted this directory, so `mkdir` must fail if it exists.
     layout.runtime.mkdir(mode=0o711)
     if means is Means.KERNEL:
         command = ["mount", "-t", "tmpfs", "strongroom-lab", str(layout.runtime), "-o"]
@@ -148,7 +148,7 @@ def prepare(layout: Layout, means: Means) -> None:
 
 
 def remove_all(layout: Layout, *, keep: bool) -> None:
-    """Remove what a finished lab leaves: everything but the logs, or with `keep` the mounts."""
+    """Remove a finished lab's files except its logs; with `keep`, only its runtime directory."""
     unmount_below(layout.runtime)
     _remove_runtime(layout)
     if keep:
@@ -161,7 +161,10 @@ def remove_all(layout: Layout, *, keep: bool) -> None:
 
 
 def return_to_user(layout: Layout, *, everything: bool = False) -> None:
-    """Under sudo, give the user who called it what a second terminal needs, at the end all."""
+    """Under sudo, make the calling user the owner of the files that a second terminal needs.
+
+    With `everything`, do so for the whole state directory.
+    """
     shared = [layout.state / "env", layout.config, *layout.config.rglob("*")]
     _give_to_sudo_caller(chain([layout.state], layout.state.rglob("*") if everything else shared))
 
@@ -183,8 +186,8 @@ def unmount_below(directory: Path) -> list[str]:
     return places
 
 
-def _refuse_strange(directory: Path) -> None:
-    """Raise LabError for a directory with anything in it that no lab put there: it is emptied."""
+def _refuse_foreign_directory(directory: Path) -> None:
+    """Raise LabError if a directory, which the lab would empty, is not the lab's own."""
     if not directory.exists():
         return
     if directory.is_symlink() or directory.stat().st_uid not in {os.geteuid(), *_sudo_caller()}:

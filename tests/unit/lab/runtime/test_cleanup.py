@@ -7,22 +7,22 @@ from pathlib import Path
 import pytest
 
 from strongroom.lab.machine.layout import MARKER, Layout
-from strongroom.lab.runtime import leftovers
+from strongroom.lab.runtime import cleanup
 from strongroom.lab.terminal.shell import LabError
 
 
 def start(layout: Layout) -> None:
-    with leftovers.only_lab(layout):
-        leftovers.clear_away(layout)
+    with cleanup.only_lab(layout):
+        cleanup.clear_away(layout)
 
 
-@pytest.mark.parametrize("errand", [start, leftovers.reset])
+@pytest.mark.parametrize("errand", [start, cleanup.reset])
 def test_lab_of_another_checkout_leaves_a_running_one_alone(
     tmp_path: Path, errand: Callable[[Layout], object]
 ) -> None:
     running = Layout(tmp_path, tmp_path / "first", tmp_path / "run", 1)
     second = replace(running, state=tmp_path / "second")
-    with leftovers.only_lab(running):
+    with cleanup.only_lab(running):
         running.runtime.mkdir()
         (running.runtime / MARKER).touch()
         with pytest.raises(LabError, match="a lab is already running"):
