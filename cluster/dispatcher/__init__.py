@@ -3,7 +3,7 @@
 Operators change only records in the store. Each agent keeps a connection to one manager, its
 *session*, and that manager turns the records into messages for it. A change passes through:
 
-    presence        hears of the change, and wakes the sessions of the nodes in `affected_nodes`
+    presence        sees the change, and wakes the sessions of the nodes in `affected_nodes`
     sessions        runs one session, and takes the next three steps in a safe order; begin here
     assignments     works out which versions the node must have, for each of its services
     receipts        records that the node may have these versions, before any of them is sent

@@ -1,7 +1,8 @@
-"""Collects the acks of nodes whose receipts were written together, so that they share a write.
+"""Delays the acknowledgements (acks) of a group of nodes, so that one write stores them all.
 
-Their receipts are in one record, which every write of an ack replaces and every manager takes in
-again. Agents answer one by one, so the first acks wait for the last, but not longer than `WAIT_S`.
+Receipts that were issued together share one record. Each write of an ack replaces that record, and
+every manager must then load it again. Agents respond one by one, so the first acks wait for the
+last, but not longer than `WAIT_S`.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ from strongroom.cluster.protocol.ids import NodeId
 
 WAIT_S: Final = 0.1
 FEWEST: Final = 8
-"""The acks of fewer nodes do not wait."""
+"""The smallest group of nodes whose acks wait for each other."""
 
 
 @dataclass(slots=True, eq=False)
@@ -24,24 +25,24 @@ class _Group:
 
 
 class AckGroups:
-    """The nodes of one manager whose next ack waits for others."""
+    """Tracks the groups of nodes whose next acks are written together."""
 
     def __init__(self) -> None:
         self._groups: dict[NodeId, _Group] = {}
 
     def expect(self, nodes: Collection[NodeId]) -> None:
-        """Note the nodes that one write has issued receipts to."""
+        """Group the nodes that got their receipts in one write, if there are enough of them."""
         new = {node_id for node_id in nodes if node_id not in self._groups}
         if len(new) >= FEWEST:
             self._groups |= dict.fromkeys(new, _Group(len(new)))
 
     def end_wait(self, node_id: NodeId) -> None:
-        """Let the acks of a node's group go on: its session sends nothing while one waits."""
+        """Release the waiting acks of a node's group, because a waiting ack blocks its session."""
         if (group := self._groups.pop(node_id, None)) is not None:
             group.is_over.set()
 
     async def wait(self, node_id: NodeId) -> None:
-        """Return when a node's ack should be written."""
+        """Wait until the other nodes of this node's group have acked, or for `WAIT_S` at most."""
         group = self._groups.get(node_id)
         if group is None:
             return

@@ -26,9 +26,9 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View, ViewChange
 
 FEW_TASKS: Final = 64
-"""If no more tasks refer to a secret, its change names all their nodes without a comparison."""
+"""Up to this many tasks, a secret's change affects all their nodes without a comparison."""
 _RESTRICTING: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.ROLLOUT})
-"""Records whose change may take files from a node that keeps them without a task."""
+"""The kinds of record whose change may remove the files of a former task from a node."""
 _ASSIGNING: Final = frozenset(
     {Kind.TASK, Kind.RECEIPT, Kind.SERVICE, Kind.SECRET, Kind.NODE, Kind.ROLLOUT}
 )
@@ -72,7 +72,7 @@ def affected_nodes(
 
 
 def _nodes_with_former_tasks(view: View, change: ViewChange) -> Iterator[NodeId]:
-    """Yield the nodes that keep files without a task, and those that may have that task now."""
+    """Yield the nodes of former tasks that a change affects, and their possible replacements."""
     histories: list[Record | None] = []
     for kind, record_id, before, after in change.changed:
         if kind is Kind.TASK_HISTORY:
@@ -81,9 +81,11 @@ def _nodes_with_former_tasks(view: View, change: ViewChange) -> Iterator[NodeId]
             histories += (
                 stored.record for stored in view.histories_with_former_task_of(NodeId(record_id))
             )
-    kept = view.histories_with_kept_files()
-    if kept and any(entry.kind in _RESTRICTING for entry in change.changed):
-        yield from (ended.node_id for stored in kept for ended in stored.record.open_former_tasks())
+    with_files = view.histories_with_retained_files()
+    if with_files and any(entry.kind in _RESTRICTING for entry in change.changed):
+        yield from (
+            ended.node_id for stored in with_files for ended in stored.record.open_former_tasks()
+        )
     for history in histories:
         if isinstance(history, services.TaskHistoryRecord):
             former_tasks = [
@@ -103,7 +105,7 @@ def _compare_files(
     after: Record | None,
     has_lost_files: Callable[[NodeId], bool],
 ) -> set[NodeId] | None:
-    """Return the nodes whose files a change of a secret and of its rollouts alters.
+    """Return the nodes whose files differ after a change to a secret and its rollouts.
 
     Returns None if the general rule applies: the record is no secret, its tasks are few, or the
     change may affect more than files, as a label or a confinement does.
@@ -148,7 +150,7 @@ def _list_files(
 
 
 def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> RolloutHolds:
-    """Return what the rollouts of a secret kept back before a change."""
+    """Return the versions at which a secret's rollouts were holding tasks before a change."""
     rollouts: dict[str, Record | None] = {s.record.id: s.record for s in view.rollouts.values()}
     # A rollout may change twice in one listing; its first change has the state before.
     rollouts |= {
@@ -162,7 +164,7 @@ def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> Rollou
 
 
 def _nodes_released(view: View, before: Record | None, after: Record | None) -> Iterable[NodeId]:
-    """Return the nodes where a rollout starts or stops to hold back its change."""
+    """Yield the nodes for which a rollout starts or stops delaying its change."""
     then = before if isinstance(before, RolloutRecord) else None
     now = after if isinstance(after, RolloutRecord) else None
     rollout = now or then

@@ -41,7 +41,7 @@ MAX_CACHED: Final = 10_000
 
 
 Assignments = Mapping[str, wire.ServiceAssignment]
-"""By service id."""
+"""A node's assignments, by service id."""
 
 
 def health_assigned(health: services.Health | None) -> wire.HealthCheck | None:
@@ -62,7 +62,7 @@ def health_assigned(health: services.Health | None) -> wire.HealthCheck | None:
 def with_health(
     status: services.TaskStatusRecord, before: services.TaskStatusRecord | None
 ) -> services.TaskStatusRecord:
-    """Return a task's new status with the results in its previous one, if they still count."""
+    """Return a task's new status, with the previous health results if they still apply."""
     if before is not None:
         status = msgspec.structs.replace(status, volumes=before.volumes)
     if before is None or _mounted_versions(before) != _mounted_versions(status):
@@ -82,7 +82,10 @@ def is_about(
     report: wire.HealthReport | wire.OnChangeResult | wire.VolumeReport,
     status: services.TaskStatusRecord,
 ) -> bool:
-    """Return whether a report is about the versions, and for health the spec, in `status`."""
+    """Return whether a report concerns the versions in `status`.
+
+    A health report must also concern the same spec.
+    """
     if isinstance(report, wire.VolumeReport):
         return True  # volumes stay when versions change
     if isinstance(report, wire.HealthReport) and report.spec_number != status.spec_number:
@@ -206,7 +209,7 @@ def _get_assignment(
 def _find_source(
     view: View, task: services.TaskRecord, reference: services.SecretReference
 ) -> tuple[VersionedRecord | None, VersionNumber | None]:
-    """Return the secret or config of a reference, and the task's version; None: the primary."""
+    """Return a reference's secret or config, and the task's version (None for the primary)."""
     wanted = reference.version
     if wanted is None:
         # The reference is not pinned. But a rollout may keep this task at the older version until
@@ -263,7 +266,7 @@ def files_of(
     secret: VersionedRecord | None,
     wanted: VersionNumber | None,
 ) -> Iterable[wire.FileSpec]:
-    """Yield the file of a reference, and with `previous` a second one for the version before.
+    """Yield a reference's file, and the previous version's file if the reference asks for it.
 
     `wanted`: the version that the reference is pinned to, or that a rollout keeps the task at.
     """
@@ -281,7 +284,7 @@ def files_of(
 def _list_inserted(
     references: tuple[services.SecretReference, ...], sources: Sources, template: ConfigRecord
 ) -> tuple[wire.Inserted, ...]:
-    """Return what a template inserts, in the versions that the task gets."""
+    """Return the secrets and configs that a template inserts, in the task's versions."""
     inserted: list[wire.Inserted] = []
     names = [(name, False) for name in template.template or ()]
     for name, config in (*names, *((name, True) for name in template.template_configs)):

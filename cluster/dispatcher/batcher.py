@@ -39,18 +39,21 @@ class Batcher(Generic[T]):
 
     work: Callable[[Sequence[T]], Awaitable[Sequence[Exception | None]]]
     max_keys: int
-    """Limit of the distinct keys that one batch touches; an item that touches more goes alone."""
+    """The most distinct keys that one batch may touch. A larger item gets its own batch."""
     retry_alone: tuple[type[Exception], ...] = ()
     """Errors that a single item may cause for its whole batch: each item is then retried alone."""
     workers: int = MAX_CONCURRENT
-    """The most batches at a time."""
+    """The maximum number of concurrent batches."""
     rest_s: float = 0.0
-    """How long a worker rests after a batch of more than one item. After a single one it does not:
-    the next item may be of the same node, which waits for it. Nor does it after a full batch."""
+    """How long a worker pauses after a batch, so that more items can gather.
+
+    There is no pause after a full batch, nor after a single item: the next item may come from the
+    same node, which waits for it.
+    """
     is_urgent: Callable[[T], bool] = lambda _: False
-    """Asked for each batch: an item may become urgent while it waits."""
+    """Returns whether an item goes first. Called for each batch, because that can change."""
     _is_turn_of_oldest: bool = False
-    """Whether urgent items have passed the oldest one."""
+    """Whether the last batch skipped the oldest item, so that the next one ignores urgency."""
     _is_behind: bool = False
     """Whether the last batch had no room for all items."""
     _rest_ends: asyncio.Event = field(default_factory=asyncio.Event)
@@ -59,7 +62,7 @@ class Batcher(Generic[T]):
     _workers: set[asyncio.Task[None]] = field(default_factory=set)
 
     async def do(self, item: T, key: Hashable, touches: frozenset[str]) -> None:
-        """Return when `item` is done, or raise its error.
+        """Queue `item` and wait until it is processed, or raise its error.
 
         Items with the same `key` run one after the other, in the order of the calls: they change
         the same records, and a retried item must not undo a later one. `touches`: what counts
@@ -70,7 +73,7 @@ class Batcher(Generic[T]):
     async def do_all(self, items: Iterable[tuple[T, Hashable, frozenset[str]]]) -> None:
         """Queue several items at once, each as for `do`; the first error cancels the rest."""
         new_future = asyncio.get_running_loop().create_future
-        requests = [_Request(*one, new_future()) for one in items]
+        requests = [_Request(*entry, new_future()) for entry in items]
         self._queue += requests
         self._start_worker()
         try:
@@ -81,7 +84,7 @@ class Batcher(Generic[T]):
                 request.done.cancel()
 
     def end_rest_for(self, key: Hashable) -> None:
-        """End the workers' rest if an item with this key waits."""
+        """End the workers' pause if an item with this key is queued."""
         if any(request.key == key for request in self._queue):
             self._rest_ends.set()
 
@@ -102,10 +105,10 @@ class Batcher(Generic[T]):
                 self._workers.discard(worker)
 
     async def _run_batches(self) -> None:
-        while batch := self._take():
+        while batch := self._take_batch():
             self._rest_ends.clear()
             try:
-                outcomes = await self._outcomes([request.item for request in batch])
+                outcomes = await self._run_batch([request.item for request in batch])
             except BaseException:
                 for request in batch:
                     request.done.cancel()
@@ -122,24 +125,24 @@ class Batcher(Generic[T]):
                     async with asyncio.timeout(self.rest_s):
                         await self._rest_ends.wait()
 
-    async def _outcomes(self, items: Sequence[T]) -> Sequence[Exception | None]:
+    async def _run_batch(self, items: Sequence[T]) -> Sequence[Exception | None]:
         try:
             return await self.work(items)
         except Exception as error:  # noqa: BLE001  # `do` raises it again for each item
             if len(items) == 1 or not isinstance(error, self.retry_alone):
                 return [error] * len(items)
         async with asyncio.TaskGroup() as group:
-            each = [group.create_task(self._outcomes([item])) for item in items]
+            each = [group.create_task(self._run_batch([item])) for item in items]
         return [outcome for task in each for outcome in task.result()]
 
-    def _take(self) -> list[_Request[T]]:
+    def _take_batch(self) -> list[_Request[T]]:
         """Remove the next batch from the queue, and mark its keys as active."""
-        self._queue = [one for one in self._queue if not one.done.done()]  # else cancelled
-        free = [one for one in self._queue if one.key not in self._active_keys]
+        self._queue = [queued for queued in self._queue if not queued.done.done()]  # else cancelled
+        free = [queued for queued in self._queue if queued.key not in self._active_keys]
         batch: list[_Request[T]] = []
         touched: set[str] = set()
         self._is_behind = False
-        for request in free if self._is_turn_of_oldest else self._urgent_first(free):
+        for request in free if self._is_turn_of_oldest else self._sort_urgent_first(free):
             if request.key in self._active_keys:
                 continue
             if batch and len(touched) + len(request.touches - touched) > self.max_keys:
@@ -150,13 +153,13 @@ class Batcher(Generic[T]):
             touched |= request.touches
         taken = set(batch)
         self._is_turn_of_oldest = bool(free) and free[0] not in taken
-        self._queue = [one for one in self._queue if one not in taken]
+        self._queue = [queued for queued in self._queue if queued not in taken]
         return batch
 
-    def _urgent_first(self, requests: list[_Request[T]]) -> list[_Request[T]]:
-        """Return the requests reordered; those with the same key keep their order."""
-        keys = {one.key for one in requests if self.is_urgent(one.item)}
-        return sorted(requests, key=lambda one: one.key not in keys) if keys else requests
+    def _sort_urgent_first(self, requests: list[_Request[T]]) -> list[_Request[T]]:
+        """Return the requests with the urgent ones first, in their order within each key."""
+        keys = {request.key for request in requests if self.is_urgent(request.item)}
+        return sorted(requests, key=lambda request: request.key not in keys) if keys else requests
 
 
 def _finish(done: asyncio.Future[None], error: Exception | None) -> None:

@@ -27,7 +27,7 @@ _INSERTED_MEMORY: Final = 350
 _POINTER_MEMORY: Final = 8
 _DIGEST_MEMORY: Final = 130
 _MOST_INSERTED: Final = 128
-"""Distinct inserts of a service, which its templates share: each reference by two names."""
+"""The most distinct inserts in a service's templates: two names for each reference."""
 
 # Upper bounds of what an agent writes into an Ack and a Hello.
 _REPORT_BYTES: Final = wire.MAX_AGENT_MESSAGE_BYTES - 16 * 1024
@@ -44,7 +44,7 @@ _NO_PARTS: Final = "this agent cannot report on so many files in one message; up
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """The limits that an agent declares in its Hello; 0: not known."""
+    """The limits that an agent declares in its Hello. A limit of 0 is unknown."""
 
     accepts_parts: bool
     size_bytes: int
@@ -67,15 +67,15 @@ class Capacity:
             status = view.task_statuses.get_intact(task_id(ServiceId(service.service_id), node_id))
             return status is not None and bool(status.record.mounted)
 
-        fitting = {i: self._check_size(view, one, held) for i, one in assignments.items()}
-        services = [one for one in fitting.values() if not one.fault]
+        fitting = {i: self._check_size(view, service, held) for i, service in assignments.items()}
+        services = [service for service in fitting.values() if not service.fault]
         if not self.accepts_parts:
-            excess, reason = _beyond_reports(services, len(fitting), has_files), _NO_PARTS
+            excess, reason = _select_over_report_size(services, len(fitting), has_files), _NO_PARTS
         else:
-            excess, reason = self._beyond_memory(services, has_files), _NO_MEMORY
-        fitting |= {one.service_id: placeholder(one, reason) for one in excess}
+            excess, reason = self._select_over_memory(services, has_files), _NO_MEMORY
+        fitting |= {service.service_id: placeholder(service, reason) for service in excess}
         return {
-            i: _name_withheld(service, assignments[i])
+            i: _with_withheld_files(service, assignments[i])
             if service.fault
             and not assignments[i].fault
             and self.accepts_parts
@@ -99,7 +99,7 @@ class Capacity:
             "it in the agent's configuration file and restart the agent",
         )
 
-    def _beyond_memory(
+    def _select_over_memory(
         self, services: list[ServiceAssignment], has_files: Callable[[ServiceAssignment], bool]
     ) -> Iterator[ServiceAssignment]:
         left = self.assignments_bytes
@@ -115,7 +115,7 @@ def value_bytes(view: View, key: VersionKey) -> int:
     """Return the size of a version's value; 0 if the store does not have it."""
     source = view.source(SecretId(key.secret_id))
     versions = source.record.versions if source is not None else ()
-    return next((one.size for one in versions if one.number == key.version), 0)
+    return next((version.size for version in versions if version.number == key.version), 0)
 
 
 def _memory_bytes(service: ServiceAssignment) -> int:
@@ -132,12 +132,12 @@ def _memory_bytes(service: ServiceAssignment) -> int:
     )
 
 
-def _beyond_reports(
+def _select_over_report_size(
     services: list[ServiceAssignment], count: int, has_files: Callable[[ServiceAssignment], bool]
 ) -> Iterator[ServiceAssignment]:
-    """Yield the services with which the one Ack or Hello of an older agent would be too large.
+    """Yield the services that would make an older agent's Ack or Hello exceed one message.
 
-    `count`: of all services in the Ack, also refused ones.
+    `count`: the number of services in the Ack, including refused ones.
     """
     ack_left = _REPORT_BYTES - _RESULT_BYTES * count
     # Those without files may each have a reason. They must not displace those with files.
@@ -155,7 +155,9 @@ def _beyond_reports(
         named.update(names)
 
 
-def _name_withheld(stand_in: ServiceAssignment, service: ServiceAssignment) -> ServiceAssignment:
-    """Return a placeholder from which the agent can tell which secrets were detached."""
+def _with_withheld_files(
+    stand_in: ServiceAssignment, service: ServiceAssignment
+) -> ServiceAssignment:
+    """Return a placeholder that lists the assigned files, so the agent can erase detached ones."""
     files = tuple(replace(file, template=None) for file in service.files)
     return replace(stand_in, withheld=files)

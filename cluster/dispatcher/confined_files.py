@@ -1,4 +1,4 @@
-"""Takes a confined secret from a node where a failed update has left it behind.
+"""Removes a confined secret from a node where a failed update has left it behind.
 
 An agent that cannot apply a new spec retains the files of the earlier one. If the node may no
 longer have one of them, the service is left out of one manifest, so that the agent removes them.
@@ -16,7 +16,7 @@ from strongroom.cluster.store.view import View
 
 @dataclass(slots=True)
 class ConfinedFiles:
-    """The state of one session."""
+    """Finds one session's failed services that still have a secret forbidden on the node."""
 
     _present: frozenset[str] | None = None
     """The services of the last manifest that the agent acked; None: not known."""
@@ -42,7 +42,7 @@ class ConfinedFiles:
         return {i: service for i, service in assignments.items() if i not in failed}
 
     def note_ack(self, sent: Iterable[str]) -> bool:
-        """Record the ack of the last manifest; return whether the session must decide again."""
+        """Record the ack of the last manifest; return whether to recompute the assignments."""
         self._present = frozenset(sent)
         return self._is_watching
 

@@ -6,7 +6,11 @@ from strongroom.cluster.protocol import wire
 
 
 class AgentConnection(Protocol):
-    """A connection to one agent."""
+    """A connection to one agent.
+
+    It is a Protocol, because its implementation is a WebSocket of `api.routes_agent`, in a layer
+    above this one. Tests run sessions over a connection in memory.
+    """
 
     async def send(self, message: wire.FromManager) -> None:
         """Send a message; raises SessionExpired if the connection is closed."""

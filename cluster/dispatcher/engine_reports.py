@@ -1,5 +1,6 @@
-"""Stores what an agent reports of its container engine: blocked containers, and whether it can
-start them. Programs that run without their files are stored with the blocked containers.
+"""Stores an agent's report of its blocked containers, and of whether it can start them.
+
+Programs that run without their files are stored in the same list.
 
 The report is part of the node's status, not of a task's: a blocked container may name a service
 that is not placed on the node, or does not exist. Any node can report this, so it is only shown.
@@ -25,7 +26,7 @@ _WITHOUT_FILES: Final = "it runs without its files"
 
 @dataclass(slots=True)
 class EngineNote:
-    """The last report of one session. Before format 3 of the store, it exists only here."""
+    """A session's last report on its container engine. It is stored from store format 3 on."""
 
     _blocked: tuple[BlockedStart, ...] = ()
     _without_files: tuple[BlockedStart, ...] = ()
@@ -33,34 +34,34 @@ class EngineNote:
 
     @property
     def state(self) -> EngineState | None:
-        """What is stored; None if the agent has reported nothing of note."""
+        """The report as it is stored, or None if the agent has reported no problem."""
         blocked = (*self._blocked, *self._without_files)
         return EngineState(blocked, self._cannot_start) if blocked or self._cannot_start else None
 
     def take_programs(self, report: UseReport) -> None:
-        """Replace the programs that run without their files, within the same limits as `take`."""
+        """Replace the list of programs that run without their files, truncated as in `take`."""
         self._without_files = tuple(
-            BlockedStart(one.program[:_NAME_LENGTH], "", one.service[:_NAME_LENGTH], _WITHOUT_FILES)
-            for one in report.without_files[:MAX_BLOCKED_CONTAINERS]
+            BlockedStart(
+                entry.program[:_NAME_LENGTH], "", entry.service[:_NAME_LENGTH], _WITHOUT_FILES
+            )
+            for entry in report.without_files[:MAX_BLOCKED_CONTAINERS]
         )
 
     def take(self, report: EngineReport) -> None:
-        """Replace the last report, within limits that no node can exceed."""
+        """Replace the last report with this one, truncated to the size limits."""
         self._blocked = tuple(
             BlockedStart(
-                one.container[:_NAME_LENGTH],
-                one.volume[:_NAME_LENGTH],
-                one.service[:_NAME_LENGTH],
-                one.reason[:_REASON_LENGTH],
+                blocked.container[:_NAME_LENGTH],
+                blocked.volume[:_NAME_LENGTH],
+                blocked.service[:_NAME_LENGTH],
+                blocked.reason[:_REASON_LENGTH],
             )
-            for one in report.held[:MAX_BLOCKED_CONTAINERS]
+            for blocked in report.held[:MAX_BLOCKED_CONTAINERS]
         )
         self._cannot_start = report.cannot_start[:_REASON_LENGTH]
 
     async def write(self, store: SealedStore, node_id: NodeId, session_id: str) -> None:
-        """Write the report to the status of its session, if it differs. Raises what the store
-        raises.
-        """
+        """Write the report to the node's status, if it differs. Raises the store's errors."""
 
         def decide(view: View) -> Write | None:
             stored = view.node_statuses.get_intact(node_id)

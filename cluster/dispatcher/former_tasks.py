@@ -50,7 +50,7 @@ _STATES: Final = {
 
 @dataclass(slots=True)
 class FormerTaskResolver:
-    """What one session has asked its agent about the use of files, and the responses."""
+    """Asks one session's agent which files are in use, and updates the former tasks."""
 
     store: SealedStore
     clock: Clock
@@ -58,21 +58,21 @@ class FormerTaskResolver:
     session_id: str
     capabilities: frozenset[str]
     held: frozenset[VersionKey]
-    """Only for an older agent, which cannot report use: the versions in its Hello."""
+    """The versions in the Hello of an older agent, which cannot report use. Otherwise empty."""
     _asked: frozenset[tuple[str, str]] = frozenset()
-    """Service and node of the former tasks that the last request was for."""
+    """The service id and node id of each former task in the last request."""
     _number: int = 0
     """The number of the last request; a response to an earlier one is ignored."""
     _uses: dict[str, Use] = field(default_factory=dict)
-    """By service id; without those for which a response is awaited."""
+    """The reported use of each service's files, by service id. Pending services are missing."""
 
     def take(self, report: wire.UseReport) -> None:
-        """Take the agent's report, if it responds to the last request."""
+        """Record the agent's report, if it responds to the last request."""
         if report.number == self._number:
             self._uses = {i: report.uses.get(i, Use.UNKNOWN) for i, _ in self._asked}
 
     async def resolve(self, connection: AgentConnection) -> bool:
-        """Write what follows from the agent's reports, and ask it about any new former task.
+        """Update former tasks from the agent's reports, and ask the agent about new ones.
 
         Returns False while the node's next manifest must wait for a response. Raises what the store
         raises.
@@ -152,12 +152,12 @@ class FormerTaskResolver:
         )
 
     def _is_current(self, view: View) -> bool:
-        """Return whether this session speaks for its node; two would undo each other's writes."""
+        """Return whether this is the node's current session. Two would undo each other's writes."""
         status = view.node_statuses.get_intact(self.node_id)
         return status is not None and status.record.session_id == self.session_id
 
     def _record_use(self, view: View) -> Write | None:
-        """As the returned node: return the write that records its use in its former tasks."""
+        """Return the write that records the use of this node's former tasks, or None."""
         changes = (
             Replace(former.history, former.history_with(state))
             for former in (
@@ -170,7 +170,7 @@ class FormerTaskResolver:
         return Write(steps) if steps else None
 
     def _decide_as_replacement(self, view: View) -> Write | None:
-        """As the replacement: return the write that settles one former task, or None."""
+        """Return the write that resolves one former task which this node has replaced, or None."""
         for former in (
             self._find_replaced_here(view) if self._uses and self._is_current(view) else ()
         ):

@@ -1,4 +1,4 @@
-"""Takes a service back from an older agent whose new mount was too small for it.
+"""Withdraws a service from an older agent whose new mount was too small for the files.
 
 Such an agent does not declare the size of its mounts. It would retain the service's values in its
 memory, and write them again at every change on the node. The size of a kernel mount changes only
@@ -14,7 +14,7 @@ from strongroom.cluster.dispatcher.receipts import ERROR_LENGTH
 from strongroom.cluster.protocol.wire import PARTS, Ack, Hello, ServiceAssignment
 
 _FULL: Final = "the tmpfs of service {} is full"
-"""How releases 0.1.0 and 0.2.0 begin the reason."""
+"""The start of the error that agents of 0.1.0 and 0.2.0 report for a full mount."""
 
 
 @dataclass(slots=True)
@@ -46,5 +46,7 @@ class FullMounts:
         """Return the assignments, with placeholders for those that failed and are unchanged."""
         if not self._failed:
             return assignments
-        self._failed = {i: one for i, one in self._failed.items() if assignments.get(i) == one[0]}
-        return assignments | {i: placeholder(*one) for i, one in self._failed.items()}
+        self._failed = {
+            i: failure for i, failure in self._failed.items() if assignments.get(i) == failure[0]
+        }
+        return assignments | {i: placeholder(*failure) for i, failure in self._failed.items()}

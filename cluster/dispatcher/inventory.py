@@ -1,8 +1,8 @@
 """Receives the list of a node's files, which a restored store compares with its receipts.
 
-The list is the node's own word, also of a node that waits for admission and may have been evicted
-since the backup. So its size and duration are limited, and only well-formed ids and names are
-taken. The request is an empty message, and the only thing that such a node receives.
+The list cannot be verified, and may come from a node that waits for admission and may have been
+evicted since the backup. So its size and duration are limited, and only well-formed ids and names
+are taken. The request is an empty message, and the only thing that such a node receives.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from strongroom.cluster.store.view import View
 
 TIMEOUT_S: Final = 10.0
 MAX_FILES: Final = 20_000
-"""Files without a receipt that a session tracks; a node with more receives no manifest."""
+"""The most files without a receipt that a session tracks. A node with more gets no manifest."""
 MAX_FILES_UNADMITTED: Final = 500
 _MAX_VERSION: Final = 2**62
 
@@ -69,7 +69,10 @@ def _add_part(lost: LostFiles, view: View, reported: Iterable[wire.HeldFile], li
 
 
 def _files_in(hello: wire.Hello) -> Iterator[wire.HeldFile]:
-    """Yield the versions of a Hello. 0.2.0 names secrets but not configs, 0.1.0 names neither."""
+    """Yield a file for each version in an older agent's Hello.
+
+    Release 0.2.0 sends the names of secrets but not of configs, and 0.1.0 sends no names.
+    """
     for key in hello.held:
         name = hello.names.get(key.secret_id, "")
         yield wire.HeldFile(

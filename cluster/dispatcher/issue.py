@@ -40,14 +40,14 @@ class Issued:
 
 @dataclass(frozen=True, slots=True)
 class Issue:
-    """Issues single secrets."""
+    """Serves a node's requests for single values, outside its session."""
 
     store: SealedStore
     receipts: Receipts
     entropy: Entropy
     lost: LostReports
     _assigned: Assigned = field(default_factory=Assigned)
-    """A cache: each request computes the assignments twice, and a service asks again and again."""
+    """The cache of assignments, which each of a service's many requests computes twice."""
 
     async def issue(
         self, node_id: NodeId, service: str, secret: str, recipient: Recipient
@@ -98,7 +98,7 @@ class Issue:
 
 
 def _list_other_services(view: View, node_id: NodeId, name: str) -> set[str]:
-    """Return the node's services whose damage must not fail a request for the named one."""
+    """Return the ids of the node's other services, whose damage must not fail this request."""
     service_ids: set[str] = {task.service_id for task in delivery.running_tasks(view, node_id)}
     named = {service_id for service_id in service_ids if _has_name(view, service_id, name)}
     return service_ids - named if named else set()

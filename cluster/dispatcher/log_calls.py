@@ -1,10 +1,7 @@
-"""The connection to one agent, and requests over it for lines of a service's output.
+"""Requests lines of a service's output from an agent, over its session.
 
-`AgentConnection` is a Protocol, because its implementation is a WebSocket of `api.routes_agent`, in
-a layer above this one. Tests run sessions over a connection in memory.
-
-Each request for lines gets one chunk, limited in time and size. A node can answer only for its own
-task, and the lines are not stored. Source: docs/how-to/troubleshoot.md#logs.
+Each request gets one chunk, limited in time and size. A node can respond only for its own task, and
+the lines are not stored. Source: docs/how-to/troubleshoot.md#logs.
 """
 
 import asyncio
@@ -19,7 +16,7 @@ from strongroom.cluster.protocol.ids import NodeId, ServiceId
 
 RESPONSE_TIMEOUT_S: Final = 5.0
 PENDING: Final = 16
-"""Limit of the requests to one node that wait at the same time."""
+"""The maximum number of pending log requests to one node."""
 _REASONS: Final = frozenset({"service_not_found", "too_many_requests", "unavailable"})
 """Error codes that a node may send instead of lines."""
 
@@ -44,7 +41,7 @@ class LogCalls:
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 await connection.send(wire.LogRequest(number, service_id, tail, after_s))
-                return _bounded(await response)
+                return _truncate_chunk(await response)
         except TimeoutError:
             raise Unavailable("the node does not answer") from None
         finally:
@@ -83,14 +80,14 @@ class NodeLogs:
         return await sessions[-1].fetch_logs(service_id, tail, after_s)
 
 
-def _bounded(chunk: wire.LogChunk) -> wire.LogChunk:
+def _truncate_chunk(chunk: wire.LogChunk) -> wire.LogChunk:
     """Return a chunk cut to the limits, whatever the node sent."""
-    kept: list[wire.LogLine] = []
+    lines: list[wire.LogLine] = []
     size = 0
     for line in chunk.lines[: wire.LOG_LINES]:
         size += len(line.text)
         if size > 2 * wire.LOG_BYTES:
             break
-        kept.append(line)
+        lines.append(line)
     error = chunk.error if chunk.error in _REASONS else ""
-    return wire.LogChunk(chunk.number, tuple(kept), chunk.cursor_s, error)
+    return wire.LogChunk(chunk.number, tuple(lines), chunk.cursor_s, error)

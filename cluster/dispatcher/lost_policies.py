@@ -1,4 +1,4 @@
-"""Continues a signing policy on a node that has it, while a restored store lacks it. Pure.
+"""Keeps enforcing a signing policy that a node has, but that a restored store lacks. Pure.
 
 A policy that was set after the backup is known only to the agents. Without it, their files would go
 to any image. So a node is sent the teams that it reports from another incarnation, until the store
@@ -23,7 +23,7 @@ from strongroom.cluster.store.signing import policies_for, required_teams, team_
 from strongroom.cluster.store.view import View
 
 MAX_POLICIES: Final = 2_000
-"""Policies that are taken from one node's report."""
+"""The most policies that are accepted from one node's report."""
 _MAX_INCARNATION: Final = 64
 
 
@@ -32,10 +32,10 @@ class LostPolicies:
     """The policies of other incarnations that one agent has reported."""
 
     held: dict[str, HeldPolicy] = field(default_factory=dict)
-    """By the service's name."""
+    """The reported policies, by service name."""
 
     def add(self, view: View, reported: Iterable[HeldPolicy]) -> None:
-        """Take the well-formed policies of a report."""
+        """Record the reported policies that are well-formed and from another incarnation."""
         present = view.cluster[CLUSTER_ID].record.incarnation_unique
         for policy in reported:
             is_taken = policy.incarnation != present and len(self.held) < MAX_POLICIES
@@ -44,13 +44,15 @@ class LostPolicies:
 
     def select_missing(self, view: View) -> list[HeldPolicy]:
         """Return the policies with only the teams that the store does not designate."""
-        missing = (replace(one, teams=_find_missing_teams(view, one)) for one in self.held.values())
+        missing = (
+            replace(held, teams=_find_missing_teams(view, held)) for held in self.held.values()
+        )
         return [policy for policy in missing if policy.teams]
 
     def enforce(
         self, view: View, assigned: dict[str, ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
-        """Return the assignments with the missing teams.
+        """Return the assignments, with the teams that the store lacks added to their policies.
 
         A team that the store designates is forgotten, so that an admin can then remove it.
         """
@@ -58,10 +60,10 @@ class LostPolicies:
             return assigned
         self.held = {policy.service: policy for policy in self.select_missing(view)}
         return {
-            service_id: _with_teams(view, one, self.held[one.name])
-            if one.name in self.held
-            else one
-            for service_id, one in assigned.items()
+            service_id: _with_teams(view, service, self.held[service.name])
+            if service.name in self.held
+            else service
+            for service_id, service in assigned.items()
         }
 
 
@@ -81,13 +83,19 @@ def _find_missing_teams(view: View, policy: HeldPolicy) -> tuple[str, ...]:
         if (service := view.service_by_name(policy.service)) is not None:
             designated.update(required_teams(view, service.record))
         else:
-            designated.update(*(one.teams for one in policies_for(view, policy.service, ())))
+            designated.update(*(rule.teams for rule in policies_for(view, policy.service, ())))
     return tuple(team for team in policy.teams if team not in designated)
 
 
 def _with_teams(view: View, service: ServiceAssignment, lost: HeldPolicy) -> ServiceAssignment:
-    """Add teams to a service's policy. Their signatures are not complete, so no volume is wiped."""
+    """Return an assignment with a lost policy's teams added.
+
+    Their signatures count as incomplete, so no volume is wiped for a missing signature.
+    """
     policy = service.signing or SigningPolicy(())
-    added = sorted(set(lost.teams) - {one.team for one in policy.teams})
-    teams = (*policy.teams, *(team_signatures(one, view.signatures_of_team(one)) for one in added))
+    added = sorted(set(lost.teams) - {entry.team for entry in policy.teams})
+    teams = (
+        *policy.teams,
+        *(team_signatures(team, view.signatures_of_team(team)) for team in added),
+    )
     return replace(service, signing=replace(policy, teams=teams, incarnation=lost.incarnation))

@@ -1,4 +1,4 @@
-"""The nodes' reports of files that a restored store lacks, as one manager knows them.
+"""Collects the nodes' reports of files that a restored store lacks.
 
 A manager has the reports of the nodes that call it in memory. Those of admitted nodes are also in
 their status records, for the other managers, except in store format 1. The report of a node that
@@ -29,7 +29,7 @@ from strongroom.cluster.store.steps import Remove, Replace, Write
 from strongroom.cluster.store.view import View
 
 MAX_EXPOSED: Final = 1_000
-"""The most versions of one report that count as the node's exposure."""
+"""The most versions from one report that an eviction records as exposed."""
 
 
 class Report(NamedTuple):
@@ -41,7 +41,7 @@ class Report(NamedTuple):
 
 @dataclass(slots=True)
 class LostReports:
-    """Collects the reports, and keeps the status records up to date."""
+    """Collects nodes' reports of lost versions, and writes them to the status records."""
 
     store: SealedStore
     clock: Clock
@@ -49,13 +49,13 @@ class LostReports:
     _files: dict[str, lost_files.LostFiles] = field(default_factory=dict)
     """The newest report, by node id."""
     _hellos: dict[str, int] = field(default_factory=dict)
-    """A hash of the Hello with which an unadmitted node reported; it calls every few seconds."""
+    """A hash of each unadmitted node's last Hello, to skip the repeats every few seconds."""
 
     async def receive_unadmitted(
         self, node_id: NodeId, connection: AgentConnection, hello: wire.Hello
     ) -> None:
-        """Take the report of a node that waits for admission, before its session is refused."""
-        if not self._waits(node_id):
+        """Receive the file list of a node that awaits admission, before its session is refused."""
+        if not self._awaits_admission(node_id):
             return
         with suppress(ClusterError):
             state = hash((hello.envelope_keys, hello.held))
@@ -63,11 +63,11 @@ class LostReports:
                 return
             view = self.store.view
             lost = await receive_inventory(connection, view, node_id, hello, MAX_FILES_UNADMITTED)
-            if self._waits(node_id) or restored.is_awaited(view, node_id):
+            if self._awaits_admission(node_id) or restored.is_awaited(view, node_id):
                 self._files[node_id], self._hellos[node_id] = lost, state
 
     def note_session(self, lost: lost_files.LostFiles) -> None:
-        """Take the report of a session, which goes on to update it."""
+        """Register a new session's report. The session keeps updating that object."""
         self._hellos.pop(lost.node_id, None)
         if lost.files or lost.policies.held:
             self._files[lost.node_id] = lost
@@ -89,7 +89,7 @@ class LostReports:
         """
         lost, secrets = self._files.get(node_id), self.store.view.secrets.rows
         versions = lost.list_unissued() if lost is not None else []
-        return sorted(versions, key=lambda one: one.secret_id not in secrets)[:MAX_EXPOSED]
+        return sorted(versions, key=lambda version: version.secret_id not in secrets)[:MAX_EXPOSED]
 
     def is_cut_short(self, node_id: str) -> bool:
         """Return whether a node may have more lost versions than `collect` returns."""
@@ -115,14 +115,18 @@ class LostReports:
         """Return all lost versions that need a decision."""
         view = self.store.view
         statuses = {
-            one.record.id: one.record for one in view.node_statuses.intact() if one.record.lost
+            stored.record.id: stored.record
+            for stored in view.node_statuses.intact()
+            if stored.record.lost
         }
         reports: list[Report] = []
         for node_id in sorted(statuses.keys() | self._files.keys()):
             node = view.nodes.get_intact(node_id)
             if node is not None and node.record.revoked_at is None:
                 recorded = statuses[node_id].lost if node_id in statuses else ()
-                reports += (Report(node.record, one) for one in self._select(node_id, recorded))
+                reports += (
+                    Report(node.record, lost) for lost in self._list_undecided(node_id, recorded)
+                )
         return reports
 
     def collect_policies(self) -> list[tuple[str, wire.HeldPolicy]]:
@@ -166,7 +170,7 @@ class LostReports:
             await self.store.update(decide)
 
     async def resume_rotations(self) -> None:
-        """End the pause that a restore began, once every node has reported."""
+        """Resume the rotations that a restore has paused, once every node has reported."""
 
         def decide(view: View) -> Write | None:
             # In format 1 only the pause keeps schedules from replacing a lost version.
@@ -185,7 +189,7 @@ class LostReports:
         if decide(self.store.view) is not None:
             await self.store.update(decide)
 
-    def _waits(self, node_id: str) -> bool:
+    def _awaits_admission(self, node_id: str) -> bool:
         node = self.store.view.nodes.get_intact(node_id)
         return node is not None and node.record.waits
 
@@ -194,25 +198,27 @@ class LostReports:
         status = self.store.view.node_statuses.get_intact(node_id)
         is_here = status is not None and status.record.manager_id == self.manager_id
         is_current = (
-            is_here or self._waits(node_id) or restored.is_awaited(self.store.view, node_id)
+            is_here
+            or self._awaits_admission(node_id)
+            or restored.is_awaited(self.store.view, node_id)
         )
         return self._files.get(node_id) if is_current else None
 
-    def _select(self, node_id: str, recorded: tuple[LostVersion, ...]) -> list[LostVersion]:
+    def _list_undecided(self, node_id: str, recorded: tuple[LostVersion, ...]) -> list[LostVersion]:
         view, lost = self.store.view, self._get_current(node_id)
         if lost is None:
             return [
-                one
-                for one in recorded
-                if not restored.is_discarded(view, node_id, one.secret_id, one.version)
-                and (not one.is_dropped or lost_files.needs_attention(view, node_id, one))
+                version
+                for version in recorded
+                if not restored.is_discarded(view, node_id, version.secret_id, version.version)
+                and (not version.is_dropped or lost_files.needs_attention(view, node_id, version))
             ]
         retained = lost.describe(view, assignments_of(view, NodeId(node_id)))
-        keys = {(one.secret_id, one.version) for one in retained}
+        keys = {(version.secret_id, version.version) for version in retained}
         # The record may be older than the report, as after a second restore.
         return retained + [
-            msgspec.structs.replace(one, is_dropped=True) if lost.is_complete else one
-            for one in recorded
-            if (one.secret_id, one.version) not in keys
-            and lost_files.needs_attention(view, node_id, one)
+            msgspec.structs.replace(version, is_dropped=True) if lost.is_complete else version
+            for version in recorded
+            if (version.secret_id, version.version) not in keys
+            and lost_files.needs_attention(view, node_id, version)
         ]

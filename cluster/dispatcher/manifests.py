@@ -74,10 +74,10 @@ _Opened = list[tuple[VersionKey, SecretBytes]]
 
 @dataclass(frozen=True, slots=True)
 class _Known:
-    """What a node is known to have of a service; the rest of an assignment is new to it."""
+    """The spec and versions of a service that a node is known to have."""
 
     spec_number: int | None = None
-    """None: not known to have applied any spec."""
+    """The number of the spec that the node has applied, or None if that is unknown."""
     versions: frozenset[VersionKey] = frozenset()
     targets: Mapping[str, VersionKey] = field(default_factory=dict)
     """The version in each file, where known."""
@@ -119,7 +119,7 @@ def manifest_of(
 def _list_request_ids(
     view: View, node_id: NodeId, assignments: Iterable[ServiceAssignment], sent: Assignments
 ) -> tuple[str, ...]:
-    """Return the ids of the requests that made `assignments` new, up to `REQUEST_IDS`."""
+    """Return the ids of up to `REQUEST_IDS` requests that caused the changes in `assignments`."""
     request_ids = dict.fromkeys(
         request_id
         for assignment in assignments
@@ -150,7 +150,7 @@ def _find_requests(view: View, assignment: ServiceAssignment, known: _Known) -> 
 def _find_known(
     view: View, node_id: NodeId, assignment: ServiceAssignment, sent: Assignments
 ) -> _Known:
-    """Return what the node has: what this session has sent, or else what the node last reported."""
+    """Return a service's state on the node: as this session sent it, or else as last reported."""
     before = sent.get(assignment.service_id)
     if before is not None:
         targets = {file.target: VersionKey(file.secret_id, file.version) for file in before.files}
@@ -167,14 +167,14 @@ def _find_known(
 
 @dataclass(frozen=True, slots=True)
 class AgentAbilities:
-    """What an agent can do, by its Hello, and the changes to messages that an older one needs."""
+    """The abilities that an agent declares in its Hello. Adapts messages for an older agent."""
 
     is_blind: bool
-    """Whether it uses a service's uid and gid without checking who else on the node has them."""
+    """Whether the agent uses a service's uid and gid without checking that they are unused."""
     renders: bool
-    """Whether it renders templates."""
+    """Whether the agent renders templates."""
     renews_early: bool = False
-    """Whether it renews services' certificates when a manager asks."""
+    """Whether the agent renews services' certificates when a manager asks."""
     capabilities: frozenset[str] = frozenset()
 
     @classmethod
@@ -198,7 +198,7 @@ class AgentAbilities:
 
         An agent reports each placeholder as a failure, and an older one gives the invalid uid as
         the reason. So the true reason is put in its place. A service that was only deferred, or
-        whose files are kept without a task, has not failed: the first is left out, and the second
+        whose files stay without a task, has not failed: the first is left out, and the second
         gets no error.
         """
         refused = {
@@ -260,7 +260,7 @@ def _without_templates(service: ServiceAssignment) -> ServiceAssignment:
 
 
 def _without_unsafe_ids(service: ServiceAssignment, allowed: IdRange) -> ServiceAssignment:
-    """Return an assignment that runs nothing as an account that the node may have."""
+    """Return an assignment that runs no command with ids which a local account may have."""
     if service.account:
         return msgspec.structs.replace(service, uid=_NO_ID)
     if service.uid in allowed and service.gid in allowed:

@@ -1,4 +1,4 @@
-"""What one session assigns to its node: the files of its tasks, as far as this agent can take them.
+"""Computes a session's assignments, and adapts them to the abilities and limits of its agent.
 
 The store says which services a node should have, but agents differ. An older one cannot render a
 template or enforce a lease, a tmpfs may be full, and after a restore a node may have files that the
@@ -30,7 +30,7 @@ from strongroom.cluster.store.view import View
 
 @dataclass(frozen=True, slots=True)
 class AssignmentCaches:
-    """What is computed once for all sessions of a manager."""
+    """The caches that all sessions of a manager share."""
 
     assigned: Assigned = field(default_factory=Assigned)
     templates: TemplateSupport = field(default_factory=TemplateSupport)
@@ -38,7 +38,7 @@ class AssignmentCaches:
 
 
 class NodeAssignments:
-    """The steps from a node's tasks to its assignments, with their state."""
+    """Computes one node's assignments during a session."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class NodeAssignments:
         return AgentFacts(self.checks_images, self.lost.policies.held, sent, self._present)
 
     def compute(self, sent: Assignments, held: set[VersionKey]) -> dict[str, ServiceAssignment]:
-        """Return all that the node is to have now, by service id. Raises IntegrityError.
+        """Return the node's present assignments, by service id. Raises IntegrityError.
 
         `sent`: what the next manifest builds on. `held`: the versions that the agent has.
         """
@@ -123,13 +123,13 @@ class NodeAssignments:
         return assigned, unchanged
 
     def _compute_unadapted(self, view: View) -> Assignments:
-        """Return what the store assigns to the node, whichever agent it has."""
+        """Return the node's assignments without any adaptation to its agent."""
         refusals = find_refusals(view, Path.SESSION, self._node_id)
         return assignments_of(view, self._node_id, self._caches.assigned, refusals)
 
 
 def _placeholder_of(view: View, service_id: str, reason: str) -> ServiceAssignment:
-    """Raises IntegrityError if the service's own record is damaged: it has no name."""
+    """Return a service's placeholder. Raises IntegrityError if its own record is damaged."""
     service = view.services[service_id].record
     without_files = ServiceAssignment(
         service_id=service.id,

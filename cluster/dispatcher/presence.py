@@ -77,8 +77,10 @@ SWEEP_S: Final = 2.0
 SHOWN: Final = 3
 """How many later incarnations, and nodes that name them, `strongroom status` shows."""
 URGENT_NODES: Final = 64
-"""A rotation or update that affects at most so many nodes goes before bulk work, which is larger
-changes and the deliveries of new tasks."""
+"""The most nodes that a rotation or update may affect and still get priority.
+
+It then goes before larger changes, and before the deliveries of new tasks.
+"""
 _FOR_ALL: Final = frozenset(
     {Kind.MANAGER, Kind.AUTHORITY, Kind.SIGNING_POLICY, Kind.IMAGE_SIGNATURE}
 )
@@ -96,15 +98,19 @@ class Presence:
     manager_id: ManagerId
     _sessions: dict[NodeId, list["AgentSession"]] = field(default_factory=dict)
     _gone_since: dict[NodeId, float] = field(default_factory=dict)
-    """For nodes that are recorded as ready here but have no session: since when, in monotonic
-    time."""
+    """When each node that is still recorded as ready lost its session here, in monotonic time."""
     _statuses: dict[str, NodeStatusRecord] = field(default_factory=dict)
-    """What each open session has recorded, by its id."""
+    """The status record that each open session has written, by session id."""
     _doubted: dict[str, tuple[NodeStatusRecord, int]] = field(default_factory=dict)
-    """By session id: the record that contradicts it, and its count of messages at that time."""
+    """The sessions that their node's status record contradicts, by session id.
+
+    Each has that record, and the session's message count when the record was first seen.
+    """
     _later: dict[NodeId, Incarnation] = field(default_factory=dict)
-    """The *incarnation* that a node says it obeys, if this store does not supersede it. Each
-    restore of a cluster begins a new incarnation."""
+    """The incarnation that each node follows, if this store's does not supersede it.
+
+    Each restore of a cluster begins a new incarnation.
+    """
     acks: AckWatch = field(init=False)
     lost: LostReports = field(init=False)
 
@@ -178,7 +184,7 @@ class Presence:
         return tuple(self._sessions.get(node_id, ()))
 
     def engine_states(self) -> dict[str, EngineState]:
-        """Return, by node id, what the newest sessions on this manager report of their engines."""
+        """Return the last report on each connected node's container engine, by node id."""
         states = {i: sessions[-1].engine.state for i, sessions in self._sessions.items()}
         return {node_id: state for node_id, state in states.items() if state is not None}
 
@@ -210,7 +216,7 @@ class Presence:
         return any(session.assignments.lost.files for session in self._sessions.get(node_id, ()))
 
     def note_incarnation(self, node_id: NodeId, obeyed: Incarnation) -> None:
-        """Remember, for `strongroom status`, that a node says it obeys a later incarnation.
+        """Remember, for `strongroom status`, that a node claims to follow a later incarnation.
 
         This manager may then belong to a cluster that a restored one has replaced. But nothing is
         decided by it, because one lying node could otherwise stop a cluster.
@@ -222,7 +228,7 @@ class Presence:
             log.warning("node.later_incarnation", node_id=node_id, incarnation=str(obeyed))
 
     def later_incarnations(self) -> list[tuple[str, list[str]]]:
-        """Return the later incarnations that most nodes name, each with some of their names."""
+        """Return the later incarnations that most nodes follow, each with a few node names."""
         names: dict[Incarnation, list[str]] = {}
         for node_id, incarnation in self._later.items():
             node = self.store.view.nodes.get(node_id)
@@ -240,7 +246,7 @@ class Presence:
         return status is not None and bool(status.record.rival)
 
     async def record_rival(self, session: "AgentSession") -> None:
-        """Record a session as the node's rival, after it answered although a newer one is open."""
+        """Record that a second agent runs as this node, because an older session has responded."""
         log.warning("node.two_agents", node_id=session.node_id, address=session.address)
         if self.store.view.format < FORMAT_2:
             return
@@ -259,7 +265,7 @@ class Presence:
         await self.store.update(decide)
 
     def _probe_older_sessions(self, before: Record | None, after: Record | None) -> None:
-        """Have the node's older sessions answer if another agent has opened one."""
+        """Request an ack from a node's older sessions if another agent has opened a new one."""
         if not isinstance(after, NodeStatusRecord):
             return
         sessions = self._sessions[NodeId(after.id)]
@@ -280,7 +286,7 @@ class Presence:
                 session.repeat()  # its earlier acks did not count
 
     async def _clear_departed_rivals(self) -> None:
-        """Clear the rivals of nodes where one of the two agents has left this manager."""
+        """Clear a node's `rival` field once either of its two agents has left this manager."""
         for stored in list(self.store.view.node_statuses.values()):
             status = stored.record
             if not status.rival:
@@ -338,7 +344,7 @@ class Presence:
         await asyncio.gather(*confirmed)
 
     def _find_contradicted_sessions(self) -> Iterator[tuple["AgentSession", NodeStatusRecord]]:
-        """Yield the newest session of each node whose record is down, or of another session."""
+        """Yield each node's newest session if its record says "down" or names another session."""
         for node_id, (*_, session) in self._sessions.items():
             stored = self.store.view.node_statuses.get_intact(node_id)
             if stored is None or session.session_id not in self._statuses:
@@ -390,7 +396,7 @@ def _is_same_agent(session: "AgentSession", status: NodeStatusRecord) -> bool:
 
 
 def _digest(agent: tuple[object, ...]) -> str:
-    """Return a short text for an agent's boot id and public keys, which are new for each process.
+    """Return a hash of an agent's boot id and public keys, which identifies its process.
 
     Another manager compares it: two agents on one machine have the same boot id.
     """

@@ -1,4 +1,4 @@
-"""Hears a node whose certificate the cluster has signed, but does not have on record.
+"""Handles a node whose certificate the cluster has signed, but does not have on record.
 
 It gets no session. It may wait for admission, or show that the store went back in time; then an
 admin needs its certificate and the list of its files.
@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import Incarnation, NodeId
 
 HELLO_TIMEOUT_S: Final = 2.0
-"""An agent sends its Hello at once."""
+"""How long to wait for the Hello. This is short, because an agent sends it at once."""
 NOT_ACCEPTED: Final = (
     "this node's certificate is not accepted; after a restore or recovery, run "
     f"`strongroom node admit NAME`; otherwise {trust_advice('NAME')}"
@@ -31,7 +31,7 @@ async def hear_refused(
     connection: AgentConnection,
     address: str,
 ) -> str:
-    """Take what the node has to show, and return why it is refused."""
+    """Record a refused node's certificate and file list, and return the reason for the refusal."""
     view = parts.store.view
     stored = view.nodes.get(node_id)
     if stored is None:

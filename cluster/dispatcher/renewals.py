@@ -18,7 +18,7 @@ RENEWALS: Final = 4
 
 
 class Renewals:
-    """Responds to the agent's signing requests, and asks for those that are due early."""
+    """Responds to an agent's certificate requests, and tells it when to renew early."""
 
     def __init__(
         self,
@@ -35,7 +35,7 @@ class Renewals:
             connection,
         )
         self.own_serials = {serial} if serial else set()
-        """Of the certificate that the agent showed, and of those issued in this session."""
+        """The serial numbers of the agent's certificate and of its renewals in this session."""
         self.is_from_other_incarnation = False
         """Whether the services' certificates may be of an authority that this store lacks."""
         self._renewing: frozenset[str] = frozenset()
@@ -75,8 +75,9 @@ class Renewals:
         return True
 
     async def request_due(self, renews_early: bool) -> None:
-        """Ask the agent to renew what the rotation of an authority waits for, and after a restore
-        the certificates of all its services.
+        """Ask the agent to renew the certificates that the rotation of an authority waits for.
+
+        After a restore, ask for those of all its services.
 
         Agents of an earlier release renew by themselves, later.
         """

@@ -23,7 +23,7 @@ from strongroom.cluster.store.view import View
 ROUND_BYTES: Final = 4 * 1024 * 1024
 """A round ends with the service that takes its files and assignments beyond this size."""
 _MANIFEST_BYTES: Final = wire.MAX_MESSAGE_BYTES - 16 * 1024
-"""Leaves space for the revisions and request ids of a manifest."""
+"""The size limit for a manifest's services, which leaves room for revisions and request ids."""
 _SHORTEST_INSERT: Final = len('{{secret "a"}}')
 _LARGEST_RENDERED: Final = 1024 * 1024
 
@@ -32,17 +32,17 @@ class Round(NamedTuple):
     """The next step of a delivery."""
 
     assignments: dict[str, wire.ServiceAssignment]
-    """All assignments that the node has after it."""
+    """All assignments that the node has after this round."""
     size_bytes: int
 
 
 @dataclass(slots=True)
 class Rounds:
-    """The rounds of one session."""
+    """Divides one session's deliveries into rounds of limited size."""
 
     node_id: NodeId
     accepts_parts: bool
-    """If not, the manifest of each round must fit into one message."""
+    """Whether the agent accepts a manifest in parts. If not, each must fit into one message."""
     unacknowledged_bytes: int = 0
     has_more: bool = False
     """Whether the round that was planned last left services for a later one."""
@@ -54,7 +54,7 @@ class Rounds:
         sent: Assignments | None,
         held: AbstractSet[wire.VersionKey],
     ) -> Round:
-        """Return the next round towards `desired`. `sent` None: its manifest is a Snapshot."""
+        """Return the next round towards `desired`. `sent` is None if the round sends a Snapshot."""
         if sent is None:
             changed, allowed = tuple(desired.values()), ROUND_BYTES
             assignments = {i: deferred(service) for i, service in desired.items()}
@@ -87,7 +87,7 @@ class Rounds:
         stored = view.task_statuses.get_intact(task_id(ServiceId(service.service_id), self.node_id))
         if stored is None or stored.record.error:
             return False
-        mounted = {wire.VersionKey(one.secret_id, one.version) for one in stored.record.mounted}
+        mounted = {wire.VersionKey(file.secret_id, file.version) for file in stored.record.mounted}
         return stored.record.spec_number == service.spec_number and (
             versions_of(service) <= mounted.intersection(held)
         )
@@ -102,6 +102,6 @@ def _files_bytes(view: View, service: wire.ServiceAssignment) -> int:
 def _file_bytes(view: View, file: wire.FileSpec) -> int:
     """Return the size of a file; for a template, an estimate from its text and largest insert."""
     size = value_bytes(view, wire.VersionKey(file.secret_id, file.version))
-    inserted = {wire.VersionKey(one.secret_id, one.version) for one in file.template or ()}
+    inserted = {wire.VersionKey(insert.secret_id, insert.version) for insert in file.template or ()}
     largest = max((value_bytes(view, key) for key in inserted), default=0)
     return size + min(size // _SHORTEST_INSERT * largest, _LARGEST_RENDERED)

@@ -25,7 +25,7 @@ from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.view import View
 
 MAX_SERVICE_TEAMS: Final = 16
-"""Teams of all policies of one service, so that its assignment fits into a message."""
+"""The most teams in all policies of one service, so that its assignment fits into a message."""
 _DAMAGED: Final = (
     "its signing policy is damaged, so its files stay as they are; see "
     "docs/how-to/audit.md#integrity"
@@ -84,7 +84,7 @@ class SigningAssignments:
         complete: set[str] = set()
         if not view.image_signatures.has_damage:
             complete.update(
-                *(signing.teams_designated_since_restore(view, one) for one in policies)
+                *(signing.teams_designated_since_restore(view, policy) for policy in policies)
             )
         return SigningPolicy(
             tuple(

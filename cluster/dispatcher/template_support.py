@@ -31,14 +31,14 @@ class TemplateSupport:
         """Return the assignments, with placeholders for those that need other capabilities."""
         if capabilities >= templates.CAPABILITIES:
             return assignments
-        return {i: self._check(store, one, capabilities) for i, one in assignments.items()}
+        return {i: self._check(store, service, capabilities) for i, service in assignments.items()}
 
     def _check(
         self, store: SealedStore, service: ServiceAssignment, capabilities: AbstractSet[str]
     ) -> ServiceAssignment:
         for file in service.files:
             if file.template is not None and (missing := self._load(store, file) - capabilities):
-                formats = ", ".join(sorted(one.removeprefix("template:") for one in missing))
+                formats = ", ".join(sorted(name.removeprefix("template:") for name in missing))
                 reason = f"this agent cannot render {file.target} ({formats}); upgrade the agent"
                 return placeholder(service, reason)
         return service

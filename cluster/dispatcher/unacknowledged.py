@@ -27,7 +27,7 @@ from strongroom.cluster.store.view import View
 OVERDUE_S: Final = 15.0
 """A node is reported after it has acknowledged nothing for this long."""
 ELSEWHERE_S: Final = 30.0
-"""A wait ends after the node has used only other managers for this long."""
+"""How long this manager keeps waiting for the ack of a node that uses other managers."""
 NAMED: Final = 10
 """The most nodes that `status` names."""
 
@@ -35,10 +35,10 @@ NAMED: Final = 10
 @dataclass(slots=True)
 class _Wait:
     began_at: float
-    """Unix seconds, for operators."""
+    """When the wait began, in Unix seconds, for display."""
     began_s: float
     active_s: float
-    """When the node last had a session on this manager. Both by the monotonic clock."""
+    """When the node last had a session on this manager, in monotonic time like `began_s`."""
 
 
 @dataclass(slots=True)
@@ -53,12 +53,12 @@ class AckWatch:
     """Nodes that have acknowledged since the last `write_changes`."""
 
     def note_sent(self, node_id: NodeId) -> None:
-        """Wait for a node's ack, unless an earlier wait continues."""
+        """Start timing the wait for a node's ack, unless an earlier wait is still running."""
         now_s = self.clock.monotonic_s()
         self._waits.setdefault(node_id, _Wait(self.clock.now_s(), now_s, now_s)).active_s = now_s
 
     def note_ack(self, node_id: NodeId, *, is_last: bool) -> None:
-        """End the wait for a node; begin another unless the ack is of the last manifest."""
+        """End the wait for a node's ack; start another if a later manifest is outstanding."""
         self._waits.pop(node_id, None)
         self._acked.add(node_id)
         if not is_last:
@@ -84,7 +84,7 @@ class AckWatch:
                 wait.active_s = now_s
             elif now_s - wait.active_s >= ELSEWHERE_S or self._is_down(node_id):
                 del self._waits[node_id]
-        self._acked.update(filter(self._is_wrongly_named, connected))
+        self._acked.update(filter(self._is_wrongly_overdue, connected))
         for node_id in self._waits.keys() | self._acked:
             if self._decide(self.store.view, node_id) is not None:
                 await self.store.update(lambda view, i=node_id: self._decide(view, i))  # type: ignore[misc]  # mypy cannot infer a lambda with a default
@@ -92,8 +92,11 @@ class AckWatch:
             if self._decide(self.store.view, node_id) is None:
                 self._acked.discard(node_id)
 
-    def _is_wrongly_named(self, node_id: NodeId) -> bool:
-        """A node's former manager may write its finding after the last ack to this one."""
+    def _is_wrongly_overdue(self, node_id: NodeId) -> bool:
+        """Return whether a node is recorded as overdue although no ack is outstanding.
+
+        Its former manager may write that after the node has sent its last ack to this manager.
+        """
         stored = self.store.view.node_statuses.get_intact(node_id)
         return (
             stored is not None
@@ -118,7 +121,7 @@ class AckWatch:
 
 
 def findings(view: View, watch: AckWatch) -> Iterator[Finding]:
-    """Yield what `status` says of nodes that acknowledge nothing."""
+    """Yield the finding for `status` about ready nodes that acknowledge nothing."""
     overdue: dict[str, str] = {}
     for status in view.node_statuses.values():
         since = watch.overdue_since(status.record)

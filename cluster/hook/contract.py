@@ -42,11 +42,10 @@ class Credential:
 
 @dataclass(frozen=True, slots=True)
 class HookCall:
-    """One call; a retry after a failure is equal in every field."""
+    """One call of a hook. A retry after a failure has the same fields."""
 
     operation: str
-    """Id of the rotation: a hook that has already carried out (operation, action) reports
-    success."""
+    """The rotation's id. A hook that has already done this action for it must report success."""
     action: HookAction
     secret: str
     new: Credential
@@ -89,7 +88,7 @@ class HookCall:
 
 @dataclass(frozen=True, slots=True)
 class HookResult:
-    """What a successful call found. No field contains a value or a hash of one.
+    """The result of a successful hook call. No field contains a value or a value's hash.
 
     A program or an endpoint does its own checks, so its success is the default result.
     """
@@ -98,7 +97,7 @@ class HookResult:
     """Whether the outcome was verified: the new credential logs in (`prepare`, `confirm`), or the
     revoked one is refused (`retire`, `rollback`)."""
     not_checked_reason: str = ""
-    """Why it was not verified; empty if it was."""
+    """Why the outcome was not verified; empty if it was."""
     other_passwords: tuple[str, ...] = ()
     """After `retire` and `rollback`: one sentence for each other way to log in that the account
     still accepts, with the command that removes it."""
@@ -106,7 +105,7 @@ class HookResult:
     """After `retire` and `rollback`: sessions that are still open and may have logged in with the
     revoked credential; None if that is unknown."""
     warning: str = ""
-    """After `test`: harm that a rotation may do, and that the hook's description allows."""
+    """After `test`: a warning about harm that a rotation may do with the hook's settings."""
 
 
 class CredentialRefused(HookFailed):

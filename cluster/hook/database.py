@@ -1,4 +1,4 @@
-"""What a manager knows of a hook that changes an account's password at a database server.
+"""The interface to hooks that change an account's password at a database server.
 
 Such a hook is a description with a `type`. A feature reads it, and speaks to the server.
 """
@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 class RoleServer(Protocol):
-    """A server at which each version of a secret has a role of its own in one account."""
+    """A database server on which each version of a secret has its own login role."""
 
     secret: str
     account: str
@@ -22,15 +22,18 @@ class RoleServer(Protocol):
         """Return the roles of versions that can log in; changes nothing. Raises HookFailed."""
 
     async def revoke_role(self, role: str, timeout_s: float) -> int:
-        """Revoke one of `list_roles`, and return its open sessions. Raises HookFailed."""
+        """Revoke a role, and return the number of its open sessions. Raises HookFailed."""
 
     def find_role(self, value: SecretBytes) -> str:
-        """Return the name of a value's role, or "" if it names none."""
+        """Return the name of the role that a secret's value logs in as, or "" if there is none."""
 
 
 @dataclass(frozen=True, slots=True)
 class DatabaseHook:
-    """A usable description. `change` and `test` take a timeout in seconds, and raise HookFailed."""
+    """A hook for a database server, built from a valid description.
+
+    `change` and `test` take a timeout in seconds, and raise HookFailed.
+    """
 
     secret: str
     """The only secret that this hook is for."""
@@ -40,7 +43,7 @@ class DatabaseHook:
 
 
 DatabaseHookReader = Callable[[Path, dict[str, str]], DatabaseHook]
-"""Takes a description and its fields. Raises HookFailed, naming the field."""
+"""Builds a hook from a description's path and fields. Raises HookFailed for a wrong field."""
 
 
 def describe_stray_role(role: str) -> str:

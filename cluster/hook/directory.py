@@ -27,7 +27,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 DESCRIPTION: Final = ".toml"
 _NAMED_FILES: Final = (".crt", ".key", ".pem", ".password")
-"""Suffixes of files for descriptions: not hooks, unless they are executable."""
+"""Suffixes of the files that descriptions refer to. Such a file is a hook only if executable."""
 _FIRST_LINE_BYTES: Final = 256
 
 HookKind = Literal["program", "description"]
@@ -45,17 +45,16 @@ class FoundHook:
 
 @dataclass(slots=True)
 class HookDirectory:
-    """The hooks of this manager; none without a directory."""
+    """Finds and calls this manager's hooks. There are none if `path` is None."""
 
     path: Path | None = None
     timeout_s: float = 30.0
     """Timeout of one call."""
     read_database_hook: DatabaseHookReader | None = None
-    """Without it, a description of a database server is not usable."""
+    """Builds a database hook from its description. If it is None, such hooks are unusable."""
 
     def check(self, name: str, secret: str = "") -> None:
-        """Raise HookFailed with the reason unless there is a usable hook with this name, for
-        `secret` if given."""
+        """Raise HookFailed unless the named hook is usable, and accepts `secret` if given."""
         found = self._find(name)
         described = self.read_description(found.path) if found.kind == "description" else None
         if secret and isinstance(described, DatabaseHook):
@@ -83,7 +82,7 @@ class HookDirectory:
         }
 
     def read_description(self, description: Path) -> Endpoint | DatabaseHook:
-        """Return what a description names. Raises HookFailed."""
+        """Return the endpoint or database hook that a TOML file describes. Raises HookFailed."""
         fields = read_fields(description)
         if "type" not in fields:
             return read_endpoint(description)
@@ -102,12 +101,12 @@ class HookDirectory:
             await post(described, call, self.timeout_s)
             return HookResult()
         _check_secret(name, described, call.secret)
-        return await self._limit(described.change(call, self.timeout_s))
+        return await self._run_with_timeout(described.change(call, self.timeout_s))
 
     async def test(
         self, name: str, operation: str, secret: str, current: Credential | None = None
     ) -> HookResult:
-        """Try what a hook does, and change no credential. Raises HookFailed with the problem.
+        """Test a hook without changing any credential. Raises HookFailed with the problem.
 
         `current` is the primary version of the secret that `find_secret` names, for a login.
         Programs and endpoints get the action `test` without values: one that does not know the
@@ -121,15 +120,15 @@ class HookDirectory:
             if current is None:
                 current = Credential(VersionNumber(0), None)
             call = HookCall(operation, HookAction.TEST, described.secret, made, current)
-            return await self._limit(described.test(call, self.timeout_s))
+            return await self._run_with_timeout(described.test(call, self.timeout_s))
         new, previous = Credential(VersionNumber(2), None), Credential(VersionNumber(1), None)
         try:
             return await self.call(
                 name, HookCall(operation, HookAction.TEST, secret, new, previous)
             )
         except HookFailed as error:
-            told = f"secret {secret!r}" if secret else "no secret, name one with --secret"
-            raise HookFailed(f"{error.message} (it was given action 'test', {told})") from None
+            given = f"secret {secret!r}" if secret else "no secret, name one with --secret"
+            raise HookFailed(f"{error.message} (it was given action 'test', {given})") from None
 
     def listed(self) -> list[tuple[str, str, str]]:
         """Return name, kind and problem (or "") of every hook in the directory."""
@@ -139,17 +138,18 @@ class HookDirectory:
             entries = os.listdir(self.path)  # noqa: PTH208  # names, not paths
         except OSError as error:
             raise HookFailed(f"the hook directory cannot be read: {error.strerror}") from None
-        named = _named_in_descriptions(self.path, entries)
+        named = _list_referenced_files(self.path, entries)
         hooks = (
             entry
             for entry in entries
             if entry not in named and not _is_named_file(self.path / entry)
         )
         return [
-            self._described(name) for name in sorted({h.removesuffix(DESCRIPTION) for h in hooks})
+            self._describe_hook(name)
+            for name in sorted({h.removesuffix(DESCRIPTION) for h in hooks})
         ]
 
-    async def _limit(self, steps: Awaitable[HookResult]) -> HookResult:
+    async def _run_with_timeout(self, steps: Awaitable[HookResult]) -> HookResult:
         """Apply the timeout to all connections of a database hook together."""
         try:
             async with asyncio.timeout(self.timeout_s):
@@ -157,11 +157,11 @@ class HookDirectory:
         except TimeoutError:
             raise HookFailed(f"the server did not respond within {self.timeout_s:g} s") from None
 
-    def _described(self, name: str) -> tuple[str, str, str]:
+    def _describe_hook(self, name: str) -> tuple[str, str, str]:
         kind = ""
         try:
             found = self._find(name)
-            kind = _kind_shown(found)
+            kind = _describe_kind(found)
             self.check(name)
         except HookFailed as error:
             # Names that are not UTF-8 must be reported as well.
@@ -189,12 +189,12 @@ class HookDirectory:
 
 
 def _check_secret(name: str, hook: DatabaseHook, secret: str) -> None:
-    """Raise HookFailed if an account would get another secret's value."""
+    """Raise HookFailed if a database hook is configured for a different secret."""
     if secret != hook.secret:
         raise HookFailed(f"hook {name!r} is for secret {hook.secret!r} only, see {name}.toml")
 
 
-def _kind_shown(found: FoundHook) -> str:
+def _describe_kind(found: FoundHook) -> str:
     """Return `program`, `https` or the type of server."""
     if found.kind == "program":
         return found.kind
@@ -203,7 +203,7 @@ def _kind_shown(found: FoundHook) -> str:
     return _HTTPS
 
 
-def _named_in_descriptions(directory: Path, entries: Sequence[str]) -> set[str]:
+def _list_referenced_files(directory: Path, entries: Sequence[str]) -> set[str]:
     """Return the files that descriptions name as certificates, keys or passwords."""
     named: set[str] = set()
     for entry in entries:
@@ -236,8 +236,7 @@ def _check_file(path: Path, name: str, *, executable: bool) -> None:
 
 
 def _check_first_line(path: Path, name: str) -> None:
-    """Raise HookFailed if the kernel would not find a script's interpreter, as an editor on Windows
-    saved it."""
+    """Raise HookFailed if a byte-order mark or a Windows line end breaks a script's `#!` line."""
     first = b""
     with suppress(OSError), path.open("rb") as program:  # a program need not be readable
         first = program.readline(_FIRST_LINE_BYTES)

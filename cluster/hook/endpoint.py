@@ -27,7 +27,7 @@ from strongroom.cluster.protocol.https_client import cause_of, request
 
 _FIELDS: Final = frozenset({"url", "ca_file", "certificate_file", "key_file"})
 _HTTPS_PORT: Final = 443
-_YES: Final = range(200, 300)
+_SUCCESS: Final = range(200, 300)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Endpoint:
     """Address of a hook, and the TLS context that authenticates both sides."""
 
     address: str
-    """`HOST:PORT`."""
+    """The hook's address, as `HOST:PORT`."""
     path: str
     context: ssl.SSLContext
 
@@ -57,7 +57,7 @@ def read_endpoint(description: Path) -> Endpoint:
         raise HookFailed("url of the hook reads https://HOST[:PORT]/PATH, without credentials")
     host = f"[{url.hostname}]" if ":" in url.hostname else url.hostname
     path = (url.path or "/") + (f"?{url.query}" if url.query else "")
-    return Endpoint(f"{host}:{port}", path, _context(description.parent, fields))
+    return Endpoint(f"{host}:{port}", path, _build_tls_context(description.parent, fields))
 
 
 async def post(endpoint: Endpoint, call: HookCall, timeout_s: float) -> None:
@@ -68,7 +68,7 @@ async def post(endpoint: Endpoint, call: HookCall, timeout_s: float) -> None:
         "idempotency-key": call.idempotency_key,
     }
     try:
-        answer = await asyncio.to_thread(
+        response = await asyncio.to_thread(
             request,
             [endpoint.address],
             "POST",
@@ -85,11 +85,11 @@ async def post(endpoint: Endpoint, call: HookCall, timeout_s: float) -> None:
         raise HookFailed(f"the hook was not reached: {cause_of(error)}") from None
     except TimeoutError:
         raise HookFailed(f"the hook did not answer within {timeout_s:g} s") from None
-    if answer.status not in _YES:
-        raise HookFailed(f"the hook answered with status {answer.status}")
+    if response.status not in _SUCCESS:
+        raise HookFailed(f"the hook answered with status {response.status}")
 
 
-def _context(directory: Path, fields: dict[str, str]) -> ssl.SSLContext:
+def _build_tls_context(directory: Path, fields: dict[str, str]) -> ssl.SSLContext:
     """Return the TLS context; relative file names start at the description's directory."""
     context = tls_context(read_ca_file(directory / fields["ca_file"]))
     context.minimum_version = ssl.TLSVersion.TLSv1_3

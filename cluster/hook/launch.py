@@ -12,7 +12,7 @@ import sys
 
 PR_SET_PDEATHSIG = 1
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-"""The whole environment of a hook."""
+"""The search path, which is the only variable in a hook's environment."""
 NOT_STARTED = 126
 """Exit status if the manager has ended already, or the program cannot be executed."""
 

@@ -27,13 +27,13 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 _END_S: Final = 5.0
 _HOOK: Final = "the hook"
 OUTPUT_BYTES: Final = 2_000
-"""The end of the output that `run_on_file` keeps."""
+"""How many bytes from the end of a program's output `run_on_file` retains."""
 
 
 async def run_program(path: Path, message: bytes, timeout_s: float) -> None:
     """Run a hook with a message on its standard input. Raises HookFailed unless it exits with 0."""
     status, _nothing = await _run([str(path)], message, timeout_s, asyncio.subprocess.DEVNULL)
-    _judge(status)
+    _check_exit_status(status)
 
 
 async def run_client(
@@ -59,7 +59,7 @@ async def run_client(
         argv = [path, *arguments]
         status, output = await _run(argv, message, timeout_s, asyncio.subprocess.PIPE, descriptors)
     if status is None or status < 0 or status == launch.NOT_STARTED:
-        _judge(status)
+        _check_exit_status(status)
     return status or 0, output.decode(errors="replace")
 
 
@@ -82,10 +82,10 @@ async def read_output(argv: Sequence[str], limit: int, timeout_s: float, what: s
     except TimeoutError:
         raise HookFailed(f"{what} did not end within {timeout_s:g} s; it was killed") from None
     finally:
-        await _end(process)
+        await _kill_group(process)
     if len(content) > limit:
         raise HookFailed(f"{what} printed more than {limit} bytes; it may print the key alone")
-    _judge(process.returncode, what)
+    _check_exit_status(process.returncode, what)
     return SecretBytes(content)
 
 
@@ -107,8 +107,8 @@ async def run_on_file(
     except TimeoutError:
         raise HookFailed(f"{what} did not end within {timeout_s:g} s; it was killed") from None
     finally:
-        await _end(process)
-    _judge(process.returncode, what)
+        await _kill_group(process)
+    _check_exit_status(process.returncode, what)
 
 
 async def _run(
@@ -121,7 +121,7 @@ async def _run(
     except TimeoutError:
         raise HookFailed(f"the hook did not end within {timeout_s:g} s; it was killed") from None
     finally:
-        await _end(process)
+        await _kill_group(process)
     return process.returncode, written
 
 
@@ -162,7 +162,7 @@ async def _start(
         raise HookFailed(f"{what} could not be started: {error.strerror}") from None
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
+async def _kill_group(process: asyncio.subprocess.Process) -> None:
     """Kill the hook's process group."""
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(process.pid, signal.SIGKILL)
@@ -174,7 +174,7 @@ async def _end(process: asyncio.subprocess.Process) -> None:
             await process.wait()
 
 
-def _judge(status: int | None, what: str = _HOOK) -> None:
+def _check_exit_status(status: int | None, what: str = _HOOK) -> None:
     match status:
         case 0:
             return
@@ -228,13 +228,13 @@ def check_owned(path: Path, what: str) -> os.stat_result:
 
 
 def check_mode(found: os.stat_result, what: str) -> None:
-    """Raise HookFailed if other users can write it."""
+    """Raise HookFailed if anyone but root and this user can write to a file."""
     check_owner(found, what)
     if found.st_mode & _WRITABLE_BY_OTHERS:
         raise HookFailed(f"{what} is writable by others; run `chmod go-w` on it")
 
 
 def check_owner(found: os.stat_result, what: str) -> None:
-    """Raise HookFailed unless it belongs to root or to this user."""
+    """Raise HookFailed unless a file belongs to root or to this user."""
     if found.st_uid not in {0, os.geteuid()}:
         raise HookFailed(f"{what} belongs neither to root nor to the manager's user")

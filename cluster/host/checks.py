@@ -40,5 +40,5 @@ def weakest(checks: Iterable[Check]) -> Strength:
 def check_if(
     name: str, *, good: bool, yes: str, no: str, otherwise: Strength = Strength.WEAK
 ) -> Check:
-    """Return a secure check with detail `yes`, or one of strength `otherwise` with `no`."""
+    """Return a secure result with detail `yes` if `good`, else a weaker one with detail `no`."""
     return Check(name, Strength.SECURE, yes) if good else Check(name, otherwise, no)

@@ -25,7 +25,7 @@ def handle_signals(warn: Callable[..., object]) -> asyncio.Event:
 
 
 class LogStream(Generic[AnyStr]):
-    """Drops what cannot be written: after a hangup, the terminal or the pipe's reader is gone."""
+    """A stream that ignores write errors, which follow when its terminal or reader has gone."""
 
     def __init__(self, stream: IO[AnyStr] | None) -> None:
         self._stream: IO[AnyStr] | None = stream

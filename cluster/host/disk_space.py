@@ -1,4 +1,4 @@
-"""Free disk space, and how an error says that there is too little of it."""
+"""Measures free disk space, and builds the error messages for a shortage."""
 
 import errno
 import shutil
@@ -19,7 +19,7 @@ def free_bytes(directory: Path) -> int:
 
 
 def format_needed(needed_bytes: int) -> str:
-    """Return a size for people, rounded up."""
+    """Return a size as text, rounded up to whole MiB."""
     return f"{-(-needed_bytes // MIB)} MiB"
 
 

@@ -73,7 +73,7 @@ class NewFile:
     """A file whose name ends in `.part` until it is complete."""
 
     def __init__(self, path: Path) -> None:
-        """Raises FileExistsError if another one is being written, and OSError."""
+        """Create the `.part` file. Raises FileExistsError if it exists, or another OSError."""
         self.path = path
         self.part = path.with_name(path.name + PART)
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
@@ -85,7 +85,7 @@ class NewFile:
         os.fsync(self.content.fileno())
 
     def finish(self) -> None:
-        """Give the file its name; it is durable on return."""
+        """Flush the file and rename it to its final name, durably."""
         self.flush()
         self.part.rename(self.path)
         flush_directory(self.path.parent)

@@ -34,7 +34,9 @@ _CHUNK: Final = 4096
 
 
 def read_lines(prompts: Sequence[str], advice: str) -> list[SecretBytes]:
-    """Return a line in UTF-8 for each prompt. An empty line is the last one.
+    """Prompt for one hidden line per prompt, and return the lines in UTF-8.
+
+    Reading stops after an empty line.
 
     Raises InvalidRequest, which ends with `advice`, if there is more input or it breaks off.
     """
@@ -58,7 +60,7 @@ def read_lines(prompts: Sequence[str], advice: str) -> list[SecretBytes]:
 
 
 def read_rest_of_paste() -> bytes:
-    """Return what follows a line that was read from the terminal by other means."""
+    """Return the rest of a paste whose first line the caller has already read."""
     with _open_keyboard() as keyboard:
         return keyboard.read_rest()
 
@@ -91,7 +93,7 @@ class _Keyboard:
         return bytes(rest)
 
     def peek(self, pause_s: float | None) -> bytes:
-        """Return the next byte that is not part of a mark; nothing after a pause or a hang-up."""
+        """Return the next byte, skipping paste marks; b"" after a pause or a hang-up."""
         unread, marks = self._unread, (_PASTE_START, _PASTE_END)
         while True:
             if unread.startswith(marks):
@@ -145,7 +147,7 @@ class _Keyboard:
 
 @contextmanager
 def _open_keyboard() -> Iterator[_Keyboard]:
-    """Turn off echo and line editing, and ask for the marks of a paste, while the block lasts."""
+    """Turn off echo and line editing, and turn on bracketed paste, while the block lasts."""
     with ExitStack() as cleanup:
         try:
             source = screen = os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY)

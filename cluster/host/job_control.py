@@ -14,9 +14,12 @@ from typing import Final
 
 CATCHABLE: Final = frozenset(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
 SENT_BY_KERNEL: Final = 0x80
-"""SI_KERNEL. Smaller positive codes are events of children and descriptors (sigaction(2))."""
+"""SI_KERNEL, the `si_code` of a signal from the kernel.
+
+Smaller positive codes are events of children and descriptors (sigaction(2)).
+"""
 _SENT_FOR_DESCRIPTOR: Final = -5
-"""SI_SIGIO, the code of such an event if its signal is SIGCHLD."""
+"""SI_SIGIO, the `si_code` of a descriptor's event that is delivered as SIGCHLD."""
 INTERRUPTED: Final = 128 + signal.SIGINT
 _STOPPING: Final = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
 _TO_FOREGROUND: Final = _STOPPING | {signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH}
@@ -35,13 +38,15 @@ def should_forward(number: int, code: int, sender: int) -> bool:
 
 
 def suspend(number: int, reports: int | None = None) -> None:
-    """Stop until SIGCONT, because the program has stopped with this signal; 0 does nothing.
+    """Stop this process with the signal that stopped the program, until SIGCONT arrives.
+
+    A `number` of 0 does nothing.
 
     It never uses SIGSTOP: the kernel ignores the other three where no shell could continue the job.
     `reports`: a descriptor that is readable if the program's state has changed again.
     """
     if number == signal.SIGSTOP and os.isatty(0):
-        number = signal.SIGTSTP  # editors answer Ctrl-Z that way
+        number = signal.SIGTSTP  # editors react to Ctrl-Z that way
     if number in _STOPPING and signal.SIGCONT not in signal.sigpending():
         # From here on, SIGCONT cancels the pending stop, so no later report is missed.
         signal.raise_signal(number)
@@ -56,7 +61,7 @@ def _deliver(number: int) -> None:
 
 
 class StopReports:
-    """A pipe on which the program's parent tells its own parent when the program stops and runs."""
+    """A pipe that reports to the outer supervisor when the program stops or continues."""
 
     def __init__(self) -> None:
         self.reader, self.writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -71,7 +76,7 @@ class StopReports:
             os.write(self.writer, bytes([number]))
 
     def follow(self) -> None:
-        """Stay stopped while the program is. Close `writer` in this process first."""
+        """Suspend this process for as long as the program is stopped. Close `writer` first."""
         # A stop would discard a SIGCONT that is still to be forwarded.
         with suppress(BlockingIOError):
             while signal.SIGCONT not in signal.sigpending():

@@ -1,4 +1,4 @@
-"""What libraries and Python itself report, without the text of any exception."""
+"""Logs the messages of libraries and of Python itself, without the text of any exception."""
 
 import json
 import logging
@@ -36,8 +36,10 @@ class _LibraryFormatter(logging.Formatter):
 
 
 def _is_no_cancellation(record: logging.LogRecord) -> bool:
-    """Return False for the end of a request that a stopping manager cancelled: uvicorn logs it as
-    an error of the application."""
+    """Return False for a log record about a cancelled request, so that it is dropped.
+
+    A stopping manager cancels requests, and uvicorn logs each as an error of the application.
+    """
     kind = record.exc_info[0] if record.exc_info else None
     return kind is None or not issubclass(kind, CancelledError)
 

@@ -15,7 +15,7 @@ _FIRST_PASSED: Final = 3
 """The first descriptor of a socket that the supervisor passes on."""
 POLL_S: Final = 1.0
 STATUS_SIZE: Final = 600
-"""Room for an address, a reason and the commands to type."""
+"""The longest status text, with room for an address, a reason and the commands to type."""
 
 
 class Supervisor:
@@ -69,8 +69,9 @@ class Supervisor:
 
 
 def take_passed_socket(environment: MutableMapping[str, str]) -> socket.socket | None:
-    """Return the listening socket that the supervisor holds for this process, and remove its
-    variables. The supervisor keeps its own copy, so clients wait while this process restarts.
+    """Return the listening socket that systemd passed, and remove its environment variables.
+
+    systemd keeps its own copy, so clients wait while this process restarts.
 
     Source: sd_listen_fds(3).
     """

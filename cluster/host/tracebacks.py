@@ -42,7 +42,7 @@ def request_report(error: BaseException) -> str:
 
 
 def report_uncaught(error: BaseException | None) -> None:
-    """Print the line on an error that ends a forked child."""
+    """Print a one-line description of the exception that ends a forked child."""
     if isinstance(error, Exception) and sys.stderr is not None:
         sys.stderr.write(f"strongroom: unexpected {describe_failure(error)}\n")
         sys.stderr.flush()
@@ -59,7 +59,7 @@ def _name(error: BaseException) -> str:
 
 
 def _locate(error: BaseException) -> str:
-    """Return the place that raised the error, and its nearest callers; ours before a library's."""
+    """Return file and line of an error's innermost frames, and of our own frames further out."""
     frames: list[tuple[str, bool]] = []
     entry = error.__traceback__
     while entry is not None:

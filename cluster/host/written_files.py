@@ -1,7 +1,7 @@
 """Reads files that people wrote: settings, tokens and keys.
 
 Editors and shells save text as UTF-8 with or without a byte-order mark, or as UTF-16. Mail programs
-and terminals wrap tokens and keys, and replace their quotes and dashes; that is mended here. The
+and terminals wrap tokens and keys, and replace their quotes and dashes; that is undone here. The
 value of a secret stays as it is.
 """
 
