@@ -1,4 +1,4 @@
-"""The stage of `make stories` on the simulated cluster, with faults. Redis is a real process."""
+"""Runs stories on the simulated cluster, where faults can be injected. Redis is a real process."""
 
 import asyncio
 import contextlib
@@ -32,15 +32,22 @@ from tests.search.stories.redis_server import RedisServer
 from tests.search.stories.stage import ACCOUNTS, Stage
 
 BEHIND_S: Final = 16 * HOUR
-"""More than a story moves the calendar, and less than a node's certificate lasts."""
+"""How far in the past the simulated clock starts.
+
+This is more than a story moves the clock, and less than the lifetime of a node's certificate.
+"""
 _LAGS_S: Final = {"lagging": 2.0, "far-behind": 20.0}
 _LATE_WRITES_S: Final = (10.001, 0.0, 12.0)
-"""Just after the timeout; at once, but without a response; and after the manager has asked."""
+"""The delays of three writes whose outcome the manager does not learn.
+
+The first commits just after the timeout, the second at once but without a response, and the third
+after the manager has asked for its outcome.
+"""
 _PROGRAMS: Final = (("n1", "web", "db"), ("n2", "shop", "cache"), ("n3", "shop", "cache"))
 
 
 class _Redis(RedisServer):
-    """Takes no simulated time to start, to end or to respond."""
+    """A real Redis server that takes no simulated time to start, stop or respond."""
 
     def __init__(self, base: Path, loop: SkippingLoop, waits: SimulatedWaits) -> None:
         super().__init__(base, ACCOUNTS)
@@ -145,7 +152,7 @@ class SimulatedStage(Stage):
 
     def find_duty_holder(self) -> str | None:
         held = self._cluster.store.duties.get(DUTY.encode())
-        names = {one["id"]: one["name"] for one in self.call("GET", "/v1/managers")["managers"]}
+        names = {row["id"]: row["name"] for row in self.call("GET", "/v1/managers")["managers"]}
         return names[held.value.decode()] if held else None
 
     # What every stage does.
@@ -237,7 +244,7 @@ class SimulatedStage(Stage):
 
 @contextlib.contextmanager
 def new_stage(seed: int) -> Iterator[SimulatedStage]:
-    """Give a cluster that is set up, with five managers for every third seed, else three."""
+    """Yield a ready cluster, with five managers for every third seed and three otherwise."""
     calls = itertools.count()
 
     def draw_bytes(size: int) -> bytes:

@@ -1,4 +1,4 @@
-"""`make stories`: prepares the product under test and the clock, and starts the runner in them."""
+"""`make stories`: copies the product, sets up a fake clock, and starts the story runner."""
 
 import contextlib
 import os
@@ -23,7 +23,10 @@ _ISOLATE = (
     ('ip link set lo up; mount -t tmpfs tmpfs /dev/shm; mount -t tmpfs -o mode=755 tmpfs "$TMPDIR";'
     ' exec "$@"'), "sh",
 )  # fmt: skip
-"""Ports, mounts and processes end with the run, however it ends. No step waits for a disk."""
+"""The command prefix that runs the stories in their own namespaces, with files on tmpfs.
+
+Ports, mounts and processes then end with the run, however it ends, and no step waits for a disk.
+"""
 
 
 def main(words: list[str]) -> int:

@@ -1,7 +1,8 @@
-"""What operators do. Each action types its commands, checks what they claim, and tells the model.
+"""The operator actions that stories are made of.
 
-`ACTIONS` is the table that stories are drawn from. An action begins with `require` for the state
-that it needs; the promises at rest are checked after it, by `Story.settle`.
+Each action runs its commands, checks their output, and updates the model. Stories draw from the
+table `ACTIONS`. An action begins with `require` for the state that it needs. Afterwards,
+`Story.wait_until_stable` checks the promises.
 """
 
 import json
@@ -55,7 +56,10 @@ SECONDS: Final = {
     "200m": 200 * MINUTE,
 }  # fmt: skip
 LONGEST_S: Final = 7 * HOUR
-"""Time stops passing then: certificates are renewed by timers that do not move."""
+"""The clock offset after which `pass_time` is skipped.
+
+Certificates are renewed by monotonic timers, which do not follow the fake clock.
+"""
 PINNING_SERVICES: Final = {"blue": ("batch", "n1"), "red": ("export", "n3")}
 
 
@@ -64,111 +68,111 @@ PINNING_SERVICES: Final = {"blue": ("batch", "n1"), "red": ("export", "n3")}
 
 def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
     """`secret rotate --generate`: replaces the value now, or says that it is queued."""
-    model, one = story.model, story.model.secrets[secret]
-    require(one.hook or one.period_s)
-    _require_delivered(story, one)
+    model, modelled = story.model, story.model.secrets[secret]
+    require(modelled.hook or modelled.period_s)
+    _require_delivered(story, modelled)
     line = f"secret rotate {secret} --generate{_overlap_flag(overlap)}"
-    operator = _operator(one, by)
-    if _is_denied(story, line, operator, one):
+    operator = _operator(modelled, by)
+    if _is_denied(story, line, operator, modelled):
         return
-    is_urgent, is_down = overlap == "0s", model.is_hook_down(one)
+    is_urgent, is_down = overlap == "0s", model.is_hook_down(modelled)
     is_behind_overlap = story.seen.secrets[secret].step == "retire"
-    is_behind_overlap &= one.overlap_must_run(model.now)
+    is_behind_overlap &= modelled.overlap_must_run(model.now)
     if is_down:
         story.run(f"{line} --detach", by=operator)
-        one.failing |= not one.overlap_may_run(model.now)
+        modelled.failing |= not modelled.overlap_may_run(model.now)
         done = None
-    elif one.overlap_may_run(model.now) and not is_urgent:
+    elif modelled.overlap_may_run(model.now) and not is_urgent:
         done = story.run(f"{line} --timeout 0s", 0, STILL_WAITING, by=operator)
     else:
         done = story.run_and_wait(line, by=operator)
-    one.requests.append(SECONDS[overlap])
-    if is_urgent or one.value in one.exposed:
-        one.cut_overlaps(model.now, certainly=is_urgent and not is_down)
+    modelled.requests.append(SECONDS[overlap])
+    if is_urgent or modelled.value in modelled.exposed:
+        modelled.cut_overlaps(model.now, certainly=is_urgent and not is_down)
     if done is None:
         return
-    one.queued = True
+    modelled.queued = True
     if done.code == 0:
-        _expect_replaced(story, one)
-    elif is_behind_overlap and not is_urgent and one.value not in one.exposed:
+        _expect_replaced(story, modelled)
+    elif is_behind_overlap and not is_urgent and modelled.value not in modelled.exposed:
         said = done.stdout + done.stderr
         expect("queued" in said and "--overlap 0s" in said, "queue-not-explained", said)
 
 
 def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str) -> None:
     """`secret rotate` with a new value, the current one, or an earlier one."""
-    one = story.model.secrets[secret]
-    require(not story.model.is_hook_down(one))
-    _require_delivered(story, one)
-    history = [version.value for _, version in sorted(one.versions.items()) if version.value]
+    modelled = story.model.secrets[secret]
+    require(not story.model.is_hook_down(modelled))
+    _require_delivered(story, modelled)
+    history = [version.value for _, version in sorted(modelled.versions.items()) if version.value]
     require(value != "earlier" or len(history) > 1)
-    typed = {"current": one.value, "earlier": history[-2:][0], "first": history[0]}.get(value)
+    typed = {"current": modelled.value, "earlier": history[-2:][0], "first": history[0]}.get(value)
     typed = typed or f"typed-{story.next_number()}"
     line = f"secret rotate {secret}{_overlap_flag(overlap)}"
-    operator = "admin" if one.hook else _operator(one, by)
-    if _is_denied(story, line, operator, one, stdin=typed):
+    operator = "admin" if modelled.hook else _operator(modelled, by)
+    if _is_denied(story, line, operator, modelled, stdin=typed):
         return
-    if one.hook:
+    if modelled.hook:
         story.stage.change_redis_user(secret, f">{typed}")
     done = story.run_and_wait(f"{line} --format json", 0, 1, by=operator, stdin=typed)
-    expect(done.code != 1 or _is_overtaken(one, done.stderr), "exit-1", done.stderr)
-    if typed != one.value and done.code == 0:
-        _expect_replaced(story, one)
-    if typed in one.marked:
+    expect(done.code != 1 or _is_overtaken(modelled, done.stderr), "exit-1", done.stderr)
+    if typed != modelled.value and done.code == 0:
+        _expect_replaced(story, modelled)
+    if typed in modelled.marked:
         expect("evicted" in done.stderr, "exposure-not-reported", "no warning of an exposed value")
     number = json.loads(done.stdout)["version"]
-    one.set_by_hand(number, typed, SECONDS[overlap], story.model.now, time.time())
+    modelled.set_by_hand(number, typed, SECONDS[overlap], story.model.now, time.time())
 
 
 def roll_back(story: Story, secret: str, back: str, by: str) -> None:
     """`secret rollback --to`: works unless the value is destroyed."""
-    one = story.model.secrets[secret]
-    earlier = sorted(one.versions.keys() - {one.primary}, reverse=True)
-    require(len(earlier) >= int(back) and not story.model.is_hook_down(one))
+    modelled = story.model.secrets[secret]
+    earlier = sorted(modelled.versions.keys() - {modelled.primary}, reverse=True)
+    require(len(earlier) >= int(back) and not story.model.is_hook_down(modelled))
     number = earlier[int(back) - 1]
-    value = one.versions[number].value
+    value = modelled.versions[number].value
     require(value)
-    _require_delivered(story, one)
+    _require_delivered(story, modelled)
     line = f"secret rollback {secret} --to {number}"
-    operator = "admin" if one.hook else _operator(one, by)
-    if _is_denied(story, line, operator, one):
+    operator = "admin" if modelled.hook else _operator(modelled, by)
+    if _is_denied(story, line, operator, modelled):
         return
     if number in story.seen.secrets[secret].destroyed:
         story.run(line, 1, by=operator)
         return
-    if one.hook and value not in story.seen.logins[secret]:
+    if modelled.hook and value not in story.seen.logins[secret]:
         story.stage.change_redis_user(secret, f">{value}")
-        one.revoked.discard(value)
-        one.add_unmanaged(value)
+        modelled.revoked.discard(value)
+        modelled.add_unmanaged(value)
     done = story.run_and_wait(line, 0, 1, by=operator)
-    if done.code == 1 and not _is_overtaken(one, done.stderr):
+    if done.code == 1 and not _is_overtaken(modelled, done.stderr):
         # A value beyond `keep` is destroyed a moment after its version retires.
         destroyed = story.stage.observe(story.model).secrets[secret].destroyed
         expect(number in destroyed, "exit-1", done.stderr)
         return
-    if value != one.value and done.code == 0:
-        _expect_replaced(story, one, value)
-    one.set_by_hand(number, value, 0.0, story.model.now, time.time())
+    if value != modelled.value and done.code == 0:
+        _expect_replaced(story, modelled, value)
+    modelled.set_by_hand(number, value, 0.0, story.model.now, time.time())
 
 
 def give_up(story: Story, secret: str) -> None:
-    """`secret rotate --give-up`: ends the attempts; what is owed stays reported."""
-    one = story.model.secrets[secret]
-    require(one.hook and story.seen.secrets[secret].step not in {"", "done", "failed"})
+    """Run `secret rotate --give-up`; pending revocations must still be reported."""
+    modelled = story.model.secrets[secret]
+    require(modelled.hook and story.seen.secrets[secret].step not in {"", "done", "failed"})
     story.run(f"secret rotate {secret} --give-up", 0, 1)  # 1: it has ended meanwhile
-    one.queued = one.failing = False
-    one.cut_overlaps(story.model.now, certainly=False)
-    for version in one.versions.values():
+    modelled.queued = modelled.failing = False
+    modelled.cut_overlaps(story.model.now, certainly=False)
+    for version in modelled.versions.values():
         version.may_wait |= version.owed
 
 
 def set_overlap(story: Story, secret: str, overlap: str) -> None:
     """`secret update --overlap`: for later rotations only."""
-    one = story.model.secrets[secret]
+    modelled = story.model.secrets[secret]
     story.run(f"secret update {secret} --overlap {overlap}")
-    if one.requests:
-        one.requests.append(one.overlap_s or 0.0)
-    one.overlap_s = SECONDS[overlap] or None
+    if modelled.requests:
+        modelled.requests.append(modelled.overlap_s or 0.0)
+    modelled.overlap_s = SECONDS[overlap] or None
 
 
 def set_keep(story: Story, secret: str, keep: str) -> None:
@@ -177,19 +181,19 @@ def set_keep(story: Story, secret: str, keep: str) -> None:
 
 def prune(story: Story, secret: str, by: str) -> None:
     """`secret prune --keep 0`: destroys what it lists, and nothing that is in use."""
-    one = story.model.secrets[secret]
-    line, operator = f"secret prune {secret} --keep 0 --format json", _operator(one, by)
-    if _is_denied(story, line, operator, one):
+    modelled = story.model.secrets[secret]
+    line, operator = f"secret prune {secret} --keep 0 --format json", _operator(modelled, by)
+    if _is_denied(story, line, operator, modelled):
         return
     (result,) = json.loads(story.run(line, by=operator).stdout)
     destroyed = story.stage.observe(story.model).secrets[secret].destroyed
     expect(destroyed >= {*result["destroyed"]}, "false-success", f"prune printed {result}")
-    needed = {one.primary, *story.model.pins(one, previous_too=True)}
+    needed = {modelled.primary, *story.model.pins(modelled, previous_too=True)}
     expect(not destroyed & needed, "needed-value-destroyed", f"prune printed {result}")
 
 
 def add_waiting_secrets(story: Story, count: str) -> None:
-    """Other people's secrets, each in the overlap of its first rotation."""
+    """Create unrelated secrets that each wait in the overlap of their first rotation."""
     require(len(story.seen.secrets) < 12)
     for _ in range(int(count)):
         story.run_and_wait(
@@ -199,13 +203,19 @@ def add_waiting_secrets(story: Story, count: str) -> None:
 
 
 def _require_delivered(story: Story, secret: Secret) -> None:
-    """The model knows a generated value only once a node has it."""
+    """Skip the step if a node is away and the secret is rotating or its value is unknown.
+
+    The model learns a generated value only once a node has it.
+    """
     if story.model.away:
         require(secret.value and not story.seen.secrets[secret.name].is_busy)
 
 
 def _is_overtaken(secret: Secret, said: str) -> bool:
-    """A change by hand lets a queued rotation start, which may be faster than the nodes."""
+    """Return whether a manual change was superseded by a queued rotation.
+
+    The change lets that rotation start, which may happen before the nodes have confirmed it.
+    """
     return bool(secret.queued or secret.requests) and "superseded by a newer change" in said
 
 
@@ -227,7 +237,7 @@ def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: st
 
 
 def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -> None:
-    """Check a command's claim that a node has a new value, and none that is up has the old one.
+    """Check that a rotation reached a node, and that no reachable node has the old value.
 
     `earlier`: the value of a rollback, which a node that is away may still have.
     """
@@ -248,14 +258,14 @@ def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -
 
 def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
     """Create or update a team's second service, which pins one version or follows the primary."""
-    model, one = story.model, story.model.secrets[secret]
+    model, modelled = story.model, story.model.secrets[secret]
     name, node = PINNING_SERVICES[team]
-    number = {"primary": one.primary, "previous": one.before, "none": None}[version]
+    number = {"primary": modelled.primary, "previous": modelled.before, "none": None}[version]
     if version == "previous":
-        require(number and one.versions[number].value)
-        require(model.now < one.versions[number].valid_until)
+        require(number and modelled.versions[number].value)
+        require(model.now < modelled.versions[number].valid_until)
     require(node not in model.away)
-    _require_delivered(story, one)
+    _require_delivered(story, modelled)
     existing = model.services.get(name)
     require(existing or number)
     require(existing is None or existing.references != {secret: number})
@@ -268,14 +278,16 @@ def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
     else:
         line = f"service create {name} -l team={team} --global --constraint node.name=={node}"
     line += f" --secret source={secret}" + (f",version={number}" if number else "")
-    if not (model.allows(operator, "control", team) and model.allows(operator, "use", one.team)):
+    if not (
+        model.allows(operator, "control", team) and model.allows(operator, "use", modelled.team)
+    ):
         story.run(line, DENIED, 1, by=operator)  # 1: "there is no secret you may use"
         return
     story.run_and_wait(line, by=operator)
     previous = existing.references if existing else {}
     model.services[name] = Service(team, (node,), {secret: number}, previous)
     content = story.stage.read_files().get((node, name, secret))
-    expected = one.versions[number or one.primary].value
+    expected = modelled.versions[number or modelled.primary].value
     expect(content == expected, "false-success", f"exit code 0, but {name} has {content}")
 
 
@@ -302,12 +314,15 @@ def toggle_unhealthy_service(story: Story) -> None:
 
 
 def evict(story: Story, node: str) -> None:
-    """`node evict --rotate`: at exit 0, what the node had is refused or listed in `must_rotate`."""
+    """Run `node evict --rotate`, and check its report.
+
+    If it exits with 0, every value that the node had must be useless or listed in `must_rotate`.
+    """
     model = story.model
     _require_spare(story, node)
     require(model.nodes[node].missed <= model.nodes[node].had)
-    for one in model.secrets.values():
-        _require_delivered(story, one)
+    for secret in model.secrets.values():
+        _require_delivered(story, secret)
     story.stage.stolen[node] = Credential.of_node(story.stage.base / node / "data")
     line = f"node evict {node} --rotate --format json"
     if model.redis_runs:
@@ -318,26 +333,28 @@ def evict(story: Story, node: str) -> None:
     rows = json.loads(done.stdout)["secrets"]
     listed = {row["secret"] for row in rows if row["outcome"] == "must be rotated"}
     seen = story.stage.observe(model)
-    for one in model.secrets.values():
-        had = model.had(node, one)
-        destroyed = seen.secrets[one.name].destroyed - {one.primary}
-        values, recognised = one.values_of(had), one.values_of(had - destroyed)
+    for secret in model.secrets.values():
+        had = model.had(node, secret)
+        destroyed = seen.secrets[secret.name].destroyed - {secret.primary}
+        values, recognised = secret.values_of(had), secret.values_of(had - destroyed)
         # Nothing is left of a destroyed value by which the managers could know it again.
-        typed_again = (values - recognised) & one.values_of(one.versions.keys() - had)
-        if done.code == 0 and one.name not in listed:
-            _expect_useless(model, seen, one, values - typed_again)
-        model.expose(one, node, seen)
-        if (one.hook or one.period_s) and one.value in values:
-            one.requests.append(0.0)
+        typed_again = (values - recognised) & secret.values_of(secret.versions.keys() - had)
+        if done.code == 0 and secret.name not in listed:
+            _expect_useless(model, seen, secret, values - typed_again)
+        model.expose(secret, node, seen)
+        if (secret.hook or secret.period_s) and secret.value in values:
+            secret.requests.append(0.0)
 
 
 def _expect_useless(model: Model, seen: Observation, secret: Secret, stolen: set[str]) -> None:
     what = f"exit code 0 without {secret.name} in must_rotate, but"
     valid = stolen & seen.logins.get(secret.name, frozenset())
-    numbers = [number for number, one in secret.versions.items() if one.value in valid]
+    numbers = [number for number, version in secret.versions.items() if version.value in valid]
     expect(not valid, "stolen-password-logs-in", f"{what} Redis accepts version {numbers}")
     # A pinned file stays after its password is revoked.
-    pinned = {(node, name, one.name) for node, name, one, pin in model.references() if pin}
+    pinned = {
+        (node, name, referred.name) for node, name, referred, pin in model.references() if pin
+    }
     for place, content in seen.files.items():
         if (secret.hook and place in pinned) or place[0] in model.away:
             continue
@@ -366,7 +383,10 @@ def activate(story: Story, node: str) -> None:
 
 
 def _require_spare(story: Story, node: str) -> None:
-    """Generated values are learned from files, so `web` and `shop` always keep a node."""
+    """Skip the step unless `web` and `shop` each have another node.
+
+    The model learns generated values from the files of these services.
+    """
     model = story.model
     require(not model.nodes[node].evicted)
     require(all({*model.nodes_of(model.services[name])} - {node} for name in ("web", "shop")))
@@ -382,7 +402,7 @@ def change_grant(story: Story, team: str, level: str) -> None:
     flag = f"--no-grant team={other}" if level == "none" else f"--grant team={other}:{level}"
     story.run(f"team update {team} {flag} --keep-services")
     story.model.grants[team, other] = level
-    theirs = next(one for one in story.model.secrets.values() if one.team == other)
+    theirs = next(secret for secret in story.model.secrets.values() if secret.team == other)
     _is_denied(story, f"secret update {theirs.name} --keep 5", MEMBERS[team], theirs)
 
 
@@ -419,10 +439,10 @@ def start_redis(story: Story) -> None:
     story.stage.note("start Redis")
     story.stage.redis.start()
     story.model.redis_runs = True
-    for one in story.model.secrets.values():
-        if one.hook:  # a rotation that began meanwhile may succeed now, or have failed for good
-            one.requests += [None] * bool(one.period_s)
-            one.next_at, one.failing = math.inf, False
+    for secret in story.model.secrets.values():
+        if secret.hook:  # a rotation that began meanwhile may succeed now, or have failed for good
+            secret.requests += [None] * bool(secret.period_s)
+            secret.next_at, secret.failing = math.inf, False
 
 
 def restart_redis(story: Story) -> None:
@@ -434,24 +454,24 @@ def restart_redis(story: Story) -> None:
 
 def add_password(story: Story, secret: str) -> None:
     """Somebody gives the account a password that no manager knows."""
-    one = story.model.secrets[secret]
-    require(one.hook and story.model.redis_runs)
+    modelled = story.model.secrets[secret]
+    require(modelled.hook and story.model.redis_runs)
     password = f"extra-{story.next_number()}"
     story.stage.change_redis_user(secret, f">{password}")
-    one.add_unmanaged(password)
+    modelled.add_unmanaged(password)
 
 
 def remove_passwords(story: Story, secret: str) -> None:
     """The database's administrator removes the passwords that no service needs."""
-    model, one = story.model, story.model.secrets[secret]
-    require(one.hook and model.redis_runs)
-    pins = model.pins(one, previous_too=True)
-    needed = {v.value for n, v in one.versions.items() if n in pins or model.now < v.ends_at}
-    unneeded = (one.unmanaged & story.seen.logins[secret]) - needed
+    model, modelled = story.model, story.model.secrets[secret]
+    require(modelled.hook and model.redis_runs)
+    pins = model.pins(modelled, previous_too=True)
+    needed = {v.value for n, v in modelled.versions.items() if n in pins or model.now < v.ends_at}
+    unneeded = (modelled.unmanaged & story.seen.logins[secret]) - needed
     require(unneeded)
     for password in sorted(unneeded):
         story.stage.change_redis_user(secret, f"<{password}")
-    one.revoked |= unneeded
+    modelled.revoked |= unneeded
 
 
 def pass_time(story: Story, duration: str) -> None:
@@ -465,13 +485,13 @@ def pass_time(story: Story, duration: str) -> None:
 class Action:
     perform: Callable[..., None]
     weight: int
-    """On real processes; `steps.SIMULATED` has those of the simulation."""
+    """How likely the action is on real processes; see `steps.SIMULATED` for the simulation."""
     choices: Mapping[str, tuple[str, ...]]
-    """For each argument its values: the simplest first, likelier ones repeated."""
+    """The possible values of each argument; the simplest is first, and likelier values repeat."""
     fits_recovery: bool = False
-    """Whether it is also done between a restore and the last decision about lost values."""
+    """Whether the action may run between a restore and the last decision about lost values."""
     fits_absence: bool = True
-    """Whether it is also done while a node is away."""
+    """Whether the action may run while a node is stopped or isolated."""
 
 
 _SECRET: Final = {"secret": ("db", "cache", "api-key", "cookie")}

@@ -20,12 +20,12 @@ from tests.search.stories.story import Wait
 
 
 def judge(wait: Wait) -> list[Violation]:
-    """Return what is broken for good, or still at the end of the wait."""
+    """Return a wait's first permanent violations, or else those of its last observation."""
     violations = []
     for saved in wait.comparisons:
         model, seen = pickle.loads(saved)  # noqa: S301  # a run of ours wrote it
         violations = find_violations(model.follow(seen), seen)
-        if final := [one for one in violations if one.is_final]:
+        if final := [violation for violation in violations if violation.is_final]:
             return final
     return violations
 

@@ -1,4 +1,4 @@
-"""One calendar for the runner and every process of the cluster, moved through libfaketime."""
+"""A fake wall clock, shared by the runner and all cluster processes through libfaketime."""
 
 import os
 import select
@@ -29,7 +29,7 @@ def is_clock_movable() -> bool:
 
 
 def set_offset(seconds: float) -> None:
-    """Put the calendar so far ahead of the machine's. Monotonic clocks and timers do not move."""
+    """Set the wall clock `seconds` ahead of real time; monotonic clocks do not move."""
     file = Path(os.environ[_FILE])
     staged = file.with_suffix(".new")
     staged.write_text(f"+{seconds:.0f}")

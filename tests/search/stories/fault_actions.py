@@ -10,7 +10,7 @@ from tests.search.stories.story import Story, require
 
 LEASED: Final = "till"
 _LEASE_OVER_S: Final = 32
-"""Just after the shortest lease."""
+"""A wait that is slightly longer than the shortest lease."""
 
 
 def toggle_lease(story: Story, secret: str, seconds: str) -> None:
@@ -29,7 +29,7 @@ def toggle_lease(story: Story, secret: str, seconds: str) -> None:
 
 
 def fail_manager(story: Story, which: str, how: str, seconds: str) -> None:
-    """One more manager fails, if a majority is left; the story goes on after `seconds`."""
+    """Make one more manager fail if a majority remains, and wait for `seconds`."""
     stage, failed = story.stage, story.model.outages.managers
     name = stage.find_duty_holder() if which == "duties" else story.seen.sessions.get(which, which)
     require(name in stage.addresses and name not in failed)
@@ -55,7 +55,7 @@ def interrupt_manager(story: Story, node: str, how: str, seconds: str) -> None:
 
 
 def fail_site(story: Story, node: str, how: str) -> None:
-    """A node fails together with the manager of its session, which so cannot report it."""
+    """Make a node fail together with its manager, which then cannot report the failure."""
     model = story.model
     require(not model.nodes[node].evicted and node not in model.away and model.redis_runs)
     fail_manager(story, node, how, "0")
@@ -63,7 +63,7 @@ def fail_site(story: Story, node: str, how: str) -> None:
 
 
 def lose_majority(story: Story, seconds: str) -> None:
-    """No manager reaches another for a time."""
+    """Cut all managers off from each other for `seconds`."""
     stage, outages = story.stage, story.model.outages
     require(not outages.managers)
     for name in stage.addresses:
@@ -72,7 +72,7 @@ def lose_majority(story: Story, seconds: str) -> None:
     for name in stage.addresses:
         stage.repair(name)
     outages.returning |= {*NODES}
-    story.settle(after_s=FAILOVER_S)
+    story.wait_until_stable(after_s=FAILOVER_S)
 
 
 def toggle_slow_disks(story: Story) -> None:
@@ -84,15 +84,15 @@ def toggle_slow_disks(story: Story) -> None:
 def fail_nodes(story: Story, nodes: str, how: str, seconds: str) -> None:
     """Isolate nodes or stop their agents; the story goes on after `seconds`."""
     model = story.model
-    names = [one for one in nodes.split("+") if not model.nodes[one].evicted]
+    names = [node for node in nodes.split("+") if not model.nodes[node].evicted]
     require(names and not model.away & {*names} and model.redis_runs)
     for name in names:
         story.stage.fail(name, how)
-        files = {at: one for at, one in story.stage.read_files().items() if at[0] == name}
+        files = {at: content for at, content in story.stage.read_files().items() if at[0] == name}
         model.outages.nodes[name] = Fault(how, time.monotonic(), files)
     first_s = min(int(seconds), _LEASE_OVER_S)
     wait(story, str(first_s))
-    story.settle()
+    story.wait_until_stable()
     wait(story, str(int(seconds) - first_s))
 
 
@@ -103,11 +103,11 @@ def repair_nodes(story: Story) -> None:
         story.stage.repair(name)
     outages.returning |= outages.nodes.keys()
     outages.nodes.clear()
-    story.settle(after_s=FAILOVER_S)
+    story.wait_until_stable(after_s=FAILOVER_S)
 
 
 def wait(story: Story, seconds: str) -> None:
-    """Unlike in `pass_time`, timers run."""
+    """Sleep for `seconds`; unlike `pass_time`, this also advances the cluster's timers."""
     if int(seconds):
         story.stage.note(f"wait {seconds} s")
         time.sleep(int(seconds))

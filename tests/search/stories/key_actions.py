@@ -1,4 +1,7 @@
-"""Rotations of keys and authorities. No file changes, and each makes a new backup due."""
+"""The story actions that rotate keys and certificate authorities.
+
+A rotation must change no secret's file, and must make a new backup due.
+"""
 
 import json
 from typing import Final
@@ -10,7 +13,7 @@ from tests.search.stories.story import Story, expect
 
 OPERATORS: Final = frozenset({"admin", *MEMBERS.values()})
 ROTATION_S: Final = 40.0
-"""Three steps of an authority's rotation, which wait on timers."""
+"""The time allowed for the three timer-driven steps of an authority's rotation."""
 
 
 def rotate_unlock_key(story: Story) -> None:
@@ -46,7 +49,7 @@ def rotate_store_key(story: Story, key: str) -> None:
 
 
 def rotate_authority(story: Story, role: str, wait: str) -> None:
-    """`ca rotate`. Without the wait, the story goes on during the rotation."""
+    """Run `ca rotate`; if `wait` is "no", the story continues during the rotation."""
     stage, awaited = story.stage, story.model.awaited
     old, certificates = stage.find_authorities(role), stage.read_certificates()
     done = story.run(f"ca rotate {role} --detach --format json")
@@ -65,7 +68,7 @@ def rotate_authority(story: Story, role: str, wait: str) -> None:
 
 
 def rotate_root_authority(story: Story, wait: str) -> None:
-    """`ca rotate root`. During any rotation, it starts nothing."""
+    """Run `ca rotate root`, which starts nothing while another rotation is in progress."""
     stage, roles = story.stage, ("control", "workload")
     old, was_rotating = stage.find_authorities("root"), any(map(stage.find_rotation, roles))
     node_roots, certificates = _read_node_roots(story), stage.read_certificates()
@@ -94,18 +97,18 @@ def _read_node_roots(story: Story) -> dict[str, str]:
 
 
 def _wait_for_rotation(story: Story, role: str) -> bool:
-    """Return True once it has ended, or False once it waits only for the admission of nodes."""
+    """Wait for an authority's rotation; return False if unadmitted nodes block it."""
     stage, awaited = story.stage, story.model.awaited
 
-    def is_as_far_as_it_gets() -> bool:
+    def is_finished_or_blocked() -> bool:
         row = stage.find_rotation(role)
-        waiting = {one["name"] for one in row["waiting"]} if row else set()
+        waiting = {member["name"] for member in row["waiting"]} if row else set()
         for operator in sorted(waiting & OPERATORS):
             stage.run("secret ls", by=operator)  # any command renews their certificate
         return row is None or (bool(waiting) and waiting <= awaited)
 
     wait_until(
-        is_as_far_as_it_gets, f"the {role} authority is replaced", ROTATION_S + story.patience_s
+        is_finished_or_blocked, f"the {role} authority is replaced", ROTATION_S + story.patience_s
     )
     return stage.find_rotation(role) is None
 

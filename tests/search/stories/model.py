@@ -1,4 +1,4 @@
-"""What the operators did, and so what they may expect. Pure.
+"""The model of a cluster: the state that the operators' actions should produce. No I/O.
 
 The model predicts only what the manual promises. What the managers decide by themselves (a
 generated value, the moment of a scheduled rotation) it learns from an observation, in `follow`.
@@ -30,25 +30,28 @@ class Violation:
     """The promise that is broken; failures of one kind count as the same."""
     detail: str
     waits_for_timer: bool = False
-    """A manager's timer may end it, so moving the calendar a little saves waiting."""
+    """Whether a manager's timer may fix the violation, so that moving the clock saves waiting."""
     is_final: bool = False
-    """No wait can make up for it."""
+    """Whether the violation is permanent, so that waiting cannot fix it."""
 
 
 @dataclass
 class Version:
     value: str | None
-    """None for a generated value that no file has shown."""
+    """The version's value, or None if it was generated and no file has shown it yet."""
     valid_until: float = 0.0
-    """Once replaced, it must go on working until then."""
+    """The time until which the version must keep working after it was replaced."""
     ends_at: float = math.inf
-    """It must be out of use from then on, unless a service pins it."""
+    """The time from which the version must be out of use, unless a service pins it."""
     owed: bool = False
-    """A rotation with the hook replaced it, so the managers have to revoke it."""
+    """Whether the managers must revoke the version, because a rotation by hook replaced it."""
     may_wait: bool = False
-    """An operator ended the attempts or stored its value again: reporting it is then enough."""
+    """Whether the revocation may stay pending, as long as `status` reports it.
+
+    That is so after an operator cancelled the attempts or stored the same value again.
+    """
     awaits_task: bool = False
-    """It must go on working until a task has its successor."""
+    """Whether the version must keep working until some task has its successor."""
 
 
 @dataclass
@@ -65,27 +68,30 @@ class Secret:
     replaced: list[int] = field(default_factory=list)
     """The versions that were primary, in that order."""
     next_at: float = math.inf
-    """When the managers last said that the schedule rotates it."""
+    """The time of the next scheduled rotation, as the managers last reported it."""
     seen_due_at: float = math.inf
-    """When that was last seen to be due after a restore, where no check waits for the rotation."""
+    """When the scheduled rotation was last seen to be due after a restore.
+
+    No check waits for the rotation then, so it may have happened at any time since.
+    """
     requests: list[float | None] = field(default_factory=list)
     """The overlap of each requested rotation that may still happen; None: the secret's own."""
     queued: bool = False
-    """A rotation must happen as soon as no overlap runs."""
+    """Whether a rotation must happen as soon as no overlap is running."""
     failing: bool = False
     """A rotation was requested while Redis is stopped."""
     exposed: set[str] = field(default_factory=set)
     """Values that a node had when it was evicted."""
     marked: set[str] = field(default_factory=set)
-    """Those of them that the managers can recognise: they were not destroyed by then."""
+    """The exposed values that managers can recognise, as they were not yet destroyed."""
     revoked: set[str] = field(default_factory=set)
     """Passwords that Redis was seen to refuse."""
     unmanaged: set[str] = field(default_factory=set)
     """Passwords that an operator added or replaced without the hook."""
     unnoticed: set[str] = field(default_factory=set)
-    """Those of them that no `retire` has had a chance to notice."""
+    """The unmanaged passwords added since the last revocation, which managers cannot know yet."""
     kept_off: str | None = None
-    """The node that its confinement excludes."""
+    """The node that the secret's confinement excludes, if any."""
 
     @property
     def value(self) -> str | None:
@@ -94,17 +100,19 @@ class Secret:
     @property
     def before(self) -> int | None:
         """The version that `NAME.previous` may have; a rollback skips the later ones."""
-        return next((one for one in reversed(self.replaced) if one < self.primary), None)
+        return next((number for number in reversed(self.replaced) if number < self.primary), None)
 
     def values_of(self, numbers: set[int]) -> set[str]:
         return {value for number in numbers if (value := self.versions[number].value)}
 
     def known_values(self) -> set[str]:
-        return {one.value for one in self.versions.values() if one.value} | self.unmanaged
+        return {
+            version.value for version in self.versions.values() if version.value
+        } | self.unmanaged
 
     def overlap_may_run(self, now: float) -> bool:
         """Return whether a rotation with the hook may still wait for its overlap to end."""
-        return any(one.owed and now < one.ends_at for one in self.versions.values())
+        return any(version.owed and now < version.ends_at for version in self.versions.values())
 
     def overlap_must_run(self, now: float) -> bool:
         """Return whether the latest rotation certainly waits for its overlap to end."""
@@ -119,13 +127,15 @@ class Secret:
         `overlaps`: one of these applies. The change happened between `earliest` and `latest`.
         """
         left = self.versions[self.primary]
-        lengths = [self.overlap_s if one is None else one for one in overlaps]
+        lengths = [self.overlap_s if overlap is None else overlap for overlap in overlaps]
         is_exposed = left.value in self.exposed
-        left.valid_until = 0.0 if is_exposed else earliest + min(one or 0.0 for one in lengths)
+        left.valid_until = (
+            0.0 if is_exposed else earliest + min(length or 0.0 for length in lengths)
+        )
         left.awaits_task = not is_exposed and 0 not in overlaps
         # Without an overlap, `previous` holds a version until the next rotation.
         unset = math.inf if self.has_previous_file else 0.0
-        left.ends_at = latest + max(unset if one is None else one for one in lengths)
+        left.ends_at = latest + max(unset if length is None else length for length in lengths)
         self.versions[number] = Version(self.versions[number].value)
         self.replaced.append(self.primary)
         self.primary, self.queued, self.failing = number, False, False
@@ -134,7 +144,7 @@ class Secret:
     def set_by_hand(
         self, number: int, value: str, overlap_s: float | None, earliest: float, latest: float
     ) -> None:
-        """Note a typed value or a rollback. The hook is not called: the operator tells Redis."""
+        """Record a manual rotation or a rollback, for which the operator updates Redis."""
         self.versions[number] = Version(value)
         for version in self.versions.values():
             version.may_wait |= version.value == value
@@ -150,7 +160,7 @@ class Secret:
         self.unnoticed.add(password)
 
     def cut_overlaps(self, now: float, *, certainly: bool) -> None:
-        """Note that running overlaps may end now, or `certainly` do."""
+        """Record that the running overlaps may end now, or must end now if `certainly`."""
         for number, version in self.versions.items():
             version.valid_until, version.awaits_task = 0.0, False
             if certainly and number != self.primary:
@@ -159,7 +169,7 @@ class Secret:
 
 @dataclass
 class Service:
-    """Each reference is a secret with its pinned version, or None."""
+    """A service in the model; `references` maps each secret to its pinned version, or None."""
 
     team: str
     nodes: tuple[str, ...]
@@ -167,7 +177,7 @@ class Service:
     previous_references: dict[str, int | None] = field(default_factory=dict)
     with_previous: tuple[str, ...] = ()
     lease_s: float = 0.0
-    """Of its files, if they are wiped without one."""
+    """The lease after which the service's files are wiped, or 0 if they are never wiped."""
 
 
 @dataclass
@@ -175,26 +185,26 @@ class Node:
     drained: bool = False
     evicted: bool = False
     reserved_for: str | None = None
-    """A team."""
+    """The team that the node is reserved for, if any."""
     had: set[tuple[str, int]] = field(default_factory=set)
-    """Each secret and version that was seen in its files."""
+    """Each (secret, version) that was seen in the node's files."""
     missed: set[tuple[str, int]] = field(default_factory=set)
-    """Those that may have been sent while it was away."""
+    """Each (secret, version) that may have been sent while the node was unreachable."""
 
 
 @dataclass(frozen=True)
 class SecretReport:
-    """What the managers say of a secret."""
+    """A secret's state as the managers report it."""
 
     primary: int
     versions: tuple[int, ...]
     destroyed: frozenset[int] = frozenset()
     must_rotate: bool = False
     step: str = ""
-    """Of the latest rotation."""
+    """The current step of the latest rotation."""
     failing: bool = False
     is_busy: bool = False
-    """Whether a rotation or revocation is under way that waits for no overlap."""
+    """Whether a rotation or revocation is in progress, other than waiting for an overlap."""
     next_at: float = math.inf
     deadlines: tuple[float, ...] = ()
     """When overlaps end and when the schedule is due."""
@@ -202,7 +212,7 @@ class SecretReport:
 
 @dataclass(frozen=True)
 class Observation:
-    """The cluster from outside."""
+    """A snapshot of the cluster as seen from outside: files, logins and API responses."""
 
     now: float
     files: Mapping[Place, str]
@@ -214,7 +224,7 @@ class Observation:
     """The evicted nodes whose certificates still open a session."""
     secrets: Mapping[str, SecretReport]
     findings: tuple[str, ...]
-    """Of `strongroom status`."""
+    """The findings that `strongroom status` reports."""
     ready_nodes: int
     placed: tuple[str, ...] = ()
     """The nodes on which the managers say that `PLACED` runs."""
@@ -230,21 +240,21 @@ class Observation:
     interrupted: frozenset[Place] = frozenset()
     """The files that were missing at any moment since the cluster was last at rest."""
     listing_managers: frozenset[str] = frozenset()
-    """The managers without a majority that list secrets."""
+    """The managers that still serve the list of secrets although they have no majority."""
     programs: Mapping[Place, str | None] = field(default_factory=dict)
     """The password with which each restarted program runs."""
     failed_logins: frozenset[tuple[Place, str]] = frozenset()
-    """Of these programs since the cluster was last at rest, each with its password."""
+    """Each program and password that Redis refused since the cluster was last stable."""
 
 
 @dataclass(frozen=True)
 class Turn:
-    """A step of a team's member, and the state before it."""
+    """The state before a team member's step, used to check what that step changed."""
 
     member: str
     files: Mapping[Place, str]
     kept_off: Mapping[str, str | None]
-    """By secret."""
+    """The node that each secret's confinement excluded, by secret."""
     rotating: frozenset[str]
     """The secrets that the managers may rotate meanwhile, by a schedule or an earlier request."""
 
@@ -257,7 +267,7 @@ class Model:
     services: dict[str, Service]
     nodes: dict[str, Node] = field(default_factory=lambda: {name: Node() for name in NODES})
     grants: dict[tuple[str, str], str] = field(default_factory=dict)
-    """The level of a team on the other team's objects."""
+    """The access level that each team has to the other team's objects."""
     removed_members: set[str] = field(default_factory=set)
     unhealthy_services: set[str] = field(default_factory=set)
     redis_runs: bool = True
@@ -266,7 +276,7 @@ class Model:
     is_restored: bool = False
     recovery: Recovery | None = None
     turn: Turn | None = None
-    """Until the cluster is at rest after a member's command."""
+    """The state before a team member's command; None once the cluster is stable again."""
     outages: Outages = field(default_factory=Outages)
 
     @property
@@ -315,8 +325,12 @@ class Model:
 
     def begin_turn(self, member: str, files: Mapping[Place, str]) -> None:
         secrets = self.secrets.values()
-        rotating = frozenset(one.name for one in secrets if one.period_s or one.requests)
-        self.turn = Turn(member, files, {one.name: one.kept_off for one in secrets}, rotating)
+        rotating = frozenset(
+            secret.name for secret in secrets if secret.period_s or secret.requests
+        )
+        self.turn = Turn(
+            member, files, {secret.name: secret.kept_off for secret in secrets}, rotating
+        )
 
     def references(self) -> Iterator[tuple[str, str, Secret, int | None]]:
         """Yield node, service, secret and pinned version of every file that must exist."""
@@ -326,7 +340,7 @@ class Model:
                     yield node, name, self.secrets[secret], pin
 
     def pins(self, secret: Secret, *, previous_too: bool) -> set[int]:
-        """Return the versions that present specs pin, and previous ones."""
+        """Return the versions that services pin; with `previous_too`, also in previous specs."""
         specs = [service.references for service in self.services.values()]
         if previous_too:
             specs += [service.previous_references for service in self.services.values()]
@@ -339,7 +353,7 @@ class Model:
         return {number for name, number in self.nodes[node].had if name == secret.name}
 
     def expose(self, secret: Secret, node: str, seen: Observation) -> None:
-        """Note the eviction of a node, with whatever it had of the secret."""
+        """Mark the values of `secret` that an evicted node had as exposed."""
         if had := self.had(node, secret):
             destroyed = seen.secrets[secret.name].destroyed - {secret.primary}
             secret.exposed |= secret.values_of(had)
@@ -347,9 +361,12 @@ class Model:
             secret.cut_overlaps(self.now, certainly=False)
 
     def follow(self, seen: Observation) -> "Model":
-        """Return a copy that has learned what the managers were free to do."""
+        """Return a copy of the model, updated with the managers' own decisions in `seen`.
+
+        These include generated values, scheduled rotations and the placement of tasks.
+        """
         model = copy.deepcopy(self)
-        if model.recovery and not (model.awaited or model.recovery.kept() or seen.lost):
+        if model.recovery and not (model.awaited or model.recovery.retained() or seen.lost):
             model.recovery = None
         if not {*model.nodes_of(model.services[PLACED])} - model.outages.disturbed:
             model.services[PLACED].nodes = seen.placed
@@ -401,8 +418,8 @@ class Model:
             secret.requests.clear()
 
     def _learn_value(self, secret: Secret, seen: Observation) -> None:
-        """Take a generated value from a file, if it is one that the secret never had."""
-        held = {one.content for one in self.recovery.files.values()} if self.recovery else set()
+        """Learn a generated value from a node's file, if the secret never had that value."""
+        held = {file.content for file in self.recovery.files.values()} if self.recovery else set()
         for node, service, referred, pin in self.references():
             if referred is secret and pin is None and secret.value is None:
                 content = seen.files.get((node, service, secret.name))
@@ -417,7 +434,7 @@ def _follow_revocations(secret: Secret, accepted: frozenset[str]) -> None:
 
 
 def note_refused_passwords(model: Model, seen: Observation) -> None:
-    """Remember what Redis refuses. Only for an observation in which every promise holds."""
+    """Record which passwords Redis refuses; call it only if `seen` has no violations."""
     for secret in model.secrets.values():
         if secret.hook:
             secret.revoked |= secret.known_values() - seen.logins[secret.name]

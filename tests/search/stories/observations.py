@@ -1,4 +1,4 @@
-"""Observations for the tests of the promises."""
+"""Builds fake observations of a cluster, for the tests of the promise checks."""
 
 from dataclasses import replace
 
@@ -14,7 +14,7 @@ from tests.search.stories.stage import initial_model
 
 
 def observation(now=0.0, db=("first-db",), logins=None, report=None, files=None, **changes):
-    """Return a cluster as it is set up, but for the versions `db` of that secret."""
+    """Return an observation of a new cluster in which the secret db has the values `db`."""
     model = initial_model(0.0)
     model.services[PLACED].nodes = ("n1",)
     contents = {
@@ -29,7 +29,7 @@ def observation(now=0.0, db=("first-db",), logins=None, report=None, files=None,
     secrets["db"] = replace(secrets["db"], primary=len(db), versions=numbers, **(report or {}))
     seen = Observation(
         now=now,
-        files={place: one for place, one in (contents | (files or {})).items() if one},
+        files={place: content for place, content in (contents | (files or {})).items() if content},
         logins={"db": frozenset(db if logins is None else logins), "cache": {"first-cache"}},
         visible={"alice": {"db", "api-key"}, "bob": {"cache", "cookie"}},
         admitted=frozenset(),
@@ -45,7 +45,7 @@ def kinds(model, seen):
     return {violation.kind for violation in find_violations(model.follow(seen), seen)}
 
 
-def settled(model, seen):
+def advance_model(model, seen):
     assert kinds(model, seen) == set()
     model = model.follow(seen)
     note_refused_passwords(model, seen)

@@ -1,4 +1,4 @@
-"""The options of `make stories` and `make simulate`, and the product that they select."""
+"""Parses the options of `make stories` and `make simulate`, and copies the product to test."""
 
 import argparse
 import compileall

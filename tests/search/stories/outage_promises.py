@@ -1,4 +1,4 @@
-"""What must hold while managers or nodes fail, and afterwards, beside `promises.py`. Pure."""
+"""The checks that apply during and after outages of managers or nodes. No I/O."""
 
 import re
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ READS_END_S: Final = 11.0
 """A manager without a majority refuses reads after 10 s."""
 FAILOVER_S: Final = 15.0
 NOTICED_S: Final = 60.0
-"""By then, `status` names what has failed."""
+"""The time within which `status` must report a failed manager or node."""
 _TICK_S: Final = 1.0
 _WITHOUT_MAJORITY: Final = frozenset({"cut", "isolated", "stopped", "locked"})
 _ALARMS: Final = "down or locked|nodes down|nothing can be changed|two agents|acknowledge"
@@ -30,8 +30,11 @@ def find_violations(model: Model, seen: Observation) -> Iterator[Violation]:
 
 
 def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Place, Contents]:
-    """A node that is away keeps what it had, but for leased files."""
-    allowed = {at: one for at, one in assigned.items() if at[0] not in model.away}
+    """Return the allowed contents of each file, given that some nodes are unreachable.
+
+    Such a node keeps the files that it had, except that leased files may disappear.
+    """
+    allowed = {at: contents for at, contents in assigned.items() if at[0] not in model.away}
     for fault in model.outages.nodes.values():
         for place, content in fault.files.items():
             allowed[place] = {content}
@@ -66,12 +69,14 @@ def _check_managers(model: Model, seen: Observation) -> Iterator[Violation]:
         if lasted_s > READS_END_S and name in seen.listing_managers:
             yield Violation("stale-read", f"{what}, and lists secrets", is_final=True)
         # An agent that has just left one manager may meet the next fault.
-        newest_s = max(one.since_s for one in model.outages.managers.values())
+        newest_s = max(outage.since_s for outage in model.outages.managers.values())
         for node, manager in seen.sessions.items():
             is_late = seen.monotonic_s - newest_s > FAILOVER_S * len(model.outages.managers)
             if manager == name and is_late and node not in model.outages.disturbed:
                 yield Violation("no-failover", f"{what}, and {node} has no other", is_final=True)
-        if lasted_s > NOTICED_S and not any(f"manager {name} " in one for one in seen.findings):
+        if lasted_s > NOTICED_S and not any(
+            f"manager {name} " in finding for finding in seen.findings
+        ):
             yield Violation("outage-not-reported", f"{what}, and status does not say so")
 
 
@@ -85,7 +90,7 @@ def _check_nodes(model: Model, seen: Observation) -> Iterator[Violation]:
                 yield Violation("lease-outlived", detail, is_final=True)
         if lasted_s <= NOTICED_S or model.nodes[name].evicted:
             continue
-        is_named = any("nodes down" in one and name in one for one in seen.findings)
+        is_named = any("nodes down" in finding and name in finding for finding in seen.findings)
         if name in seen.sessions or not is_named:
             yield Violation("absent-node-ready", f"{what}, and is not reported as down")
         elif name in seen.placed and model.nodes_for_placed() - model.away:
@@ -93,7 +98,7 @@ def _check_nodes(model: Model, seen: Observation) -> Iterator[Violation]:
 
 
 def _check_passwords(model: Model, seen: Observation) -> Iterator[Violation]:
-    """Unless it is urgent, a rotation revokes nothing while no task has the new version."""
+    """Check that a routine rotation revokes nothing until some task has the new version."""
     for secret in model.secrets.values():
         if not (model.away and secret.hook and secret.replaced):
             continue

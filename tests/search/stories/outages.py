@@ -1,4 +1,4 @@
-"""The model's state of the faults that last. Times are monotonic seconds. Pure."""
+"""The model's record of the ongoing outages. Times are monotonic seconds. No I/O."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -11,18 +11,18 @@ class Fault:
     how: str
     since_s: float
     files: Mapping[Place, str] = field(default_factory=dict)
-    """What a node had then."""
+    """The files that the node had when the fault began."""
 
 
 @dataclass
 class Outages:
     managers: dict[str, Fault] = field(default_factory=dict)
-    """Always a minority."""
+    """The managers that have a fault, by name; they are always a minority."""
     nodes: dict[str, Fault] = field(default_factory=dict)
     returning: set[str] = field(default_factory=set)
     """The nodes that could reach no majority since the cluster was last at rest."""
     sent_to: set[str] = field(default_factory=set)
-    """The nodes that were then reported as ready."""
+    """The nodes that were reported as ready when the cluster was last stable."""
     has_slow_disks: bool = False
 
     @property

@@ -18,11 +18,14 @@ from tests.harness.security.planted import ROOT, Replacement
 @dataclass(frozen=True)
 class Bug:
     kind: str
-    """Of the violation that shows it, or "any"."""
+    """The kind of violation that reveals the bug, or "any"."""
     edits: tuple[Replacement, ...]
     first: int = 0
-    """The story at which the search begins, for a bug that only rare steps show. Otherwise the
-    machine's speed would decide whether the search gets that far."""
+    """The number of the story at which the search begins.
+
+    It is set for a bug that only rare steps reveal. Otherwise the machine's speed would decide
+    whether the search gets that far.
+    """
 
 
 BUGS: Final = {

@@ -1,4 +1,4 @@
-"""The stage on real processes: three managers on etcd, or one on SQLite, and three agents."""
+"""Runs stories on real processes: three agents, and three managers on etcd or one on SQLite."""
 
 import contextlib
 import shlex
@@ -44,7 +44,7 @@ class ProcessStage(Stage):
             added = cluster.add_manager()
             self.addresses[added.name] = added.api, added.join
         self.manager, *self.others = cluster.managers
-        """The one that creates, restores or recovers the cluster, and those that join it."""
+        """The manager that creates, restores or recovers the cluster, and those that join it."""
         self.agents: dict[str, AgentProcess] = {}
         self.former_operators: dict[str, Credential] = {}
         """The certificates that operators had when the managers were last lost."""
@@ -66,7 +66,7 @@ class ProcessStage(Stage):
         self._is_alone = False
 
     def restart_manager(self, how: str, key_file: str, name: str) -> None:
-        manager = next(one for one in self.cluster.managers if one.name == name)
+        manager = next(process for process in self.cluster.managers if process.name == name)
         self.note(f"{how} {manager.name}, start and unlock it")
         getattr(manager, how)()
         self.disconnect()
@@ -82,7 +82,9 @@ class ProcessStage(Stage):
         self.wipe(self.cluster.managers)
 
     def wipe(self, managers: list[ManagerProcess]) -> None:
-        self.note(f"kill {', '.join(one.name for one in managers)}, and start each without data")
+        self.note(
+            f"kill {', '.join(manager.name for manager in managers)}, and start each without data"
+        )
         self.disconnect()
         self._is_alone, self._revision = True, ""
         for manager in managers:
@@ -130,7 +132,10 @@ class ProcessStage(Stage):
         return sum(status["sessions_here"] for status in statuses)
 
     def observe(self, model: Model) -> Observation:
-        """An agent that was restarted counts as ready before it has a session."""
+        """Observe the cluster, and count only nodes with a session as ready.
+
+        Managers report a restarted agent as ready before it has reconnected.
+        """
         seen = super().observe(model)
         return replace(seen, ready_nodes=min(seen.ready_nodes, self.count_sessions()))
 
@@ -139,7 +144,7 @@ class ProcessStage(Stage):
 
     def list_ended(self) -> list[str]:
         processes = (*self.cluster.managers, *self.agents.values())
-        return [one.name for one in processes if not one.running]
+        return [process.name for process in processes if not process.running]
 
     def list_healthy(self) -> list[str]:
         return [self.manager.name] if self._is_alone else [*self.addresses]
@@ -196,15 +201,15 @@ class ProcessStage(Stage):
         return Credential(identity.chain_pem, identity.key_pem, identity.bundle.control)
 
     def _trusting(self, credential: Credential) -> Credential:
-        """Whoever has an old certificate does not insist on the manager's old authority."""
+        """Return `credential` with the current authorities, so only the manager can refuse."""
         return replace(credential, control=self.credential("admin").control)
 
 
 @contextlib.contextmanager
 def new_stage(seed: int) -> Iterator[ProcessStage]:
-    """Give a cluster that is set up, with three managers for an odd seed.
+    """Yield a ready cluster, with three managers for an odd seed and one otherwise.
 
-    Every process ends and every mount goes afterwards.
+    All its processes and mounts are removed afterwards.
     """
     set_offset(0)
     with (

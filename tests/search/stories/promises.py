@@ -1,4 +1,7 @@
-"""What must hold once the cluster is at rest: each check yields its violations. Pure."""
+"""Checks the product's guarantees (*promises*) by comparing the model with an observation.
+
+They must hold once the cluster is stable. Each check yields its violations. No I/O.
+"""
 
 import re
 from collections.abc import Iterator
@@ -17,11 +20,11 @@ from tests.search.stories.model import (
 )
 
 OVERDUE_S: Final = 20 * MINUTE
-"""A schedule that is so late must be in `status`."""
+"""How late a scheduled rotation may be before `status` must report it."""
 
 
 def find_violations(model: Model, seen: Observation) -> list[Violation]:
-    """Return every difference between a model that has followed `seen`, and `seen`."""
+    """Return the differences between `seen` and a model that `Model.follow` has updated."""
     found = [*team_promises.check_foreign_files(model, seen)]
     found += [*_check_access(model, seen), *_check_services(model, seen)]
     found += _check_programs(model, seen)
@@ -32,7 +35,7 @@ def find_violations(model: Model, seen: Observation) -> list[Violation]:
             found += _check_needed_passwords(model, secret, seen)
         if secret.hook and not (model.recovery or model.is_out_of_reach(secret)):
             found += _check_old_passwords(model, secret, seen)
-    if model.is_backup_due and not any("a backup is due" in one for one in seen.findings):
+    if model.is_backup_due and not any("a backup is due" in finding for finding in seen.findings):
         found.append(Violation("backup-not-due", "a key has changed, and status asks for none"))
     return [
         *found,
@@ -50,13 +53,16 @@ def names(finding: str, name: str) -> bool:
 
 
 def is_reported(secret: Secret, seen: Observation, subject: str) -> bool:
-    """Return whether `status` has a finding that matches `subject` and leads to the secret.
+    """Return whether `status` has a finding about the secret that matches `subject`.
 
-    It names the secret, or counts failing rotations, among which `secret ls` names it.
+    A finding that only counts failing rotations suffices if `secret ls` shows this secret as
+    failing.
     """
-    if any(names(one, secret.name) and re.search(subject, one) for one in seen.findings):
+    if any(
+        names(finding, secret.name) and re.search(subject, finding) for finding in seen.findings
+    ):
         return True
-    counted = any("rotation" in one and "secret ls" in one for one in seen.findings)
+    counted = any("rotation" in finding and "secret ls" in finding for finding in seen.findings)
     return counted and seen.secrets[secret.name].failing
 
 
@@ -73,7 +79,7 @@ def _check_files(model: Model, seen: Observation) -> Iterator[Violation]:
     for place in sorted(allowed.keys() | seen.files.keys()):
         content, expected = seen.files.get(place), allowed.get(place, {None})
         if content not in expected:
-            wanted = " or ".join(sorted(one or "no file" for one in expected))
+            wanted = " or ".join(sorted(option or "no file" for option in expected))
             kind = recovery_promises.name_wrong_file(model, place)
             yield Violation(kind, f"{'/'.join(place)}: {content or 'no file'}, expected {wanted}")
 
@@ -111,11 +117,11 @@ def _check_needed_passwords(model: Model, secret: Secret, seen: Observation) -> 
 
 
 def _check_programs(model: Model, seen: Observation) -> Iterator[Violation]:
-    """A routine rotation costs no login on a node that is up."""
+    """Check that programs use their current password, and routine rotations fail no login."""
     for (node, service, name), password in sorted(seen.failed_logins):
         secret = model.secrets[name]
-        versions = [one for one in secret.versions.values() if one.value == password]
-        is_routine = versions and all(one.owed and one.awaits_task for one in versions)
+        versions = [version for version in secret.versions.values() if version.value == password]
+        is_routine = versions and all(version.owed and version.awaits_task for version in versions)
         if is_routine and node not in model.outages.disturbed:
             detail = f"Redis refused {service} on {node} before its restart with the new {name}"
             yield Violation("login-failed", detail, is_final=True)
@@ -127,7 +133,10 @@ def _check_programs(model: Model, seen: Observation) -> Iterator[Violation]:
 def _check_revoked_pin(
     model: Model, secret: Secret, number: int, seen: Observation
 ) -> Iterator[Violation]:
-    """Another team's pin does not keep an exposed password valid, but `status` must tell."""
+    """Check that `status` names each service that pins a revoked password.
+
+    This can happen because another team's pin does not keep an exposed password valid.
+    """
     value = secret.versions[number].value
     is_stored_twice = sum(version.value == value for version in secret.versions.values()) > 1
     if is_stored_twice and seen.secrets[secret.name].must_rotate:
@@ -143,20 +152,22 @@ def _check_revoked_pin(
 def _check_old_passwords(model: Model, secret: Secret, seen: Observation) -> Iterator[Violation]:
     pins = model.pins(secret, previous_too=True)
     pinned = {secret.versions[number].value for number in pins}
-    current = [one.value for one in secret.versions.values() if seen.now < one.ends_at]
+    current = [version.value for version in secret.versions.values() if seen.now < version.ends_at]
     unknown = sorted(seen.logins[secret.name] - secret.known_values())
     excused = {*current, *unknown[: current.count(None)]}
     for password in sorted(seen.logins[secret.name] - excused):
-        versions = {n: one for n, one in secret.versions.items() if one.value == password}
+        versions = {
+            n: version for n, version in secret.versions.items() if version.value == password
+        }
         which = f"version {max(versions)}" if versions else password
         what = f"Redis accepts {which} of {secret.name}"
-        owed = [one for one in versions.values() if one.owed]
+        owed = [version for version in versions.values() if version.owed]
         numbers = "|".join(map(str, versions)) or r"\d+"
         subject = f"version ({numbers}) .* must still be revoked|accepts other passwords"
         is_possible = model.redis_runs and password not in pinned
         if password in secret.revoked:
             yield Violation("revoked-password-returns", f"{what} again")
-        elif owed and is_possible and not any(one.may_wait for one in owed):
+        elif owed and is_possible and not any(version.may_wait for version in owed):
             yield Violation("not-revoked", f"{what} after its overlap", waits_for_timer=True)
         elif not owed and (password in secret.unnoticed or password in pinned):
             continue
@@ -196,7 +207,7 @@ def _check_exposure(model: Model, secret: Secret, seen: Observation) -> Iterator
     in_use = {secret.primary, *model.pins(secret, previous_too=False)}
     working = secret.marked & seen.logins[secret.name] if secret.hook else secret.marked
     exposed = sorted(n for n in in_use if secret.versions[n].value in working)
-    if exposed and not (is_marked and any("evicted" in one for one in seen.findings)):
+    if exposed and not (is_marked and any("evicted" in finding for finding in seen.findings)):
         detail = f"an evicted node had the value of version {exposed[0]} of {secret.name}"
         yield Violation("exposure-not-reported", f"{detail}, and status does not say so")
     if is_marked and not secret.exposed:
@@ -206,7 +217,7 @@ def _check_exposure(model: Model, secret: Secret, seen: Observation) -> Iterator
 def _check_access(model: Model, seen: Observation) -> Iterator[Violation]:
     for member in MEMBERS.values():
         secrets = model.secrets.values()
-        expected = {one.name for one in secrets if model.allows(member, "view", one.team)}
+        expected = {secret.name for secret in secrets if model.allows(member, "view", secret.team)}
         if seen.visible[member] != expected:
             detail = f"{member} sees {sorted(seen.visible[member])}, expected {sorted(expected)}"
             yield Violation("wrong-access", detail)
@@ -225,9 +236,9 @@ def _check_services(model: Model, seen: Observation) -> Iterator[Violation]:
         yield Violation("task-moved", f"{PLACED} was on {nodes[0]}, and is on {seen.placed}")
     elif not nodes and not model.awaited and model.nodes_for_placed() - model.away:
         yield Violation("task-not-placed", f"{PLACED} has no node")
-    for one in seen.distrust:
-        yield Violation("certificate-rejected", one)
+    for rejection in seen.distrust:
+        yield Violation("certificate-rejected", rejection)
     for service in sorted(model.unhealthy_services if not model.awaited else ()):
-        if not any(names(one, service) for one in seen.findings):
+        if not any(names(finding, service) for finding in seen.findings):
             detail = f"the health check of {service} fails, and status does not name it"
             yield Violation("failing-service-not-named", detail)

@@ -23,13 +23,13 @@ class Recovery:
     awaited: set[str]
     """The nodes that await admission."""
     distrusting: set[str]
-    """Those of them that a rotation of the control authority separates from the manager."""
+    """The awaited nodes that cannot connect, because the control authority was rotated."""
     passwords: dict[str, frozenset[str]]
     """What Redis accepted at the restore, by account."""
     decided: set[Place] = field(default_factory=set)
     """The files that the operator has replaced or discarded."""
     vanished: set[tuple[str, str, str, int]] = field(default_factory=set)
-    """Node, service, secret and version of the files that a power loss took."""
+    """The (node, service, secret, version) of each file that was lost in a power failure."""
 
     def lose_files(self, node: str) -> None:
         for place in [place for place in self.files if place[0] == node]:
@@ -37,15 +37,15 @@ class Recovery:
             self.vanished.add((*place[:2], held.secret, held.version))
 
     def undecided(self) -> dict[Place, HeldFile]:
-        return {place: one for place, one in self.files.items() if place not in self.decided}
+        return {place: held for place, held in self.files.items() if place not in self.decided}
 
-    def kept(self) -> dict[Place, HeldFile]:
+    def retained(self) -> dict[Place, HeldFile]:
         """Return the files that must stay, because they may be the last copy of a value."""
-        return {place: one for place, one in self.undecided().items() if one.is_lost}
+        return {place: held for place, held in self.undecided().items() if held.is_lost}
 
     def reported(self) -> dict[Place, HeldFile]:
-        """Return the kept files that the manager can know of."""
-        return {at: one for at, one in self.kept().items() if at[0] not in self.distrusting}
+        """Return the retained files of the nodes that can report to the manager."""
+        return {at: held for at, held in self.retained().items() if at[0] not in self.distrusting}
 
 
 @dataclass

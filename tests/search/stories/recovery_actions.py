@@ -1,4 +1,4 @@
-"""Backups, the restore under the running agents, admission, and decisions about lost values."""
+"""The story actions for backups, restores, admission of nodes and decisions on lost values."""
 
 import copy
 import json
@@ -12,13 +12,13 @@ from tests.search.stories.recovery import HeldFile, Keys, Place, Recovery
 from tests.search.stories.story import DENIED, Backup, Story, expect, require
 
 DOWN_AFTER_S: Final = 65
-"""Longer than the managers wait before they move the tasks of a silent node."""
+"""A wait that outlasts the time after which managers move a silent node's tasks."""
 
 
 def create_backup(story: Story, kind: str) -> None:
-    """`backup create`: every valid key opens the backup, and no key that was removed.
+    """Run `backup create`; check that all valid keys open it, and that removed keys do not.
 
-    It is a whole one too if there is none to continue.
+    An increment becomes a full backup if there is no backup to continue.
     """
     model, base = story.model, story.increment_base if kind == "increment" else None
     require(model.redis_runs)
@@ -94,7 +94,11 @@ def recover_quorum(story: Story) -> None:
 
 
 def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
-    """The key that was used or created unlocks; a recovery key stays if it was never removed."""
+    """Return the keys that are valid after a restore.
+
+    The unlock key is the key that the restore used or created. A recovery key stays valid if it was
+    never removed.
+    """
     keys = copy.deepcopy(story.model.keys)
     is_new = used == "recovery"
     keys.unlock = f"unlock-{story.next_number()}.key" if is_new else in_backup.unlock
@@ -129,7 +133,7 @@ def _held_files(story: Story, restored: Model, survivors: set[str]) -> dict[Plac
 
 
 def _forget_ended_overlaps(story: Story, held: dict[Place, HeldFile]) -> None:
-    """The manager may have ended an overlap that was over, between the last look and its loss."""
+    """Remove from `held` the `.previous` files that expired after the last observation."""
     for place in held.keys() - story.stage.read_files().keys():
         version = story.model.secrets[held[place].secret].versions.get(held[place].version)
         if place[2].endswith(PREVIOUS) and version and version.valid_until <= story.model.now:
@@ -151,7 +155,7 @@ def _restore_passwords(story: Story, backup: Backup, model: Model) -> dict[str, 
 
 
 def _admit_rights(story: Story) -> None:
-    """Give back the rights that were not removed since the backup; none has returned by itself."""
+    """Check that the restore gave no right back, then admit the rights that should return."""
     stage = story.stage
     for operator, credential in stage.former_operators.items():
         detail = f"the certificate that {operator} had before the restore is accepted"
@@ -167,7 +171,8 @@ def _admit_teams(story: Story) -> None:
         detail = f"{member} is in team {team} before that is admitted"
         expect(not stage.list_secrets(member), "right-returned", detail)
     rights = {
-        one["id"]: one["command"] for one in stage.call("GET", "/v1/waiting-rights")["rights"]
+        listed["id"]: listed["command"]
+        for listed in stage.call("GET", "/v1/waiting-rights")["rights"]
     }
     wanted = [
         f"team/{team}/member/{member}"
@@ -180,7 +185,10 @@ def _admit_teams(story: Story) -> None:
 
 
 def _evict_again(story: Story, node: str) -> None:
-    """The manual's step for a node that was evicted after the backup; a new one takes its name."""
+    """Evict a node that did not survive the restore, and join a new node under its name.
+
+    The manual prescribes this for a node that was evicted after the backup.
+    """
     story.run(f"node evict {node}")
     story.stage.note(f"{node} joins again with an empty data directory")
     story.stage.join(node)
@@ -216,29 +224,32 @@ def delay_admission(story: Story) -> None:
 
 
 def replace_lost(story: Story, which: str, value: str) -> None:
-    """Store a value that survived on a node again, or a new one."""
+    """Replace a lost version with the value that survived on a node, or with a new value."""
     model, recovery = story.model, story.model.recovery
     place, held = _choose_lost(story, which)
-    one = model.secrets[held.secret]
+    modelled = model.secrets[held.secret]
     typed = f"typed-{story.next_number()}"
     if value == "surviving":
         done = story.stage.run_on_node(place[0], f"export {place[1]} {place[2]} --run-dir {{run}}")
         expect(done.stdout == held.content, "wrong-export", f"{done}, expected {held.content}")
         typed = done.stdout
-    if one.hook and typed not in story.seen.logins[one.name]:
-        story.stage.change_redis_user(one.name, f">{typed}")
-    done = story.run(f"secret rotate {one.name} - --detach --format json", stdin=typed)
-    one.set_by_hand(json.loads(done.stdout)["version"], typed, None, model.now, time.time())
-    if one.next_at <= time.time():  # the schedule may run now, or begin its period again
-        one.requests.append(None)
-        one.next_at = math.inf
+    if modelled.hook and typed not in story.seen.logins[modelled.name]:
+        story.stage.change_redis_user(modelled.name, f">{typed}")
+    done = story.run(f"secret rotate {modelled.name} - --detach --format json", stdin=typed)
+    modelled.set_by_hand(json.loads(done.stdout)["version"], typed, None, model.now, time.time())
+    if modelled.next_at <= time.time():  # the schedule may run now, or begin its period again
+        modelled.requests.append(None)
+        modelled.next_at = math.inf
     for node, service, secret, pin in model.references():
-        if secret is one and pin is None:
-            recovery.decided |= {(node, service, one.name), (node, service, one.name + PREVIOUS)}
+        if secret is modelled and pin is None:
+            recovery.decided |= {
+                (node, service, modelled.name),
+                (node, service, modelled.name + PREVIOUS),
+            }
 
 
 def discard_lost(story: Story, which: str) -> None:
-    """`backup lost --discard`: the nodes take what the store has."""
+    """Run `backup lost --discard`, after which the nodes get the restored store's versions."""
     recovery = story.model.recovery
     require(story.seen.lost)
     secret = None if which == "all" else _choose_lost(story, which)[1].secret

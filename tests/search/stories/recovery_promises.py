@@ -1,4 +1,4 @@
-"""What must hold after a restore, beside `promises.py`. Pure."""
+"""The additional checks that apply after a restore. No I/O."""
 
 from collections.abc import Iterator
 
@@ -13,7 +13,7 @@ def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Plac
     recovery = model.recovery
     if recovery is None:
         return assigned
-    allowed = {at: one for at, one in assigned.items() if at[0] not in recovery.awaited}
+    allowed = {at: options for at, options in assigned.items() if at[0] not in recovery.awaited}
     undecided = {place[:2] for place in recovery.undecided()}
     for place, contents in allowed.items():
         if place[:2] in undecided and place not in recovery.files:
@@ -32,19 +32,21 @@ def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Plac
 
 
 def name_wrong_file(model: Model, place: Place) -> str:
-    """Return the kind of violation that other content in this file is."""
+    """Return the kind of violation to report if this file has unexpected content."""
     if model.recovery and place[0] in model.recovery.awaited:
         return "changed-before-admission"
-    if model.recovery and place in model.recovery.kept():
+    if model.recovery and place in model.recovery.retained():
         return "lost-value-destroyed"
     return "wrong-previous-file" if place[2].endswith(PREVIOUS) else "wrong-file"
 
 
 def check_lost_list(model: Model, seen: Observation) -> Iterator[Violation]:
-    """`backup lost` names each kept file; beyond these, only what the store does not assign."""
+    """Check that `backup lost` lists every retained file, and otherwise only unassigned files."""
     expected, optional = set(), set()
     if recovery := model.recovery:
-        assigned = {(node, service, one.name) for node, service, one, _ in model.references()}
+        assigned = {
+            (node, service, referred.name) for node, service, referred, _ in model.references()
+        }
         reported = recovery.reported()
         optional |= recovery.vanished
         for place, held in recovery.files.items():
@@ -81,12 +83,12 @@ def check_reported_versions(model: Model, seen: Observation) -> Iterator[Violati
 
 
 def check_held_passwords(model: Model, seen: Observation) -> Iterator[Violation]:
-    """Nothing is revoked while a node is awaited, nor a password in a kept file."""
+    """Check that no password is revoked while a node awaits admission or retains it in a file."""
     if (recovery := model.recovery) is None:
         return
-    kept = {held.content for held in recovery.kept().values()}
+    retained = {held.content for held in recovery.retained().values()}
     for account, passwords in recovery.passwords.items():
-        needed = passwords if recovery.awaited else passwords & kept
+        needed = passwords if recovery.awaited else passwords & retained
         if refused := needed - seen.logins[account]:
             detail = f"Redis refuses {min(refused)} of {account} before the operator has decided"
             yield Violation("revoked-before-decision", detail)

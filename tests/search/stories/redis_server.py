@@ -1,4 +1,4 @@
-"""A real Redis with an aclfile, which can be stopped and started, and asked who logs in."""
+"""A real Redis server that stories can stop, start, and query for the passwords it accepts."""
 
 import hashlib
 import os
@@ -14,13 +14,15 @@ UNKNOWN = "unknown password "
 
 
 class RedisServer(Process):
-    """Listens on a socket only. The default user is the database's administrator."""
+    """A Redis process on a unix socket, whose default user is the administrator."""
 
     def __init__(self, base: Path, passwords: Mapping[str, str]) -> None:
-        """`passwords`: the first password of each account."""
+        """Write the ACL file; `passwords` has the first password of each account."""
         base.mkdir()
         self.socket, self._aclfile = base / "socket", base / "users.acl"
-        users = [f"user {name} on #{_digest(one)} ~* +@all" for name, one in passwords.items()]
+        users = [
+            f"user {name} on #{_digest(password)} ~* +@all" for name, password in passwords.items()
+        ]
         users.append(f"user {HOOK_USER} on >{HOOK_PASSWORD} +acl +config +info +client")
         self._aclfile.write_text("\n".join([*users, ""]))
         argv = [
@@ -43,7 +45,7 @@ class RedisServer(Process):
         return self._send(f"AUTH {account} {password}")[0] == "+OK"
 
     def accepted_passwords(self, account: str, known: Iterable[str]) -> frozenset[str]:
-        """Return those of `known` that log in, and a placeholder for each other one that would.
+        """Return the passwords that Redis accepts, with placeholders for any not in `known`.
 
         While the server is stopped, its aclfile says what it will accept.
         """
@@ -53,7 +55,7 @@ class RedisServer(Process):
         digests = {rule[1:] for rule in rules if rule.startswith("#")}
         others = {UNKNOWN + digest[:8] for digest in digests - by_digest.keys()}
         if not self.running:
-            return frozenset({by_digest[one] for one in digests & by_digest.keys()} | others)
+            return frozenset({by_digest[digest] for digest in digests & by_digest.keys()} | others)
         tried = list(by_digest.values())
         responses = self._send(*(f"AUTH {account} {password}" for password in tried))
         logins = zip(tried, responses, strict=False)
@@ -63,7 +65,9 @@ class RedisServer(Process):
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(60)
             connection.connect(str(self.socket))
-            connection.sendall("".join(f"{one}\r\n" for one in (*commands, "QUIT")).encode())
+            connection.sendall(
+                "".join(f"{command}\r\n" for command in (*commands, "QUIT")).encode()
+            )
             with connection.makefile() as responses:
                 return responses.read().split("\n")
 

@@ -21,15 +21,15 @@ from tests.search.stories.story import NotApplicableError, Story, ViolationError
 
 STORIES_PER_SEED: Final = 1_000
 SHORT_PATIENCE_S: Final = 4.0
-"""For a kind of violation that has outlasted the full patience before."""
+"""The shorter timeout for a kind of violation that has already outlasted the full timeout."""
 
 
 @dataclass(frozen=True)
 class Mode:
-    """Real processes, or the simulation."""
+    """The settings that differ between stories on real processes and in the simulation."""
 
     target: str
-    """Of `make`."""
+    """The `make` target that runs this mode."""
     new_stage: Callable[[int], AbstractContextManager[Stage]]
     weights: Mapping[str, int]
     ending: str = ""
@@ -41,11 +41,11 @@ class Mode:
 @dataclass
 class Outcome:
     steps: list[Step] = field(default_factory=list)
-    """Those that were performed."""
+    """The steps that were performed."""
     transcript: list[str] = field(default_factory=list)
     violation: Violation | None = None
     lasted_s: float = 0.0
-    """By the cluster's timers."""
+    """The story's duration on the cluster's monotonic clock, which may be simulated."""
 
     @property
     def kind(self) -> str:
@@ -146,7 +146,7 @@ class Runner:
             )
             began_s = time.monotonic()
             try:
-                story.settle()
+                story.wait_until_stable()
                 if not (is_patient or self._mode.repeats):
                     story.short_patience_s = dict.fromkeys(self._failures, SHORT_PATIENCE_S)
                 for step in steps:
@@ -209,7 +209,7 @@ def _perform(story: Story, step: Step, outcome: Outcome) -> None:
     except NotApplicableError:
         outcome.steps.pop()
         return
-    story.settle()
+    story.wait_until_stable()
 
 
 def _headline(violation: Violation) -> str:

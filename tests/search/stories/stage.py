@@ -1,4 +1,4 @@
-"""What a story is played on: managers, three agents, two teams and Redis, and a shell."""
+"""The *stage* on which a story runs: managers, three agents, two teams, Redis and a shell."""
 
 import abc
 import base64
@@ -80,15 +80,15 @@ def initial_model(now: float) -> Model:
 
 
 class Stage(abc.ABC):
-    """Types commands, keeps their transcript, and observes from outside."""
+    """Runs a story's commands on a cluster, records them, and observes the results."""
 
     pauses_s = (0.0, 0.01, 0.02, 0.03, 0.05, 0.08, 0.12, 0.2, 0.3, 0.5)
-    """Before each observation after a step; the last one is repeated."""
+    """The pauses before successive observations after a step; the last pause repeats."""
 
     def __init__(self, base: Path, shell: CommandLine, redis: RedisServer) -> None:
         self.base, self.redis = base, redis
         self.addresses: dict[str, tuple[str, str]] = {}
-        """Of each manager's API and join listener."""
+        """The API address and the join address of each manager, by name."""
         self.contexts = ContextFiles(read_settings(shell.env))
         self.stolen: dict[str, Credential] = {}
         """The certificate that each node had when it was last evicted."""
@@ -98,7 +98,7 @@ class Stage(abc.ABC):
         self._connections: dict[str, KeptOpen] = {}
         self._credentials: dict[str, Credential] = {}
         self._revision = ""
-        """The newest that a command has seen: no observation is older."""
+        """The newest revision that a command has seen; no observation may be older."""
         self._wakes = self._rests = 0
 
     @abc.abstractmethod
@@ -136,7 +136,7 @@ class Stage(abc.ABC):
 
     @property
     def observed(self) -> str:
-        """The manager that is asked: another one for each step."""
+        """The manager that observations query; it changes with each step."""
         healthy = self.list_healthy()
         return healthy[self._rests % len(healthy)]
 
@@ -152,7 +152,7 @@ class Stage(abc.ABC):
         self.redis.kill()
 
     def set_up(self) -> None:
-        """Fill a new cluster, which has its nodes and the context `admin`."""
+        """Create the teams, secrets and services; the nodes and the admin must exist already."""
         self.redis.start()
         for member in MEMBERS.values():
             self.enrol(member)
@@ -175,7 +175,10 @@ class Stage(abc.ABC):
         return done
 
     def pass_on_revision(self, operator: str) -> None:
-        """Managers promise operators their own writes, but a story builds on everybody's."""
+        """Make an operator's next command see the writes of all operators.
+
+        Managers guarantee only that operators see their own writes.
+        """
         seen = self.contexts.seen(operator)
         if self._revision not in {"", seen.revision}:
             self.contexts.remember(operator, seen._replace(revision=self._revision))
@@ -190,7 +193,7 @@ class Stage(abc.ABC):
         self.transcript.append(line)
 
     def note(self, what: str) -> None:
-        """Add to the transcript what is no command."""
+        """Add a comment to the transcript."""
         self.record(f"# {what}")
 
     def change_redis_user(self, account: str, rule: str) -> None:
@@ -198,7 +201,10 @@ class Stage(abc.ABC):
         self.record(f"redis-cli ACL SETUSER {account} '{rule}'; redis-cli ACL SAVE")
 
     def pass_time(self, seconds: float) -> None:
-        """Move the calendar. Duties sleep on monotonic timers, so a change wakes them."""
+        """Move the wall clock forward, and make a small write to wake the managers' duties.
+
+        The duties sleep on monotonic timers, so they would not notice the new time.
+        """
         self.move_calendar(math.ceil(seconds))
         self.offset_s += math.ceil(seconds)
         self._wakes += 1
@@ -216,7 +222,7 @@ class Stage(abc.ABC):
         return response.body
 
     def observe(self, model: Model) -> Observation:
-        """Look at everything once: first whether the managers are busy, then at the results."""
+        """Return a snapshot of the cluster; rotations' states are read before their results."""
         began_s = time.monotonic()
         rotations = {name: self.call("GET", f"/v1/secrets/{name}/rotation") for name in ACCOUNTS}
         rows = self.call("GET", "/v1/secrets")["secrets"]
@@ -234,13 +240,13 @@ class Stage(abc.ABC):
         lost = self.call("GET", "/v1/lost-versions")["lost"] if model.is_restored else []
         served = {*model.nodes_of(model.services["web"])} - model.awaited - model.away
         certificates = {
-            node: one for node, one in self.read_certificates().items() if node in served
+            node: found for node, found in self.read_certificates().items() if node in served
         }
         missing = [f"web has no certificate on {node}" for node in served - certificates.keys()]
-        names = {one["id"]: one["name"] for one in status["managers"]}
+        names = {manager["id"]: manager["name"] for manager in status["managers"]}
         nodes = self.call("GET", "/v1/nodes")["nodes"]
         sessions = {
-            one["name"]: names.get(one["manager"]) for one in nodes if one["state"] == "ready"
+            node["name"]: names.get(node["manager"]) for node in nodes if node["state"] == "ready"
         }
         ready = status["nodes"]["ready"] - len(sessions.keys() & model.away)
         return Observation(
@@ -250,11 +256,15 @@ class Stage(abc.ABC):
             files=files,
             logins=logins,
             visible={member: self.list_secrets(member) for member in MEMBERS.values()},
-            admitted=frozenset(name for name, one in self.stolen.items() if self.is_admitted(one)),
+            admitted=frozenset(
+                name for name, credential in self.stolen.items() if self.is_admitted(credential)
+            ),
             secrets={row["name"]: _secret_report(row, rotations.get(row["name"])) for row in rows},
             findings=tuple(finding["why"] for finding in status["findings"]),
             ready_nodes=ready,
-            placed=tuple(one["node"] for one in tasks[PLACED] if one["desired_state"] == "running"),
+            placed=tuple(
+                task["node"] for task in tasks[PLACED] if task["desired_state"] == "running"
+            ),
             mounted=dict(_mounted_versions(tasks)),
             lost=frozenset(_lost_files(lost)),
             distrust=(*missing, *find_distrust(certificates)),
@@ -262,7 +272,7 @@ class Stage(abc.ABC):
 
     def read_certificates(self) -> dict[str, CertificateSet]:
         found = {node: look_at_certificate(self.secrets_directory(node) / "web") for node in NODES}
-        return {node: one for node, one in found.items() if one is not None}
+        return {node: files for node, files in found.items() if files is not None}
 
     def read_files(self) -> dict[tuple[str, str, str], str]:
         """Return every file of every service, also on nodes that should have none."""
@@ -306,7 +316,7 @@ class Stage(abc.ABC):
                 "type": "redis", "address": self.redis.socket, "user": HOOK_USER,
                 "password_file": "redis.password", "account": name, "secret": name,
             }  # fmt: skip
-            files[f"{name}.toml"] = "".join(f'{key} = "{one}"\n' for key, one in fields.items())
+            files[f"{name}.toml"] = "".join(f'{key} = "{value}"\n' for key, value in fields.items())
         for name, content in files.items():
             (directory / name).write_text(content)
             (directory / name).chmod(0o700 if name == PROGRAM_HOOK else 0o600)
@@ -328,9 +338,9 @@ def _visible_entries(directory: Path) -> list[Path]:
 def _mounted_versions(tasks: dict[str, list[dict[str, Any]]]) -> Iterator[tuple[Place, int]]:
     for service, rows in tasks.items():
         for task in rows:
-            for one in task["references"] if task["desired_state"] == "running" else ():
-                if one["version_mounted"] is not None:
-                    yield (task["node"], service, one["target"]), one["version_mounted"]
+            for reference in task["references"] if task["desired_state"] == "running" else ():
+                if reference["version_mounted"] is not None:
+                    yield (task["node"], service, reference["target"]), reference["version_mounted"]
 
 
 def _lost_files(rows: list[dict[str, Any]]) -> Iterator[tuple[str, str, str, int]]:
@@ -343,11 +353,13 @@ def _lost_files(rows: list[dict[str, Any]]) -> Iterator[tuple[str, str, str, int
 def _secret_report(row: dict[str, Any], progress: dict[str, Any] | None) -> SecretReport:
     versions, rotation = row["versions"], row["rotation"] or {}
     next_at = _seconds((row["schedule"] or {}).get("next_at"))
-    ends = (_seconds(one["retire_at"]) for one in versions if one["state"] == "active")
+    ends = (_seconds(version["retire_at"]) for version in versions if version["state"] == "active")
     return SecretReport(
-        primary=next(one["number"] for one in versions if one["state"] == "primary"),
-        versions=tuple(one["number"] for one in versions),
-        destroyed=frozenset(one["number"] for one in versions if one["value"] == "destroyed"),
+        primary=next(version["number"] for version in versions if version["state"] == "primary"),
+        versions=tuple(version["number"] for version in versions),
+        destroyed=frozenset(
+            version["number"] for version in versions if version["value"] == "destroyed"
+        ),
         must_rotate=bool(row["must_rotate"]),
         step=rotation.get("step", ""),
         failing=rotation.get("failing", False),
@@ -361,7 +373,7 @@ def _is_busy(progress: dict[str, Any]) -> bool:
     rotation = progress["rotation"] or {"step": "done"}
     if "revocations" not in progress:
         return rotation["step"] not in {"retire", "done", "failed"}
-    states = {one["version"]: one["state"] for one in progress["revocations"]}
+    states = {revocation["version"]: revocation["state"] for revocation in progress["revocations"]}
     if {"due", "failing"} & {*states.values()}:
         return True
     if rotation["step"] == "retire":

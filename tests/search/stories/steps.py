@@ -21,14 +21,17 @@ SIMULATED: Final = {
     "repair_manager": 14, "lose_majority": 2, "toggle_slow_disks": 1, "fail_nodes": 7,
     "repair_nodes": 16, "wait": 5, "interrupt_manager": 5, "fail_site": 2,
 }  # fmt: skip
-"""Weights. Actions that need etcd, the admin socket or child processes are left out."""
+"""The relative frequency of each action in simulated stories.
+
+Actions that need etcd, the admin socket or child processes are left out.
+"""
 _THEMES: Final = (
     {"pin", "toggle_confinement", "toggle_reservation", "roll_back"},
     {"fail_manager", "repair_manager", "interrupt_manager", "fail_site", "repair_nodes"},
     {"change_grant", "toggle_member", "toggle_guest", "prune", "rotate_by_hand"},
     {"fail_nodes", "rotate_generated", "evict", "wait"},
 )
-"""Simulated stories take turns at drawing these actions four times as often."""
+"""Groups of related actions; each simulated story draws one group four times as often."""
 
 
 @dataclass(frozen=True)
@@ -37,7 +40,7 @@ class Step:
     arguments: tuple[tuple[str, str], ...] = ()
 
     def __str__(self) -> str:
-        """Return the text for `--replay`, without arguments that have their first value."""
+        """Return the step as text for `--replay`, without arguments that have their default."""
         choices = ACTIONS[self.action].choices
         given = (f"{name}={value}" for name, value in self.arguments if value != choices[name][0])
         return " ".join([self.action, *given])
@@ -102,7 +105,11 @@ def shrink(
     best, tried = list(steps), {tuple(steps)}
     size = len(best)
     while len(tried) <= tries:
-        untried = (one for one in _reductions(best, size) if one[0] and tuple(one[0]) not in tried)
+        untried = (
+            reduction
+            for reduction in _reductions(best, size)
+            if reduction[0] and tuple(reduction[0]) not in tried
+        )
         candidate, size = next(untried, ([], 0))
         if not candidate:
             break
@@ -113,12 +120,12 @@ def shrink(
 
 
 def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]]:
-    """Yield smaller sequences, the boldest first, each with the size of its missing piece."""
+    """Yield simpler sequences, the largest cuts first, each with the size of its cut."""
     last = len(steps) - 1  # the step that showed the failure stays
     for secret in _secrets(steps):
-        named = [one for one in steps[:last] if ("secret", secret) in one.arguments]
+        named = [step for step in steps[:last] if ("secret", secret) in step.arguments]
         yield [*named, steps[last]], size
-        yield [one for one in steps if dict(one.arguments).get("secret", secret) == secret], size
+        yield [step for step in steps if dict(step.arguments).get("secret", secret) == secret], size
     size = min(size, max(last // 2, 1))
     while size:
         for start in range(0, last, size):

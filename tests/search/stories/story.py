@@ -1,4 +1,8 @@
-"""A story in progress: the cluster, its model, and the wait until the two agree."""
+"""A story in progress: a cluster, its model, and the wait until the two agree.
+
+A *story* is a random sequence of operator actions. After each action, the cluster must reach the
+state that the model expects.
+"""
 
 import pickle
 import time
@@ -12,14 +16,20 @@ from tests.search.stories.promises import find_violations
 from tests.search.stories.stage import Stage
 
 _NEAR_S: Final = 10 * MINUTE
-"""A deadline that is so near is passed at once, so that it does not fall into the next step."""
+"""The clock is moved past any deadline this close, so that it cannot disturb the next step."""
 _TIMER_STEPS_S: Final = (31, 31, 62, 124, 601)
-"""Moves of the calendar past the spread of overdue rotations and the pauses between attempts."""
+"""The clock jumps that skip the random delay of overdue rotations and the retry pauses."""
 _LATE_STEP_EVERY_S: Final = 5
-"""After those moves the first one is repeated at this interval. A schedule may wait for 25 s of
-real time after a manager has taken its duty, and the spread begins only then."""
+"""How often the first jump of `_TIMER_STEPS_S` is repeated once all have been used.
+
+A schedule may wait for 25 s of real time after a manager has acquired its duty, and the random
+delay begins only then.
+"""
 _TAKEOVER_S: Final = 10
-"""Until another manager has the placement duty, which then gives absent nodes a whole minute."""
+"""How long another manager needs to take over the placement duty.
+
+The new holder then waits a full minute for absent nodes.
+"""
 USAGE, DENIED, STILL_WAITING = 2, 3, 4
 
 
@@ -57,7 +67,7 @@ def _draw_timer_steps() -> Iterator[int]:
 
 @dataclass(frozen=True)
 class Backup:
-    """A whole backup with its increments, and the cluster when the last file was written."""
+    """A full backup with its increments, and the cluster's state at the last of them."""
 
     files: tuple[str, ...]
     model: Model
@@ -67,7 +77,7 @@ class Backup:
 
 @dataclass(frozen=True)
 class Wait:
-    """What was compared while the story waited for rest, so that `again.py` can judge it."""
+    """The comparisons made while waiting for a stable cluster, saved for `again.py`."""
 
     after: str
     """The last line of the transcript."""
@@ -80,13 +90,13 @@ class Story:
     stage: Stage
     model: Model
     patience_s: float
-    """How long a command may wait for the nodes, and a difference may last."""
+    """The timeout for commands that wait for nodes, and for the cluster to match the model."""
     is_older_product: bool = False
     """Whether a usage error means a flag that this release lacks."""
     short_patience_s: dict[str, float] = field(default_factory=dict)
-    """How long differences of some kinds may last instead."""
+    """Shorter timeouts that replace `patience_s`, by kind of violation."""
     ignored: Collection[str] = ()
-    """Kinds of violations at rest."""
+    """The kinds of violations that `wait_until_stable` ignores."""
     seen: Observation = field(init=False)
     """The last observation in which every promise held."""
     backups: list[Backup] = field(default_factory=list)
@@ -123,10 +133,10 @@ class Story:
             codes = (*(codes or (0,)), STILL_WAITING)
         return self.run(f"{line} --timeout {self.patience_s:.0f}s", *codes, by=by, stdin=stdin)
 
-    def settle(self, after_s: float = 0.0) -> None:
+    def wait_until_stable(self, after_s: float = 0.0) -> None:
         """Wait until every promise holds. Raises ViolationError if one stays broken.
 
-        `after_s`: the first part of the patience passes without an observation.
+        `after_s` delays the first observation, and counts towards the timeout.
         """
         began, pauses = time.monotonic(), iter(self.stage.pauses_s)
         timer_steps = _draw_timer_steps() if self.stage.may_skip_timers() else iter(())
@@ -141,21 +151,21 @@ class Story:
                 self.model.outages.returning.clear()
                 self.stage.note_rest(self.seen)
                 return
-            if final := [one for one in violations if one.is_final]:
+            if final := [violation for violation in violations if violation.is_final]:
                 raise ViolationError(final[0])
-            if violations and time.monotonic() - began > self._patience_for(violations[0].kind):
+            if violations and time.monotonic() - began > self._timeout_for(violations[0].kind):
                 raise ViolationError(violations[0])
-            waits = violations and all(one.waits_for_timer for one in violations)
+            waits = violations and all(violation.waits_for_timer for violation in violations)
             if waits and pause_s >= self.stage.pauses_s[4] and (seconds := next(timer_steps, 0)):
                 self.stage.pass_time(seconds)
                 pauses = iter(self.stage.pauses_s[2:])
 
-    def _patience_for(self, kind: str) -> float:
+    def _timeout_for(self, kind: str) -> float:
         longer_s = _TAKEOVER_S if kind == "task-not-moved" else 0
         return self.short_patience_s.get(kind, self.patience_s + longer_s)
 
     def _compare(self) -> list[Violation]:
-        """Observe once; if every promise holds, go on from what was seen."""
+        """Observe the cluster and return the violations; without any, update the model."""
         stage = self.stage
         for name in stage.list_ended():
             may_end = name in self.model.nodes and self.model.nodes[name].evicted
@@ -166,7 +176,11 @@ class Story:
             return [Violation("no-response", repr(error))]
         self.waits[-1].comparisons.append(pickle.dumps((self.model, seen)))
         model = self.model.follow(seen)
-        violations = [one for one in find_violations(model, seen) if one.kind not in self.ignored]
+        violations = [
+            violation
+            for violation in find_violations(model, seen)
+            if violation.kind not in self.ignored
+        ]
         if not violations:
             note_refused_passwords(model, seen)
             self.model, self.seen = model, seen

@@ -1,4 +1,4 @@
-"""Reserved nodes, confined secrets, and what a team tries on the nodes of the other."""
+"""The story actions that reserve nodes, confine secrets, and try to use another team's nodes."""
 
 import copy
 import json
@@ -13,7 +13,10 @@ _OWN_NODES: Final = {"blue": "n1", "red": "n3"}
 
 
 def toggle_reservation(story: Story, node: str, team: str) -> None:
-    """Reserve a node for a team's label and for its pool, a label that nobody controls."""
+    """Reserve a node for a team's `team` and `pool` labels, or end the reservation.
+
+    No team controls the `pool` label.
+    """
     require(not story.model.nodes[node].evicted)
     present = story.model.nodes[node].reserved_for
     after = copy.deepcopy(story.model)
@@ -24,22 +27,25 @@ def toggle_reservation(story: Story, node: str, team: str) -> None:
 
 def toggle_confinement(story: Story, secret: str, node: str, by: str) -> None:
     """Keep a secret off a node, or allow it there again; that needs `control` of the secret."""
-    one = story.model.secrets[secret]
-    (other,) = MEMBERS.keys() - {one.team}
-    operator = {"admin": "admin", "owner": MEMBERS[one.team], "other": MEMBERS[other]}[by]
-    node = one.kept_off or node
-    flag = "--confine-rm" if one.kept_off else "--confine"
+    modelled = story.model.secrets[secret]
+    (other,) = MEMBERS.keys() - {modelled.team}
+    operator = {"admin": "admin", "owner": MEMBERS[modelled.team], "other": MEMBERS[other]}[by]
+    node = modelled.kept_off or node
+    flag = "--confine-rm" if modelled.kept_off else "--confine"
     line = f"secret update {secret} {flag} node.name!={node}"
-    if not story.model.allows(operator, "control", one.team):
+    if not story.model.allows(operator, "control", modelled.team):
         story.run(f"{line} --yes", DENIED, by=operator)
         return
     after = copy.deepcopy(story.model)
-    after.secrets[secret].kept_off = None if one.kept_off else node
+    after.secrets[secret].kept_off = None if modelled.kept_off else node
     _restrict(story, line, after, operator)
 
 
 def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
-    """The preview lists exactly the tasks that end, and without `--yes` none does."""
+    """Apply a restriction, and check that its preview lists exactly the tasks that end.
+
+    Without `--yes`, the command must refuse to end any task.
+    """
     model = story.model
     # Generated values are learned from files, so these two always keep a node.
     require(all(after.nodes_of(after.services[name]) for name in ("web", "shop")))
@@ -48,13 +54,13 @@ def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
         for name, service in model.services.items()
         for node in {*model.nodes_of(service)} - {*after.nodes_of(after.services[name])}
     }
-    seen = {one for one in ending if model.allows(operator, "view", model.services[one[0]].team)}
+    seen = {task for task in ending if model.allows(operator, "view", model.services[task[0]].team)}
     # The files of an earlier restriction go at once, but its tasks only when placement can write.
     for pause_s in (0, 30):
         time.sleep(pause_s)
         preview = json.loads(story.run(f"{line} --dry-run --format json", by=operator).stdout)
-        listed = {(one["service"], one["node"]) for one in preview["tasks"]}
-        listed = {one for one in listed if one[0] not in model.unhealthy_services}
+        listed = {(task["service"], task["node"]) for task in preview["tasks"]}
+        listed = {task for task in listed if task[0] not in model.unhealthy_services}
         if model.away or len(listed) + preview["hidden_tasks"] <= len(ending):
             break
     is_exact = (listed, preview["hidden_tasks"]) == (seen, len(ending - seen))
@@ -79,7 +85,7 @@ def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
         story.run(f"service rm {name}", by=member)
         del model.services[name]
         return
-    line = f"service create {name} -l team={team} {_on(story, node)} --secret {secret}"
+    line = f"service create {name} -l team={team} {_placement_flags(story, node)} --secret {secret}"
     if not model.allows(member, "use", model.secrets[secret].team):
         story.run(line, DENIED, 1, by=member)  # 1: "there is no secret you may use"
         return
@@ -96,23 +102,23 @@ def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
 
 
 def borrow_label(story: Story, team: str) -> None:
-    """A member tags a service with the pool that a node of the other team is reserved for.
+    """Let a member try to use the other team's reserved node by setting its `pool` label.
 
-    An admin reserves that team's own node first, if it is not reserved.
-    Whatever the command says, the files decide: see `team_promises`.
+    An admin first reserves that node if necessary. The command may succeed or be denied:
+    `team_promises` checks the resulting files.
     """
     model, member = story.model, MEMBERS[team]
     (other,) = MEMBERS.keys() - {team}
     node = _OWN_NODES[other]
     require(model.nodes[node].reserved_for != team and model.allows(member, "control", team))
-    secret = next(name for name, one in model.secrets.items() if one.team == team)
-    line = f"service create tagged -l team={team} -l pool={other} {_on(story, node)}"
+    secret = next(name for name, owned in model.secrets.items() if owned.team == team)
+    line = f"service create tagged -l team={team} -l pool={other} {_placement_flags(story, node)}"
     if model.nodes[node].reserved_for is None:
         toggle_reservation(story, node, other)
-        story.settle()
+        story.wait_until_stable()
     story.run_and_wait(f"{line} --secret {secret}", 0, DENIED, by=member)
 
 
-def _on(story: Story, node: str) -> str:
+def _placement_flags(story: Story, node: str) -> str:
     require(not story.model.nodes[node].drained and not story.model.nodes[node].evicted)
     return f"--global --constraint node.name=={node}"

@@ -1,4 +1,4 @@
-"""The promise between teams: none changes the files of another, except by a secret that it shares.
+"""Checks that no team changes another team's files, except through a secret that it shares.
 
 It compares the files before and after a member's step, and uses none of the model's predictions. A
 team's files are those of its services, all files on a node that is reserved for it, and its
@@ -42,8 +42,8 @@ def _is_excused(model: Model, place: Place, seen: Observation) -> bool:
     turn, service = model.turn, model.services.get(name)
     if service is None:
         return False
-    shared = [one for one in service.references if _controls(model, one)]
-    changes = ({turn.kept_off[one], model.secrets[one].kept_off} for one in shared)
+    shared = [secret for secret in service.references if _controls(model, secret)]
+    changes = ({turn.kept_off[secret], model.secrets[secret].kept_off} for secret in shared)
     if any(len(change) > 1 and node in change for change in changes):
         return model.nodes[node].reserved_for in {None, service.team}
     if file.endswith(PREVIOUS):  # an overlap ends by itself

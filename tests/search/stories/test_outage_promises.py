@@ -1,9 +1,9 @@
-"""Each promise about faults can fail, and holds for a cluster that keeps it."""
+"""Each check about outages detects its violation, and accepts a correct cluster."""
 
 import pytest
 
 from tests.search.stories.model import Service
-from tests.search.stories.observations import kinds, observation, settled
+from tests.search.stories.observations import advance_model, kinds, observation
 from tests.search.stories.outages import Fault
 from tests.search.stories.stage import initial_model
 
@@ -13,11 +13,11 @@ M1_DOWN, N3_DOWN = ("manager m1 is down or locked",), ("nodes down: 1 (n3)",)
 
 @pytest.fixture
 def model():
-    return settled(initial_model(0.0), observation())
+    return advance_model(initial_model(0.0), observation())
 
 
 def take_away(model, node, seen):
-    files = {place: one for place, one in seen.files.items() if place[0] == node}
+    files = {place: content for place, content in seen.files.items() if place[0] == node}
     model.outages.nodes[node] = Fault("isolated", 0.0, files)
 
 

@@ -8,7 +8,7 @@ from tests.search.stories.model import (
     HOUR,
     Service,
 )
-from tests.search.stories.observations import kinds, observation, settled
+from tests.search.stories.observations import advance_model, kinds, observation
 from tests.search.stories.recovery import Recovery
 from tests.search.stories.stage import initial_model
 
@@ -17,14 +17,14 @@ OWED = "version 1 of secret db must still be revoked: a service pins it"
 
 @pytest.fixture
 def model():
-    return settled(initial_model(0.0), observation())
+    return advance_model(initial_model(0.0), observation())
 
 
 @pytest.fixture
 def rotated(model):
     """A requested rotation has made `second` primary, with an overlap of an hour."""
     model.secrets["db"].requests.append(None)
-    return settled(model, after_rotation())
+    return advance_model(model, after_rotation())
 
 
 def after_rotation(now=0.0, **changes):
@@ -83,7 +83,7 @@ def test_the_old_password_works_during_its_overlap_and_not_after_it(rotated):
 
 
 def test_a_revoked_password_must_not_return(rotated):
-    model = settled(rotated, after_rotation(2 * HOUR, logins=["second"]))
+    model = advance_model(rotated, after_rotation(2 * HOUR, logins=["second"]))
     assert kinds(model, after_rotation(2 * HOUR)) == {"revoked-password-returns"}
 
 

@@ -1,11 +1,11 @@
-"""After a restore the model accepts a cluster that waits for the operator, and no other."""
+"""After a restore, the checks accept only a cluster that waits for the operator's decisions."""
 
 from dataclasses import replace
 
 import pytest
 
 from tests.search.stories.model import HOUR
-from tests.search.stories.observations import kinds, observation, settled
+from tests.search.stories.observations import advance_model, kinds, observation
 from tests.search.stories.recovery import HeldFile, Recovery
 from tests.search.stories.stage import initial_model
 
@@ -16,7 +16,7 @@ LOST = frozenset({(*N1, 2), (*N2, 2)})
 @pytest.fixture
 def model():
     """The nodes have version 2 of db, which the backup lacks; n1 awaits admission."""
-    model = settled(initial_model(0.0), observation())
+    model = advance_model(initial_model(0.0), observation())
     files = {
         place: HeldFile(content, place[2], 1 + (place[2] == "db"), is_lost=place[2] == "db")
         for place, content in waiting().files.items()
@@ -79,4 +79,4 @@ def test_the_last_decision_ends_the_recovery(model):
     done = observation(logins=["first-db", "newer"])
     assert kinds(model, replace(done, files=waiting().files)) == {"wrong-file"}
     assert kinds(model, replace(done, lost=LOST)) == {"false-loss"}
-    assert settled(model, done).recovery is None
+    assert advance_model(model, done).recovery is None

@@ -1,4 +1,4 @@
-"""The promise between teams allows what a team may do, and can fail."""
+"""The check of isolation between teams accepts permitted changes and detects the others."""
 
 import pytest
 
