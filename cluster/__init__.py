@@ -1,1 +1,1 @@
-"""Strongroom's manager side: the sealed store, the identities and what hands secrets out."""
+"""Strongroom's manager side: the encrypted store, identities, and the delivery of secrets."""

@@ -99,7 +99,7 @@ class Config:
 
     @property
     def audit_keep_s(self) -> float | None:
-        """How long audit export files are kept, in seconds."""
+        """How long audit export files are retained, in seconds."""
         return None if self.audit_keep_days is None else self.audit_keep_days * 86_400.0
 
     @property
@@ -124,7 +124,7 @@ class Config:
 
     @property
     def engine_dir(self) -> Path:
-        """The engine's data."""
+        """The directory with the storage engine's data."""
         return self.data_dir / "engine"
 
     @property
@@ -171,7 +171,7 @@ def load(file: Path | None, overrides: Mapping[str, str | None]) -> Config:
         settings |= _read(file)
     for key, value in overrides.items():
         if value is not None:
-            settings[key] = str(_named(key, path, value)) if key in _PATHS else value
+            settings[key] = str(_parse_with_name(key, path, value)) if key in _PATHS else value
     unknown = sorted(settings.keys() - _NAMES)
     if unknown:
         raise InvalidRequest(f"unknown setting {unknown[0]}; see docs/reference/config.md")
@@ -183,7 +183,7 @@ def load(file: Path | None, overrides: Mapping[str, str | None]) -> Config:
         raise InvalidRequest(f"scheduled backups need {' and '.join(missing)} too")
     if {"unlock_command", "unlock_key_file"} <= settings.keys():
         raise InvalidRequest("set unlock_command or unlock_key_file, not both")
-    return Config(**{key: _parsed(key, value) for key, value in settings.items()})  # type: ignore[arg-type]  # _parsed maps by field
+    return Config(**{key: _parse_setting(key, value) for key, value in settings.items()})  # type: ignore[arg-type]  # _parse_setting maps by field
 
 
 def _read(file: Path) -> dict[str, str]:
@@ -197,7 +197,7 @@ def _read(file: Path) -> dict[str, str]:
 
 
 def _text_of(key: str, value: object) -> str:
-    """Return a setting as a flag has it; numbers may stand without quotes."""
+    """Return a TOML value as the text of the equivalent flag. Numeric settings need no quotes."""
     if key not in _NAMES:
         return ""  # `load` refuses the name
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
@@ -206,8 +206,8 @@ def _text_of(key: str, value: object) -> str:
     raise InvalidRequest(f"setting {key} takes a string; put its value into quotes")
 
 
-def _named(key: str, read: Callable[[str], _T], value: str) -> _T:
-    """Return what `read` makes of a value; its error then names the setting."""
+def _parse_with_name(key: str, read: Callable[[str], _T], value: str) -> _T:
+    """Parse a value with `read`, and put the setting's name before any error message."""
     try:
         return read(value)
     except InvalidRequest as error:
@@ -230,7 +230,7 @@ def _host(text: str) -> str:
         return text
 
 
-def _peers(text: str) -> tuple[str, ...]:
+def _parse_peers(text: str) -> tuple[str, ...]:
     """Return the addresses in a list; each may lack its port."""
     peers = tuple(peer.strip() for peer in text.split(","))
     try:
@@ -243,15 +243,15 @@ def _peers(text: str) -> tuple[str, ...]:
     return peers
 
 
-def _hook_timeout(text: str) -> float:
-    """Return seconds; a plain number counts seconds."""
-    found_s = _named("hook_timeout_s", duration_s, text)
+def _parse_hook_timeout(text: str) -> float:
+    """Parse `hook_timeout_s` into seconds; a number without a unit means seconds."""
+    found_s = _parse_with_name("hook_timeout_s", duration_s, text)
     if not 1 <= found_s <= _LONGEST_HOOK_S or not found_s.is_integer():
         raise InvalidRequest(f"hook_timeout_s takes 1 to {_LONGEST_HOOK_S} seconds, a whole number")
     return found_s
 
 
-def _loopback(text: str) -> Address:
+def _parse_loopback(text: str) -> Address:
     """Return a loopback address."""
     address = Address.parse(text, _METRICS_PORT)
     if address.host == "localhost":
@@ -265,7 +265,7 @@ def _loopback(text: str) -> Address:
     return address
 
 
-def _minor_version(text: str) -> str:
+def _parse_minor_version(text: str) -> str:
     """Return the major and minor number of a version, as `3.7` or `3.7.1`."""
     match = re.fullmatch(r"v?([0-9]{1,4})\.([0-9]{1,4})(\.[0-9]{1,4})?", text)
     if match is None:
@@ -273,7 +273,7 @@ def _minor_version(text: str) -> str:
     return f"{int(match[1])}.{int(match[2])}"
 
 
-def _days(text: str) -> int:
+def _parse_days(text: str) -> int:
     """Return a whole number of days, as `90` or `90d`."""
     text = text.removesuffix("d")
     if not (text.isascii() and text.isdigit() and 0 < int(text[:9]) <= _MOST_DAYS):
@@ -281,23 +281,23 @@ def _days(text: str) -> int:
     return int(text)
 
 
-def _backup_every(text: str) -> timedelta:
+def _parse_backup_every(text: str) -> timedelta:
     """Return the time between two backups."""
-    found = timedelta(seconds=_named("backup_every", duration_s, text))
+    found = timedelta(seconds=_parse_with_name("backup_every", duration_s, text))
     shortest, longest = _BACKUP_EVERY
     if not shortest <= found <= longest:
         raise InvalidRequest("backup_every takes 10m to 31d, such as 24h")
     return found
 
 
-def _backup_keep(text: str) -> int:
-    """Return a number of files."""
+def _parse_backup_keep(text: str) -> int:
+    """Parse `backup_keep`, the number of backups to retain."""
     if not (text.isascii() and text.isdigit() and 0 < int(text[:9]) <= _MOST_BACKUPS):
         raise InvalidRequest(f"backup_keep takes 1 to {_MOST_BACKUPS} files, a whole number")
     return int(text)
 
 
-def _command(key: str, text: str) -> tuple[str, ...]:
+def _parse_command(key: str, text: str) -> tuple[str, ...]:
     """Return a program and its arguments, which may be quoted as in a shell."""
     try:
         found = tuple(shlex.split(text))
@@ -313,23 +313,23 @@ def _command(key: str, text: str) -> tuple[str, ...]:
 _READERS: Final[Mapping[str, Callable[[str], object]]] = {
     "name": check_name,
     "advertise": _host,
-    "peers": _peers,
-    "metrics_listen": _loopback,
-    "allow_untested_etcd": _minor_version,
-    "unlock_command": partial(_command, "unlock_command"),
-    "hook_timeout_s": _hook_timeout,
-    "audit_keep_days": _days,
-    "backup_every": _backup_every,
-    "backup_keep": _backup_keep,
-    "backup_command": partial(_command, "backup_command"),
+    "peers": _parse_peers,
+    "metrics_listen": _parse_loopback,
+    "allow_untested_etcd": _parse_minor_version,
+    "unlock_command": partial(_parse_command, "unlock_command"),
+    "hook_timeout_s": _parse_hook_timeout,
+    "audit_keep_days": _parse_days,
+    "backup_every": _parse_backup_every,
+    "backup_keep": _parse_backup_keep,
+    "backup_command": partial(_parse_command, "backup_command"),
 }
 
 
-def _parsed(key: str, value: str) -> object:
+def _parse_setting(key: str, value: str) -> object:
     if key in _PORTS:
         return Address.parse(value, _PORTS[key])
     if key in _PATHS:
-        return _named(key, path, value)
+        return _parse_with_name(key, path, value)
     if key in _READERS:
         return _READERS[key](value)
     if key == "log_format" and value not in {"json", "text"}:

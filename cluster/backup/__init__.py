@@ -1,1 +1,1 @@
-"""Backups of the whole store: their file, what opens them, creating, verifying and restoring."""
+"""Backups of the whole store: the file format, its keys, and creating and verifying backups."""

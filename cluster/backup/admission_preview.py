@@ -21,13 +21,13 @@ from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import View
 
 _ANY_SERVICE: Final = ""
-"""Agents of 0.1.0 and 0.2.0 report versions without their services."""
+"""The service id in reports from agents of 0.1.0 and 0.2.0, which do not name the service."""
 
 
 def list_new_deliveries(
     view: View, get_report: Callable[[str], LostFiles | None]
 ) -> list[NewDelivery]:
-    """Return a row for each node that waits and each service that would bring it something new.
+    """Return the new files that each waiting node would get, as one row per node and service.
 
     `get_report`: returns a node's report by its id, or None if it has not reported.
     """

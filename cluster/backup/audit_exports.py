@@ -31,12 +31,12 @@ class Export(msgspec.Struct, frozen=True):
 
     @property
     def number(self) -> int:
-        """The number of the checkpoint at its end; they count from 1."""
+        """The number of the audit checkpoint that ends this export, counted from 1."""
         return int(self.name.partition("-")[0])
 
 
 def is_export_name(name: str) -> bool:
-    """Return whether a manager gives its exports such names."""
+    """Return whether `name` has the form of an audit export's file name."""
     return re.search(EXPORT_NAME, name) is not None
 
 
@@ -70,7 +70,9 @@ def read_pieces(directory: Path, exports: Iterable[Export]) -> Generator[ExportP
 
 def write_pieces(directory: Path, pieces: Iterable[ExportPiece]) -> None:
     """Write exports durably, replacing files of the same name. Blocking; raises OSError."""
-    for (name, modified_at), of_file in groupby(pieces, lambda one: (one.name, one.modified_at)):
+    for (name, modified_at), of_file in groupby(
+        pieces, lambda piece: (piece.name, piece.modified_at)
+    ):
         directory.mkdir(mode=0o700, exist_ok=True)
         file = NewFile(directory / name)
         try:

@@ -55,7 +55,7 @@ from strongroom.cluster.store.view import View
 log = structlog.get_logger(__name__)
 
 CHUNK_BYTES: Final = 64 * 1024
-"""Sealed without yielding to other tasks."""
+"""How many bytes of a backup are produced before yielding to other tasks."""
 _STORE: Final = Resource("store")
 
 
@@ -65,9 +65,9 @@ class Base:
 
     revision: Revision
     digest: str
-    """The SHA-256 at its end, in hex."""
+    """The SHA-256 at the end of the base backup, in hex."""
     exported: int | None = None
-    """The field of its head; None if the caller does not say."""
+    """The base backup's `Head.exported`; None if the client did not send it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class _Snapshot:
     records: list[Stored[Record]]
     values: list[tuple[bytes, SealedRow]]
     chains: dict[str, int]
-    """The last trimmed link of each audit chain; 0 if none was."""
+    """The number of the last trimmed record of each audit chain; 0 if none was trimmed."""
     checkpoint: AuditCheckpointRecord | None
     trimmed_in: int
     """The revision at which the checkpoint was written."""
@@ -111,7 +111,7 @@ class _Snapshot:
     def find_last_write(self) -> int:
         """Return the revision of the newest record.
 
-        A copy of an engine counts on by itself, so later revisions may not be the cluster's.
+        A copy of an engine creates revisions of its own, so later ones may not be the cluster's.
         """
         return max(stored.mod_revision for stored in self.records)
 
@@ -170,11 +170,11 @@ class Backups:
         action: Action = Action.BACKUP_CREATE,
         base: Base | None = None,
     ) -> AsyncGenerator[bytes, None]:
-        """Return a backup of the present state, in parts as they are read.
+        """Return a backup of the current state, as a stream of chunks.
 
-        `base`: return an increment of this backup. It is audited first, so the backup contains its
-        own entry. Raises PermissionDenied, IntegrityError, Conflict if the store cannot continue
-        `base`, and the store's errors.
+        With `base`, the result is an increment of that backup. The request is audited first, so the
+        backup contains its own entry. Raises PermissionDenied, IntegrityError, Conflict if the
+        store cannot continue `base`, and the store's errors.
         """
         self.requests.check(principal, action, _STORE)
         if base is not None:
@@ -223,7 +223,7 @@ class Backups:
             )
 
     def _has_former_root_key(self, revision: int) -> bool:
-        """Return whether a backup of this revision may have another root key than a new one."""
+        """Return whether the root key may have been replaced since `revision`."""
         cluster = self.requests.store.cluster
         rotation = cluster.root_rotation
         resealing = rotation is not None and rotation.step is RootKeyStep.RESEAL
@@ -232,7 +232,7 @@ class Backups:
     async def _start(
         self, at: float, base: Base | None, *, is_confirmed: bool
     ) -> AsyncGenerator[bytes, None]:
-        """Take the state, and with it the keys that open it; return the file's parts."""
+        """Take a snapshot of the store and its keys, and return the backup file as a stream."""
         store = self.requests.store
         if base is not None:
             # Again, with no wait before the snapshot: the root key may have been replaced since.
@@ -359,7 +359,7 @@ async def _join_parts(
 
 
 class RecoveryKeys:
-    """The cluster's halves of the recovery keys."""
+    """The operations that add, list and remove the cluster's recovery keys."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests

@@ -32,7 +32,7 @@ _DIGEST_BYTES: Final = 8
 
 
 def digest_keys_by_type(store: SealedStore) -> dict[str, str]:
-    """Return a digest of the present keys of each type. The names are stored, and shown."""
+    """Return a digest of the current keys of each type. The dict's keys are stored and printed."""
     cluster, view = store.cluster, store.view
     verifiers = [key.verifier for key in cluster.unlock_keys] or [cluster.unlock_verifier]
     authorities = (stored.record for stored in view.authorities.values())
@@ -42,7 +42,7 @@ def digest_keys_by_type(store: SealedStore) -> dict[str, str]:
         "record key": _digest([str(store.key_epoch)]),
         "unlock keys": _digest(verifier.reveal().hex() for verifier in verifiers),
         "recovery keys": _digest(key.id for key in recovery_keys if not key.waiting),
-        "certificate authorities": _digest(f"{one.id} {one.active}" for one in authorities),
+        "certificate authorities": _digest(f"{ca.id} {ca.active}" for ca in authorities),
     }
 
 
@@ -94,7 +94,7 @@ async def record_backup(store: SealedStore, keys: str, audit: tuple[AuditEntry, 
 
 
 async def record_first_keys(store: SealedStore) -> None:
-    """Record the keys of a new or upgraded store, from which changes count; returns after that."""
+    """Record the key digests of a new or upgraded store once, as the baseline for changes."""
     upgraded = asyncio.Event()
 
     def decide(view: View) -> Write | None:

@@ -51,7 +51,7 @@ TIMEOUT_S: Final = 10.0
 WAIT_S: Final = 20.0
 """How long a backup waits for missing copies."""
 LEFT_BYTES: Final = 64 * MIB
-"""Left free on the store's disk: a full one would stop the cluster."""
+"""The space that copying leaves free on the store's disk; a full disk would stop the cluster."""
 _OK: Final = 200
 _AUDIT: Final = Resource("audit")
 
@@ -62,7 +62,7 @@ class _Listing(msgspec.Struct):
 
 @dataclass(slots=True, kw_only=True)
 class ExportCopies:
-    """The audit exports in this manager's directory, as copies for and from other managers."""
+    """Serves this manager's audit exports to other managers, and fetches those that it lacks."""
 
     requests: Requests
     directory: Path
@@ -70,25 +70,25 @@ class ExportCopies:
     create_context: Callable[[], ssl.SSLContext]
     """Returns a client context with this manager's certificate."""
     keep_s: float | None = None
-    """Files that are so much older than the newest one are not copied: they would expire."""
+    """The retention time of exports, counted back from the newest; older files are not copied."""
     complete_through: int = field(default=0, init=False)
-    """Up to which checkpoint no other manager has an export that this one needs."""
+    """The checkpoint number up to which this manager has fetched all available exports."""
     _damaged: set[tuple[str, Export]] = field(default_factory=set, init=False)
-    """Files of other managers, by address, that are not fetched again."""
+    """The damaged exports of other managers, as (address, export); they are not fetched again."""
     _fetching: asyncio.Task[None] | None = field(default=None, init=False)
 
     async def list_for(self, principal: Principal) -> api.AuditExportList:
         """Return the exports, for another manager. Raises PermissionDenied."""
         return {
             "exports": [
-                {"name": one.name, "size": one.size, "modified_at": one.modified_at}
-                for one in await self._list_for(principal)
+                {"name": export.name, "size": export.size, "modified_at": export.modified_at}
+                for export in await self._list_for(principal)
             ]
         }
 
     async def read_for(self, principal: Principal, name: str) -> AsyncGenerator[bytes, None]:
         """Return an export in parts, for another manager. Raises PermissionDenied, NotFound."""
-        named = [one for one in await self._list_for(principal) if one.name == name]
+        named = [export for export in await self._list_for(principal) if export.name == name]
         if not named:
             raise errors.NotFound("this manager has no such audit export")
         return (piece.content async for piece in stream_pieces(self.directory, named))
@@ -112,8 +112,7 @@ class ExportCopies:
                 self._fetching.cancel()
 
     async def catch_up(self, wait_s: float | None = WAIT_S) -> None:
-        """Fetch the missing exports that other managers send; after `wait_s`, this continues in
-        the background."""
+        """Fetch missing exports from other managers; after `wait_s`, continue in the background."""
         store = self.requests.store
         checkpoint = checkpoint_of(store)
         if store.view.format < FORMAT_3 or checkpoint is None:
@@ -136,7 +135,7 @@ class ExportCopies:
             self.complete_through = through
 
     async def _fetch_from(self, manager: ManagerRecord, through: int) -> bool:
-        """Return whether this manager now has all that it needs of another one's exports."""
+        """Copy the missing exports from one manager, and return whether that succeeded."""
         store = self.requests.store
         try:
             own = await asyncio.to_thread(list_exports, self.directory)
@@ -155,7 +154,10 @@ class ExportCopies:
         return True
 
     def _has_newest(self, own: list[Export]) -> bool:
-        """An interrupted trim leaves a file that has the same number as the checkpoint's."""
+        """Return whether the export that the checkpoint names is among `own`.
+
+        Its number is not enough: an interrupted trim leaves another file with the same number.
+        """
         checkpoint = checkpoint_of(self.requests.store)
         return checkpoint is not None and checkpoint.export in {export.name for export in own}
 
@@ -196,7 +198,7 @@ async def stream_pieces(
 
 @dataclass(frozen=True, slots=True)
 class _Peer:
-    """Another manager. Blocking."""
+    """A blocking client for the audit exports of another manager."""
 
     address: str
     context: ssl.SSLContext
@@ -228,7 +230,9 @@ class _Peer:
                 if file.content.tell() > export.size:
                     raise errors.AuditChainBroken
             file.content.flush()
-            for _link in ExportReader(file.part, root_keys[0], former=root_keys[1:]).links():
+            for _record in ExportReader(
+                file.part, root_keys[0], former=root_keys[1:]
+            ).read_records():
                 pass
             os.utime(file.part, (export.modified_at, export.modified_at))
             file.finish()

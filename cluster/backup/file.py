@@ -9,7 +9,7 @@ Records and audit links are sealed as in the engine (`seal.envelope`).
     2 keys    msgpack: the root key, sealed to each key that opens the backup
     3 keyring as in the store, wrapped under the root key
     4 record  engine key 48 | sealed record, many
-    5 link    engine key 24 | sealed audit link, many, in commit order
+    5 audit   engine key 24 | sealed audit record, many, in commit order
     6 end     sealed number of links, bound to the SHA-256 of all before
     7 list    engine key 48 | generation u64, many in a part; before the records
     5 export  24 zero bytes | msgpack: a piece of an audit export, many; after the links
@@ -43,7 +43,7 @@ MAGIC: Final = b"SRBKUP"
 WHOLE: Final = 1
 INCREMENT: Final = 2
 LISTED_AT_ONCE: Final = 1_000
-"""Records in one part of the list."""
+"""How many records one part of an increment's list names."""
 MAX_PART_BYTES: Final = 2_000_000
 END_KIND: Final = "backup-end"
 EXPORT_NAME: Final = r"\A[0-9]{20}-[a-z2-7]{26}\.links\Z"
@@ -62,22 +62,22 @@ class PartType(IntEnum):
     KEYS = 2
     KEYRING = 3
     RECORD = 4
-    LINK = 5
+    AUDIT_RECORD = 5
     END = 6
     LIST = 7
     EXPORT = -1
-    """Written as LINK."""
+    """A piece of an audit export. In the file it has the type number of AUDIT_RECORD."""
 
 
-_TYPES: Final = {int(one): one for one in PartType}
-_ENTRIES: Final = frozenset({PartType.RECORD, PartType.LINK, PartType.END})
+_TYPES: Final = {int(part_type): part_type for part_type in PartType}
+_ENTRIES: Final = frozenset({PartType.RECORD, PartType.AUDIT_RECORD, PartType.END})
 _FOLLOWING: Final[dict[int, frozenset[int]]] = {
     0: frozenset({PartType.HEAD}),
     PartType.HEAD: frozenset({PartType.KEYS}),
     PartType.KEYS: frozenset({PartType.KEYRING}),
     PartType.KEYRING: _ENTRIES,
     PartType.RECORD: _ENTRIES,
-    PartType.LINK: _ENTRIES - {PartType.RECORD},
+    PartType.AUDIT_RECORD: _ENTRIES - {PartType.RECORD},
 }
 """The types that may follow each type in a whole backup; 0 is the start of the file."""
 _FOLLOWING_IN_INCREMENT: Final = _FOLLOWING | {
@@ -87,15 +87,15 @@ _FOLLOWING_IN_INCREMENT: Final = _FOLLOWING | {
 
 
 class Head(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What anyone who has the file can read."""
+    """The unencrypted header of a backup."""
 
     cluster_id: str
     trust_domain: str
     revision: str
-    """With the incarnation, as clients get it."""
+    """The store's revision at the time of the backup, including the incarnation."""
     at: Time
     records: int
-    """The records in this file, without audit links."""
+    """The number of records in this file, without audit records."""
     release: str
     """The release that wrote the file."""
     base: str = ""
@@ -105,15 +105,15 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     keys: str = ""
     """A digest of the cluster's keys and authorities (`backup.due`)."""
     due: bool = False
-    """Whether the cluster asks for this backup, and wants to know once it is stored."""
+    """Whether a change of keys made this backup due, so the client should report storing it."""
     without_quorum: bool = False
     """Whether the manager could not confirm that its data were the newest."""
     trimmed: int = 0
     """How often the audit was trimmed; each time one manager wrote an export."""
     exported: int = 0
-    """Up to which trim this file and its bases have every export that a manager still had."""
+    """The trim number up to which this file and its bases contain every available audit export."""
     exports: int = 0
-    """The audit exports in this file."""
+    """The number of audit exports in this file."""
     export_bytes: int = 0
 
 
@@ -141,7 +141,7 @@ class Part(NamedTuple):
     type: PartType
     content: bytes
     before: bytes
-    """SHA-256 of all before the end; empty for other parts."""
+    """For the END part, the SHA-256 of all preceding bytes; empty for other parts."""
 
 
 class BackupWriter:
@@ -151,7 +151,7 @@ class BackupWriter:
         self._keyring = keyring
         self._entropy = entropy
         self._digest = hashlib.sha256()
-        self._links = 0
+        self._audit_record_count = 0
 
     def head(
         self,
@@ -170,20 +170,20 @@ class BackupWriter:
 
     def listed(self, records: Iterable[tuple[bytes, int]]) -> bytes:
         """Return a part of an increment's list: engine keys and generations."""
-        return self._part(PartType.LIST, b"".join(_LISTED.pack(*one) for one in records))
+        return self._part(PartType.LIST, b"".join(_LISTED.pack(*pair) for pair in records))
 
     def record(self, key: bytes, sealed: bytes) -> bytes:
-        """Return a sealed record; they all come before the links."""
+        """Return the part for a sealed record. All records must precede the audit records."""
         return self._part(PartType.RECORD, key + sealed)
 
-    def link(self, key: bytes, sealed: bytes) -> bytes:
+    def audit_record(self, key: bytes, sealed: bytes) -> bytes:
         """Return a sealed audit link."""
-        self._links += 1
-        return self._part(PartType.LINK, key + sealed)
+        self._audit_record_count += 1
+        return self._part(PartType.AUDIT_RECORD, key + sealed)
 
     def export(self, piece: ExportPiece) -> bytes:
         """Return a piece of an audit export; they all come after the links."""
-        return self._part(PartType.LINK, _EXPORT_KEY + msgspec.msgpack.encode(piece))
+        return self._part(PartType.AUDIT_RECORD, _EXPORT_KEY + msgspec.msgpack.encode(piece))
 
     def end(self) -> bytes:
         """Return the file's end."""
@@ -191,7 +191,7 @@ class BackupWriter:
             self._keyring,
             kind=END_KIND,
             engine_key=self._digest.digest(),
-            generation=self._links,
+            generation=self._audit_record_count,
             plaintext=b"",
             entropy=self._entropy,
         )
@@ -215,7 +215,7 @@ def read_parts(read: Callable[[int], bytes]) -> Iterator[Part]:
     if not start.startswith(MAGIC):
         raise InvalidRequest("this is not a backup; name a file from `strongroom backup create`")
     if len(start) < len(MAGIC) + 2:
-        raise _cut_off()
+        raise _make_truncation_error()
     file_format = int.from_bytes(start[len(MAGIC) :])
     if file_format not in {WHOLE, INCREMENT}:
         raise InvalidRequest(
@@ -226,19 +226,19 @@ def read_parts(read: Callable[[int], bytes]) -> Iterator[Part]:
     digest = hashlib.sha256(start)
     last = 0
     # A large backup has hundreds of thousands of parts, and looking up members of an enum is slow.
-    types, end, link = _TYPES, int(PartType.END), int(PartType.LINK)
+    types, end, audit_type = _TYPES, int(PartType.END), int(PartType.AUDIT_RECORD)
     while last != end:
         frame = _read(read, _FRAME.size)
         size, number = _FRAME.unpack(frame)
         if size > MAX_PART_BYTES or number not in following[last]:
-            raise _damaged()
+            raise _make_damage_error()
         content = _read(read, size)
         last = number
         before = digest.digest() if number == end else b""
         digest.update(frame + content)
         if number == end and (_read(read, aead.DIGEST_SIZE) != digest.digest() or read(1)):
-            raise _damaged()
-        is_export = number == link and content.startswith(_EXPORT_KEY)
+            raise _make_damage_error()
+        is_export = number == audit_type and content.startswith(_EXPORT_KEY)
         yield Part(PartType.EXPORT if is_export else types[number], content, before)
 
 
@@ -247,7 +247,7 @@ def decode_head(content: bytes) -> Head:
     try:
         return msgspec.json.decode(content, type=Head)
     except UNDECODABLE:
-        raise _damaged() from None
+        raise _make_damage_error() from None
 
 
 def decode_slots(content: bytes) -> tuple[KeySlot, ...]:
@@ -255,7 +255,7 @@ def decode_slots(content: bytes) -> tuple[KeySlot, ...]:
     try:
         return msgspec.msgpack.decode(content, type=tuple[KeySlot, ...])
     except UNDECODABLE:
-        raise _damaged() from None
+        raise _make_damage_error() from None
 
 
 def decode_export_piece(part: Part) -> ExportPiece:
@@ -263,7 +263,7 @@ def decode_export_piece(part: Part) -> ExportPiece:
     try:
         return msgspec.msgpack.decode(part.content[len(_EXPORT_KEY) :], type=ExportPiece)
     except UNDECODABLE:
-        raise _damaged() from None
+        raise _make_damage_error() from None
 
 
 def entry_of(part: Part) -> tuple[bytes, bytes]:
@@ -275,30 +275,30 @@ def entry_of(part: Part) -> tuple[bytes, bytes]:
 def listed_in(part: Part) -> Iterator[tuple[bytes, int]]:
     """Yield engine key and generation of the records in a part of a list. Raises IntegrityError."""
     if len(part.content) % _LISTED.size:
-        raise _damaged()
+        raise _make_damage_error()
     return _LISTED.iter_unpack(part.content)
 
 
-def check_end(keyring: Keyring, end: Part, links: int) -> None:
-    """Raise IntegrityError unless the end was sealed for exactly the parts before it."""
+def check_end(keyring: Keyring, end: Part, audit_record_count: int) -> None:
+    """Raise IntegrityError unless the END part authenticates exactly the parts before it."""
     try:
         opened = open_record(keyring, kind=END_KIND, engine_key=end.before, sealed=end.content)
     except OpenFailed:
-        raise _damaged() from None
-    if opened.generation != links:
-        raise _damaged()
+        raise _make_damage_error() from None
+    if opened.generation != audit_record_count:
+        raise _make_damage_error()
 
 
 def _read(read: Callable[[int], bytes], size: int) -> bytes:
     content = read(size)
     if len(content) != size:
-        raise _cut_off()
+        raise _make_truncation_error()
     return content
 
 
-def _cut_off() -> IntegrityError:
+def _make_truncation_error() -> IntegrityError:
     return IntegrityError("the backup is cut off; use another copy of it, or an earlier backup")
 
 
-def _damaged() -> IntegrityError:
+def _make_damage_error() -> IntegrityError:
     return IntegrityError("the backup was changed; use another copy of it, or an earlier backup")

@@ -34,12 +34,12 @@ _TEXT: Final = KeyText(b"SRRECV-1-", b"strongroom recovery key 1", "a", "recover
 _SLOT_INFO: Final = b"strongroom backup slot 1"
 _PURPOSE: Final = "strongroom backup 1"
 UNLOCK: Final = "unlock-"
-"""Begins the id of an unlock key's slot; that of a recovery key's is the key's id alone."""
+"""The prefix of the slot id for an unlock key. The slot ids of recovery keys have no prefix."""
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryKey:
-    """The offline half of a recovery key."""
+    """A secret recovery key, which its owner stores outside the cluster."""
 
     key: SecretBytes
 
@@ -59,16 +59,16 @@ class RecoveryKey:
 
     @property
     def public_key(self) -> bytes:
-        """The cluster's public key, 32 bytes."""
+        """The public key (32 bytes) for which the cluster encrypts backups."""
         return aead.hpke_keypair(self._private_key).public_key
 
     @property
     def proof_key(self) -> SecretBytes:
-        """The key that the cluster proves itself with, 32 bytes."""
+        """The key (32 bytes) with which the cluster proves that it created a backup."""
         return aead.derive(self.key, b"", b"strongroom recovery proof 1")
 
     def for_cluster(self) -> RecoveryKeyDraft:
-        """Return the cluster's half, as `POST /v1/recovery-keys` takes it."""
+        """Return the public key and the proof key as the body of `POST /v1/recovery-keys`."""
         return RecoveryKeyDraft(public_key=self.public_key, proof_key=self.proof_key.reveal())
 
     def open(self, slot: KeySlot, bound: bytes) -> SecretBytes:
@@ -146,10 +146,10 @@ def open_root_key(key: OpeningKey, slots: Iterable[KeySlot], head: bytes) -> Sec
 
 def opened_by(slots: Iterable[KeySlot]) -> list[str]:
     """Return the names of the keys that open a backup."""
-    return [_described(slot.key_id) for slot in slots]
+    return [_describe_key(slot.key_id) for slot in slots]
 
 
-def _described(key_id: str) -> str:
+def _describe_key(key_id: str) -> str:
     if not key_id:
         return "the cluster's unlock key of that time"
     if key_id.startswith(UNLOCK):

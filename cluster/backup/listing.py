@@ -19,7 +19,7 @@ class ListedBackup:
     path: Path
     size: int
     head: Head | None = None
-    """None if it cannot be read."""
+    """The backup's header, or None if it cannot be read."""
     base: "ListedBackup | None" = None
     """The file in the directory that this increment continues."""
     problem: str = ""

@@ -25,9 +25,10 @@ NAMED: Final = 5
 
 
 def list_old_passwords(view: View, reports: LostReports) -> list[SecretRecord]:
-    """Return the secrets with a hook and a value from before a loss of writes, by name.
+    """Return the secrets with a hook whose value predates the last restore or recovery.
 
-    Those with a reported lost version are left out: they have their own advice.
+    The list is sorted by name. Secrets with a reported lost version are left out, because they get
+    other advice.
     """
     if view.cluster[CLUSTER_ID].record.first_version <= 1:
         return []
@@ -38,7 +39,7 @@ def list_old_passwords(view: View, reports: LostReports) -> list[SecretRecord]:
 
 
 def findings(view: View, principal: Principal, reports: LostReports) -> Iterator[Finding]:
-    """Yield what `status` says of these secrets, to operators who see every secret."""
+    """Yield the `status` finding about possibly revoked passwords, if the caller sees them all."""
     if not in_reach(principal, {}) or restored.may_be_drill(view):
         return
     if not (secrets := list_old_passwords(view, reports)):

@@ -16,9 +16,10 @@ class BackupOutput:
     """A backup that is being written: `write`, then `finish`, and always `close`. Blocking."""
 
     def __init__(self, path: Path, data_dir: Path | None = None, left_bytes: int = 0) -> None:
-        """`left_bytes`: left free if the manager's `data_dir` is on the same disk.
+        """Create the temporary file for a backup at `path`.
 
-        Raises FileExistsError if another one is being written, and OSError.
+        If the manager's `data_dir` is on the same disk, `left_bytes` stay free. Raises
+        FileExistsError if the same backup is already being written, and OSError.
         """
         self.part = path.with_name(path.name + PART)
         self._size = 0
@@ -55,13 +56,13 @@ class BackupOutput:
         raise Conflict(f"{shortage}; free space, or put backups on another disk")
 
     def give_to_owner_of(self, other: Path) -> None:
-        """As root, let the file belong to the owner of another one. Raises OSError."""
+        """If running as root, give the file the owner and group of `other`. Raises OSError."""
         if self._file is not None and os.geteuid() == 0:
             owner = other.stat()
             os.fchown(self._file.content.fileno(), owner.st_uid, owner.st_gid)
 
     def finish(self) -> None:
-        """Give the file its name. Raises as `flush`."""
+        """Flush the file and rename it to its final name. Raises the errors of `flush`."""
         self.flush()
         if self._file is not None:
             self._file.finish()

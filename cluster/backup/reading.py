@@ -125,12 +125,12 @@ def check_file(path: Path) -> int:
     Raises IntegrityError for a file that was cut off or changed, and as `read_cover`.
     """
     with path.open("rb") as file:
-        entries = (PartType.RECORD, PartType.LINK)
+        entries = (PartType.RECORD, PartType.AUDIT_RECORD)
         return sum(part.type in entries for part in read_parts(file.read))
 
 
 def check_files(paths: Sequence[Path]) -> None:
-    """Do as `check_file` for each file; if there are several, the error names the damaged one."""
+    """Run `check_file` on each file; if there are several, the error names the damaged file."""
     for path in paths:
         with _name_file(path, paths):
             check_file(path)
@@ -190,18 +190,18 @@ class OpenBackup:
 
     @property
     def cover(self) -> Cover:
-        """The beginning of the last file, which says as of when the backup is."""
+        """The header and key slots of the newest file, which has the time of the backup."""
         return self.covers[-1]
 
     def check(self) -> int:
-        """Read everything without opening it, and return the number of records and links.
+        """Check the files without decrypting them, and count their records and audit records.
 
         Raises IntegrityError for a file that was cut off or changed.
         """
         counts = [check_file(path) for path in self.paths]
         # The links of all files count, but of the records only those that the last file lists.
-        links = sum(counts) - sum(cover.head.records for cover in self.covers)
-        return links + (self.cover.head.listed or self.cover.head.records)
+        audit_records = sum(counts) - sum(cover.head.records for cover in self.covers)
+        return audit_records + (self.cover.head.listed or self.cover.head.records)
 
     def founding_records(self) -> tuple[ClusterRecord, AuthorityRecord]:
         """Return the cluster, and the authority that signs managers' and operators' certificates.
@@ -283,7 +283,7 @@ class OpenBackup:
         }
         for number in range(len(self.paths)):
             for part in self._read_parts_of(number):
-                if part.type is not PartType.LINK:
+                if part.type is not PartType.AUDIT_RECORD:
                     continue
                 key, _entry_in = entry_of(part)
                 prefix, sequence = key[:PREFIX_SIZE], int.from_bytes(key[PREFIX_SIZE:])
@@ -315,7 +315,7 @@ class OpenBackup:
     def _entry_in(self, part: Part) -> Sealed:
         """Return the record or link in a part."""
         key, sealed = entry_of(part)
-        if part.type is PartType.LINK:
+        if part.type is PartType.AUDIT_RECORD:
             return Sealed(AUDIT_KIND, key, sealed)
         kind = self.kinds.get(key[:PREFIX_SIZE])
         if kind is None:
@@ -326,7 +326,7 @@ class OpenBackup:
         return Sealed(kind, key, sealed)
 
     def _read_parts_of(self, number: int) -> Iterator[Part]:
-        """Yield the parts of one file between its beginning and its end, which is checked."""
+        """Yield the content parts of file `number`, and verify its END part."""
         count: Counter[PartType] = Counter()
         cover = self.covers[number]
         with self.paths[number].open("rb") as file, _name_file(self.paths[number], self.paths):
@@ -335,7 +335,7 @@ class OpenBackup:
                 raise errors.IntegrityError("the backup was replaced while it was read; try again")
             for part in parts:
                 if part.type is PartType.END:
-                    check_end(self.keyring, part, count[PartType.LINK])
+                    check_end(self.keyring, part, count[PartType.AUDIT_RECORD])
                     break
                 count[part.type] += 1
                 yield part
@@ -355,7 +355,7 @@ class Verification:
     def __init__(self, backup: OpenBackup) -> None:
         self.records: Counter[str] = Counter()
         """The number of records of each kind."""
-        self.links = 0
+        self.audit_record_count = 0
         self.checkpoint: audit.AuditCheckpointRecord | None = None
         """Where the audit was trimmed: earlier links are in export files."""
         self.exports: set[str] = set()
@@ -384,18 +384,18 @@ class Verification:
     def _verify(self) -> Iterator[int]:
         for number, sealed in enumerate(self._backup.entries()):
             if sealed.kind == AUDIT_KIND:
-                self._verify_link(sealed)
+                self._verify_audit_record(sealed)
             else:
                 self._verify_record(Kind(sealed.kind), sealed)
             if number % PROGRESS_EVERY == 0:
                 yield number
         self._check_chains()
-        self.links = self._chains.links
+        self.audit_record_count = self._chains.audit_record_count
         for piece in self._backup.export_pieces():
             self.exports.add(piece.name)
 
     def _verify_record(self, kind: Kind, sealed: Sealed) -> None:
-        """Check that a record opens and lies under its own key, and note it for `_check_chains`."""
+        """Check that a record decrypts and has the right key, and note it for `_check_chains`."""
         opened = self._backup.open_entry(sealed)
         record = decode(kind, opened.plaintext)
         if self._keyring.engine_key(kind.value, record.id) != sealed.key:
@@ -418,22 +418,22 @@ class Verification:
             case _:
                 pass
 
-    def _verify_link(self, sealed: Sealed) -> None:
+    def _verify_audit_record(self, sealed: Sealed) -> None:
         """Check that a link follows the one before it in its chain."""
         opened = self._backup.open_entry(sealed)
-        link = decode_audit(opened.plaintext)
-        stream = link.stream
+        record = decode_audit(opened.plaintext)
+        stream = record.stream
         heads = self._chains.heads
         # All records come before the first link, so the checkpoint is known by now.
         if not heads:
             heads.update(self._trimmed_heads())
-        start = ChainHead(link.manager_id, link.boot, link.lane)
-        if self._keyring.stream_key(stream, link.sequence) != sealed.key:
+        start = ChainHead(record.manager_id, record.boot, record.lane)
+        if self._keyring.stream_key(stream, record.sequence) != sealed.key:
             raise errors.AuditChainBroken(
                 "the backup has an audit link under the key of another one"
             )
-        heads[stream] = heads.get(stream, start).after(link)
-        self._chains.take_link(self._keyring, stream, link)
+        heads[stream] = heads.get(stream, start).after(record)
+        self._chains.add_audit_record(self._keyring, stream, record)
 
     def _trimmed_heads(self) -> dict[str, ChainHead]:
         trimmed = () if self.checkpoint is None else self.checkpoint.heads

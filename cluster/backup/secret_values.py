@@ -1,4 +1,4 @@
-"""Reads values of secrets from a backup, to prove that it has them before their originals go."""
+"""Reads secrets' values from a backup, to prove that it has them before originals are deleted."""
 
 from collections.abc import Collection, Sequence
 from pathlib import Path
@@ -19,7 +19,9 @@ def read_verified_values(
     backup = OpenBackup.open(paths[0], key, *paths[1:])
     for _ in Verification(backup).run():
         pass
-    wanted = {value_id(SecretId(one[0]), VersionNumber(one[1])): one for one in versions}
+    wanted = {
+        value_id(SecretId(version[0]), VersionNumber(version[1])): version for version in versions
+    }
     found = {}
     for sealed in backup.entries():
         if sealed.kind == Kind.SECRET_VALUE:

@@ -34,14 +34,14 @@ GIVE_UP_S: Final = 10.0
 STATUS_S: Final = 2.0
 MAINTENANCE_S: Final = 120.0
 CHUNK_ENTRIES: Final = 100
-"""The keys in the first request for a page, when the size of their values is not known yet."""
+"""How many keys the first request for a page asks for, before the values' sizes are known."""
 CHUNK_GROWTH: Final = 10
 CHUNK_BYTES: Final = 4 << 20
 """A page ends early once its values have this size."""
 CHEAP_COUNT: Final = 10_000
-"""Up to so many keys, counting costs little, and a listing is requested up to its end."""
+"""The most keys that etcd counts cheaply; such a listing needs no estimate of its range."""
 _WIDTH: Final = 8
-"""So many bytes of a key, after the prefix, are read as a number to compute distances."""
+"""How many bytes after a key's prefix are read as a number, to compute distances between keys."""
 _SPACE: Final = 1 << 8 * _WIDTH
 _FASTER: Final = 4
 """Factor by which the range grows after a request that found nothing."""
@@ -105,7 +105,7 @@ class EtcdEngine:
         def build_request(lease: int) -> pb.TxnRequest:
             return etcd_calls.build_transaction(request_id, compares, operations, lease)
 
-        reply = await self._calls.settle(request_id, build_request)
+        reply = await self._calls.send_until_reply(request_id, build_request)
         outcome = (
             etcd_calls.outcome_of_transaction(reply) if isinstance(reply, pb.TxnResponse) else reply
         )
@@ -123,7 +123,7 @@ class EtcdEngine:
     ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """See `Engine.cancel`."""
         interface.check_request_id(request_id)
-        reply = await self._calls.settle(
+        reply = await self._calls.send_until_reply(
             request_id, lambda lease: etcd_calls.build_cancellation(request_id, lease)
         )
         return (
@@ -230,7 +230,7 @@ class EtcdEngine:
             raise InvalidRequest("cannot compact at a future revision")
         if revision <= 1:
             return
-        # etcd also drops the removals at the given revision, so one more revision is kept.
+        # etcd also drops the removals at the given revision, so one more revision stays.
         request = pb.CompactionRequest(revision=revision - 1)
         try:
             await self._calls.retry(

@@ -174,7 +174,7 @@ class EtcdCalls:
         self._terms = etcd_channel.TermWatch(channel)
         self.lease = RollingLease(self._terms, clock)
 
-    async def settle(
+    async def send_until_reply(
         self, request_id: bytes, build: Callable[[int], pb.TxnRequest]
     ) -> pb.TxnResponse | interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """Send a transaction again and again, until etcd replies or `give_up_s` has passed.
@@ -192,15 +192,15 @@ class EtcdCalls:
                     if reply is not None:
                         return reply
                     if attempts.found_engine_full:
-                        return await self._settle_when_full(request_id, attempts)
+                        return await self._find_outcome_when_full(request_id, attempts)
                     await self._pause()
         except TimeoutError:
             # Not "failed": an attempt may be in a member's log, and be committed later.
             return interface.OutcomeUnknown(attempts.reason)
         except errors.StorageFull:  # a kind of Unavailable, but a definite refusal
             raise
-        except errors.Unavailable as unanswered:
-            return interface.OutcomeUnknown(unanswered.message)
+        except errors.Unavailable as error:
+            return interface.OutcomeUnknown(error.message)
 
     async def _send_once(
         self, build: Callable[[int], pb.TxnRequest], attempts: "_Attempts"
@@ -230,7 +230,7 @@ class EtcdCalls:
             attempts.note(fate, error.details() or error.code().name)
         return None
 
-    async def _settle_when_full(
+    async def _find_outcome_when_full(
         self, request_id: bytes, attempts: "_Attempts"
     ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """Find the outcome after the error "database space exceeded".
@@ -254,7 +254,7 @@ class EtcdCalls:
         await asyncio.sleep(self._entropy.uniform(*RETRY_S))
 
     async def retry(self, ask: Callable[[], Awaitable[Result]]) -> Result:
-        """Repeat a read until it is answered, for at most `READ_GIVE_UP_S`.
+        """Repeat a read until etcd replies, for at most `READ_GIVE_UP_S`.
 
         When the time is up, raises NoQuorum if the member was reached, and Unavailable if it was
         not. Raises Compacted, StorageFull or InvalidRequest if etcd refuses the read.

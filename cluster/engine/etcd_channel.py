@@ -38,8 +38,11 @@ REQUEST = b"r"
 CAMPAIGN = b"c"
 
 RECEIVE_BYTES = 256 << 20
-"""A failed transaction may return every compared value. A page may hold a hundred values of the
-largest size, or more, since its limit is estimated from earlier, smaller values."""
+"""The size limit of a gRPC message.
+
+A failed transaction may return every compared value. A page may hold a hundred or more values of
+the largest size, since its limit is estimated from earlier, smaller values.
+"""
 
 OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.max_receive_message_length", RECEIVE_BYTES),
@@ -52,8 +55,10 @@ OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.max_reconnect_backoff_ms", 250),
 )
 LATE_S: Final = 0.2
-"""After so long without a reply, polling for the term begins. A busy member replies sooner, and an
-election takes longer."""
+"""How long a request waits for its reply before polling for a new leader begins.
+
+A busy member replies sooner, and an election takes longer.
+"""
 POLL_S: Final = 0.025
 STATUS_S: Final = 0.5
 
@@ -76,7 +81,7 @@ class Fate(enum.Enum):
 
 
 def fate_of(error: grpc.aio.AioRpcError) -> Fate:
-    """Return what an error says; anything not known to be definite is UNKNOWN."""
+    """Return what a gRPC error means for the request's outcome; in doubt, UNKNOWN."""
     text = error.details() or ""
     match error.code():
         case grpc.StatusCode.INVALID_ARGUMENT | grpc.StatusCode.UNIMPLEMENTED:
@@ -134,7 +139,7 @@ class EtcdChannel:
     """One gRPC channel over the member's unix socket."""
 
     def __init__(self, socket_path: Path) -> None:
-        # Kept while the channel lives, because it connects again after etcd restarted.
+        # Open while the channel lives, because it connects again after etcd restarted.
         self._address = ExitStack()
         address = self._address.enter_context(short_address(socket_path))
         self._channel = grpc.aio.insecure_channel(f"unix:{address}", options=OPTIONS)
@@ -206,14 +211,14 @@ class _Outstanding:
 
     call: "grpc.aio.UnaryUnaryCall[Any, Any]"
     term: int
-    """The newest term known when it was sent, or the first one learnt later."""
+    """The Raft term when the request was sent, or the first term that became known later."""
     is_given_up: bool = False
 
 
 class TermWatch:
-    """Sends requests, and gives them up if a new leader is elected while they wait.
+    """Sends requests, and cancels those that still wait when a new leader is elected.
 
-    One task polls the member for all late requests. A request that is answered within `LATE_S`
+    One task polls the member for all late requests. A request that gets its reply within `LATE_S`
     costs only a timer.
     """
 
@@ -222,7 +227,7 @@ class TermWatch:
         self._late: set[_Outstanding] = set()
         self._polling: asyncio.Task[None] | None = None
         self.term = 0
-        """The newest term known to have a leader; 0 before the first answer."""
+        """The newest term known to have a leader; 0 before the first reply."""
 
     async def ask(self, method: Method[Request, Reply], request: Request) -> Reply:
         """Send a request and return the reply. Raises AioRpcError, or NewTerm: send it again."""

@@ -33,7 +33,7 @@ _BRANCH: Final = struct.Struct("=8xQ")
 _LEAF: Final = struct.Struct("=4xIII")
 """An element of a leaf: the distance to its key, the size of the key and of the value behind it."""
 _BUCKET: Final = struct.Struct("=Q8x")
-"""A bucket's root page; 0 if its only leaf follows."""
+"""A bucket's header: its root page, or 0 if its only leaf is stored inline after the header."""
 _BRANCH_PAGE: Final = 1
 _LEAF_PAGE: Final = 2
 _READ_LIMIT: Final = 1 << 20
@@ -50,7 +50,7 @@ class StoredCluster:
 
 
 def load_stored_cluster(data_dir: Path) -> StoredCluster:
-    """Return what a member's data say; nothing if they are missing or damaged. Blocking."""
+    """Read the cluster version and members from a data directory; empty if that fails. Blocking."""
     try:
         with (data_dir / DATABASE).open("rb") as file:
             return read_stored_cluster(file)
@@ -59,7 +59,7 @@ def load_stored_cluster(data_dir: Path) -> StoredCluster:
 
 
 def read_stored_cluster(file: BinaryIO) -> StoredCluster:
-    """Return what a database says. Raises ValueError if it is damaged."""
+    """Read the cluster version and members from etcd's database. Raises ValueError if damaged."""
     try:
         database = _Database(file)
         version = database.read_bucket(b"cluster").get(b"clusterVersion", b"").decode()

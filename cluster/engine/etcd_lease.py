@@ -101,7 +101,7 @@ async def revoke(channel: etcd_channel.EtcdChannel, lease: int) -> None:
 
 
 class EtcdDuty:
-    """A duty that was won: it counts as lost at the latest when its lease may have expired."""
+    """A duty that this process has won. It counts as lost once its lease may have expired."""
 
     def __init__(
         self,
@@ -119,7 +119,7 @@ class EtcdDuty:
         self._lease = lease
         self._ttl_s = ttl_s
         self._until_s = sent_s + ttl_s
-        """Until then the lease certainly lasts."""
+        """The time until which the lease is certain to last."""
         self._ended = asyncio.Event()
         self._keeping = asyncio.create_task(self._keep_lease_alive(), name="etcd-duty")
 
@@ -168,7 +168,7 @@ class EtcdDuty:
             self._ended.set()
 
     async def _renew_lease(self) -> int | None:
-        """Return the lease's new TTL, 0 if it no longer exists, None without an answer."""
+        """Return the lease's new TTL, 0 if it no longer exists, None without a reply."""
         left_s = max(self._until_s - self._clock.boottime_s(), 0.01)
         call = self._channel.stream(etcd_channel.LEASE_KEEP, needs_leader=True)
         try:
@@ -193,7 +193,7 @@ class EtcdCampaigns:
 
     @staticmethod
     def build_listing() -> pb.RangeRequest:
-        """Return the request for all holders."""
+        """Return the request that lists the holders of all duties."""
         return pb.RangeRequest(
             key=etcd_channel.CAMPAIGN, range_end=prefix_end(etcd_channel.CAMPAIGN)
         )

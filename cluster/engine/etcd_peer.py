@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.errors import Unavailable
 
 SCHEME: Final = "https://"
 TIMEOUT_S = 2.0
-ANSWER_LIMIT = 1_000_000
+MAX_RESPONSE_BYTES = 1_000_000
 CLUSTER_HEADER = "X-Etcd-Cluster-ID"
 _OK = 200
 _NO_RESPONSE = "the storage engine does not answer; see the manager's log"
@@ -53,7 +53,7 @@ def fetch_view(peer_address: str, identity_pem: Path, ca_pem: bytes) -> PeerView
 
 
 def fetch_cluster_version(peer_address: str, identity_pem: Path, ca_pem: bytes) -> Minor | None:
-    """Return the cluster version that a member reports, if any; otherwise as `fetch_view`."""
+    """Return the cluster version that a member reports, if any. See `fetch_view` for arguments."""
     content, _ = _fetch(peer_address, "/version", identity_pem, ca_pem)
     match = re.search(rb'"etcdcluster": ?"([0-9.]+)"', content or b"")
     return parse_cluster_version(match[1].decode()) if match else None
@@ -74,14 +74,14 @@ def _fetch(
         with contextlib.closing(connection):
             connection.request("GET", path)
             response = connection.getresponse()
-            content = response.read(ANSWER_LIMIT)
+            content = response.read(MAX_RESPONSE_BYTES)
     except (OSError, http.client.HTTPException, ValueError):
         raise Unavailable(_NO_RESPONSE) from None
     return content if response.status == _OK else None, response.getheader(CLUSTER_HEADER, "")
 
 
 def parse_view(content: bytes, cluster_id: str = "") -> PeerView:
-    """Return the members in a member's answer. Raises ValueError if it is malformed."""
+    """Return the members in a member's response. Raises ValueError if it is malformed."""
     try:
         members = {
             str(member["peerURLs"][0]).removeprefix(SCHEME): member

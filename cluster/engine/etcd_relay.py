@@ -28,7 +28,7 @@ log = structlog.get_logger(__name__)
 
 CONNECT_S: Final = 2.0
 RETRY_S: Final = 0.5
-"""Before a connection to a missing member is closed: etcd asks again at once."""
+"""The delay before closing a connection to a missing member, because etcd reconnects at once."""
 MEMBERS_POLL_S: Final = 1.0
 _MEMBER_DOMAIN: Final = ".member.invalid"
 _READ_BYTES: Final = 65_536
@@ -53,8 +53,11 @@ class PeerRelay:
         addresses: Sequence[str],
         build_server_context: Callable[[str], ssl.SSLContext],
     ) -> None:
-        """`addresses`: host:port of other members now. `build_server_context` takes a host, and
-        must demand a client certificate of the engine CA."""
+        """Create a relay to the other members, which are now at `addresses` (host:port).
+
+        `build_server_context` returns the TLS context for a host. That context must require a
+        client certificate of the engine CA.
+        """
         self._settings = settings
         self._addresses = addresses
         self._build_server_context = build_server_context
@@ -88,7 +91,7 @@ class PeerRelay:
         await asyncio.wait(tasks)
 
     async def _needs_no_relay(self, address: str) -> bool:
-        """Return False if a new address may be the recorded one of another member."""
+        """Return whether etcd may connect directly, as no moved member is recorded at `address`."""
         if address not in self._names:
             return True
         peer = await self._connect(address, self._names[address])
@@ -133,14 +136,14 @@ class PeerRelay:
         context = self._build_server_context(Address.parse(recorded, 0).host)
         own.writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
         await own.writer.start_tls(context, ssl_handshake_timeout=CONNECT_S)
-        other = await self._find(name, recorded)
+        other = await self._connect_to_member(name, recorded)
         if other is None:
             await asyncio.sleep(RETRY_S)
         else:
             with closing(other.writer):
                 await asyncio.gather(_copy(own, other), _copy(other, own))
 
-    async def _find(self, name: str, recorded: str) -> _Peer | None:
+    async def _connect_to_member(self, name: str, recorded: str) -> _Peer | None:
         last = self._found_at.get(name)
         for address in sorted((*self._addresses, recorded), key=lambda at: at != last):
             peer = await self._connect(address, name)

@@ -69,7 +69,7 @@ class Unchanged(msgspec.Struct, frozen=True, gc=False):
 
 
 class StillElected(Unchanged, frozen=True):
-    """Holds while the election for the duty `key` has the winner that it had at `mod_revision`.
+    """A condition that holds while the duty `key` has the same holder as at `mod_revision`.
 
     Made only by `Leadership.guard`. Elections have a separate keyspace: `key` is not a key of the
     store.
@@ -220,7 +220,7 @@ class Engine(Protocol):
     """A key-value store with revisions, transactions and a watch. Keys and values are bytes.
 
     A *linearizable* read includes every write that was acknowledged before it, and needs a majority
-    of the members. Any other read is answered by the local member, which may lag.
+    of the members. Any other read is served by the local member, which may lag.
 
     Reads may raise NoQuorum or Unavailable; `transact` returns such failures as an outcome.
     Definite refusals raise TransactionTooLarge or StorageFull.
@@ -239,7 +239,7 @@ class Engine(Protocol):
         ...
 
     async def cancel(self, request_id: bytes) -> Committed | Cancelled | OutcomeUnknown:
-        """End the uncertainty about a request id: learn that it was applied, or prevent that."""
+        """Make sure that a request id can no longer commit, or learn that it has committed."""
         ...
 
     async def read(self, key: bytes, *, linearizable: bool = True) -> Entry | None:
@@ -373,7 +373,7 @@ class ReplicatedEngine(Engine, Protocol):
 
     @property
     def membership(self) -> EngineMembership:
-        """Its members."""
+        """The interface that lists, adds and removes the engine's members."""
         ...
 
 

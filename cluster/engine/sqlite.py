@@ -42,7 +42,7 @@ class SqliteEngine:
         self._closed = False
         self._duties: set[_Duty] = set()
         self._resigned: dict[bytes, int] = {}
-        """The revision of each duty's record that a full disk has left behind, by name."""
+        """The resigned duties whose rows could not be deleted on a full disk: name -> revision."""
 
     @classmethod
     async def open(cls, path: Path, clock: Clock, *, quota_bytes: int = QUOTA_BYTES) -> Self:
@@ -86,13 +86,13 @@ class SqliteEngine:
         return await asyncio.get_running_loop().run_in_executor(self._read_thread, work)
 
     async def _change(self, work: Callable[[], Result]) -> Result:
-        """Run work that is safe to repeat, so a failed disk raises Unavailable."""
+        """Run a write that is safe to repeat. Raises Unavailable if the disk fails or is locked."""
         try:
             return await self._write(work)
         except Busy:
             raise Unavailable(BUSY) from None
         except Broken as broken:
-            raise Unavailable(self._unknown(broken).reason) from None
+            raise Unavailable(self._report_disk_failure(broken).reason) from None
 
     def _check_open(self) -> None:
         if self._closed:
@@ -126,10 +126,10 @@ class SqliteEngine:
         except Busy:
             raise Unavailable(BUSY) from None
         except Broken as broken:
-            return self._unknown(broken)
+            return self._report_disk_failure(broken)
 
     @staticmethod
-    def _unknown(broken: Broken) -> interface.OutcomeUnknown:
+    def _report_disk_failure(broken: Broken) -> interface.OutcomeUnknown:
         log.error("engine.disk_failed", reason=str(broken))
         return interface.OutcomeUnknown("the disk failed; check it and restart the manager")
 
@@ -144,7 +144,7 @@ class SqliteEngine:
         except Busy:
             raise Unavailable(BUSY) from None
         except Broken as broken:
-            return self._unknown(broken)
+            return self._report_disk_failure(broken)
 
     async def read(self, key: bytes, *, linearizable: bool = True) -> interface.Entry | None:
         """See `Engine.read`; always linearizable, as there is one process."""
@@ -278,7 +278,7 @@ class SqliteEngine:
         await asyncio.to_thread(self._shut_down)
 
     def _shut_down(self) -> None:
-        """Runs in one thread, so it finishes even if the caller of `close` is cancelled."""
+        """Stop the threads and close the file, in one call that cancellation cannot interrupt."""
         self._write_thread.shutdown()
         self._read_thread.shutdown()
         self._file.close()

@@ -5,7 +5,7 @@ reads, each used by one thread at a time. Source: sqlite.org/wal.html, sqlite.or
 sqlite.org/howtocorrupt.html.
 
 After an input/output error nothing more is written (`Broken`): a failed fsync may leave frames in
-the log that a later start replays. Request ids recorded by an earlier opening are kept for a full
+the log that a later start replays. Request ids recorded by an earlier opening remain for a full
 `REQUEST_TTL_S` after this one, because no clock spans both.
 """
 
@@ -64,7 +64,7 @@ def unreadable(error: sqlite3.Error) -> errors.ClusterError:
 
 
 def is_corrupt(error: errors.ClusterError) -> bool:
-    """Return whether `unreadable` made this error of a damaged file, which no restart repairs."""
+    """Return whether an error from `unreadable` means a damaged file, which no restart repairs."""
     return isinstance(error, errors.IntegrityError) and any(
         f"({name}" in error.message for name in ("SQLITE_CORRUPT", "SQLITE_NOTADB")
     )
@@ -101,7 +101,7 @@ def connect(path: Path) -> sqlite3.Connection:
     return db
 
 
-def give_up(db: sqlite3.Connection) -> None:
+def roll_back(db: sqlite3.Connection) -> None:
     """Roll back an open transaction."""
     with contextlib.suppress(sqlite3.Error):
         if db.in_transaction:
@@ -194,7 +194,7 @@ class SqliteFile:
             self._resources = resources.pop_all()
 
     def _begin_opening(self) -> None:
-        """Count this opening and end earlier campaigns, as their holders are gone."""
+        """Check the file, count this opening, and delete the duties of earlier processes."""
         with self._writing(spare=True) as db:
             found = db.execute("SELECT format, revision, compacted, opening FROM state").fetchone()
             if found is None:
@@ -225,7 +225,7 @@ class SqliteFile:
             yield db
             db.execute("COMMIT")
         except sqlite3.Error as error:
-            give_up(db)
+            roll_back(db)
             if error.sqlite_errorcode == sqlite3.SQLITE_FULL:
                 raise errors.StorageFull from None
             if is_busy(error):
@@ -233,7 +233,7 @@ class SqliteFile:
             self._broken = True
             raise Broken(error.sqlite_errorname) from None
         except BaseException:
-            give_up(db)
+            roll_back(db)
             raise
 
     def transact(
@@ -262,8 +262,8 @@ class SqliteFile:
             revision = self.revision + 1
             for operation in operations:
                 apply(db, operation, revision)
-            self._note(db, request_id, revision, now_s)
-            self._advance(db, revision)
+            self._record_request(db, request_id, revision, now_s)
+            self._store_revision(db, revision)
         self.revision = revision
         self._compact_old()
         return interface.Committed(revision)
@@ -273,7 +273,7 @@ class SqliteFile:
         with self._writing(spare=True) as db:
             known = self._outcome_of(db, request_id)
             if known is None:
-                self._note(db, request_id, None, now_s)
+                self._record_request(db, request_id, None, now_s)
         return known or interface.Cancelled()
 
     def _outcome_of(
@@ -284,7 +284,7 @@ class SqliteFile:
             return None
         return interface.Cancelled() if found[0] is None else interface.Committed(int(found[0]))
 
-    def _note(
+    def _record_request(
         self, db: sqlite3.Connection, request_id: bytes, revision: int | None, now_s: float
     ) -> None:
         row = (request_id, revision, self._opening, now_s)
@@ -301,7 +301,7 @@ class SqliteFile:
         )
 
     @staticmethod
-    def _advance(db: sqlite3.Connection, revision: int) -> None:
+    def _store_revision(db: sqlite3.Connection, revision: int) -> None:
         db.execute("UPDATE state SET revision = ?", (revision,))
 
     def retire(self, text: str) -> None:
@@ -323,7 +323,7 @@ class SqliteFile:
                 return None
             revision: int = self.revision + 1
             db.execute("INSERT INTO duty VALUES (?, ?, ?)", (name, holder, revision))
-            self._advance(db, revision)
+            self._store_revision(db, revision)
         self.revision = revision
         return revision
 
@@ -351,7 +351,7 @@ class SqliteFile:
         self.compacted = revision
 
     def _compact_old(self) -> None:
-        """Compact once there are twice `RETAINED_REVISIONS`; the next write reports a failure."""
+        """Compact if the history has twice `RETAINED_REVISIONS`; leave errors to the next write."""
         if self.revision - self.compacted >= 2 * RETAINED_REVISIONS:
             with contextlib.suppress(errors.StorageFull, Busy, Broken):
                 self.compact(self.revision - RETAINED_REVISIONS)
@@ -453,7 +453,7 @@ class SqliteFile:
         except sqlite3.Error as error:
             raise unreadable(error) from None
         finally:
-            give_up(db)
+            roll_back(db)
 
     def size_bytes(self) -> int:
         """Return the size of the pages in use."""
@@ -468,7 +468,7 @@ class SqliteFile:
 
 
 def tombstone_of(path: Path) -> str | None:
-    """Return the text of `retire`; None if there is no store, or it was not moved.
+    """Return the note that `retire` left in a migrated store, or None if there is none.
 
     Raises Unavailable while another program has locked it, IntegrityError if it is damaged.
     """

@@ -1,6 +1,7 @@
-"""The duties, which one manager at a time performs: placement, rotations of secrets, authorities
-and the root key, trimming the audit, checking people against a directory, and marking nodes down
-whose manager has died.
+"""Runs the *duties*: background work that only one manager at a time may do.
+
+The duties are placement, rotating secrets, authorities and the root key, trimming the audit,
+checking people against a directory, and marking the nodes of a dead manager as down.
 
 The holder won a campaign in the engine, and each of its writes compares the campaign's key. A
 holder that was replaced while it was paused or disconnected therefore cannot write. Each manager
@@ -38,7 +39,7 @@ from strongroom.cluster.store.sealed_store import SealedStore
 log = structlog.get_logger(__name__)
 
 Duty = Callable[[DutyHolder], Awaitable[None]]
-"""Runs until it is cancelled."""
+"""A function that performs one duty until it is cancelled."""
 
 
 DUTY: Final = "placement"
@@ -66,12 +67,17 @@ class Duties:
     hooks: HookDirectory = field(default_factory=HookDirectory)
     entropy: Entropy = field(default_factory=Entropy)
     root_key_shares: RootKeyShares | None = None
-    """None where the root key cannot be replaced."""
+    """Distributes a new root key among the managers; None if the root key cannot be replaced."""
     is_able: Callable[[], bool] = lambda: True
-    """Whether this manager can write, and is not damaged beside an intact one; if not,
-    it leaves the duties to others."""
+    """Returns whether this manager should perform the duties.
+
+    It should not if it cannot write, or if it has damaged records and another manager has none.
+    """
     feature_duties: Mapping[str, Duty] = field(default_factory=dict)
-    """By the name of their task. Without one named "directory", its people lose access."""
+    """The duties that features add, by task name.
+
+    If none is named "directory", people who signed on through LDAP lose their access.
+    """
     has_right_clock: Callable[[], bool] = lambda: True
     _alive: frozenset[ManagerId] = frozenset()
     _orphaned_since: dict[NodeId, float] = field(default_factory=dict)
@@ -98,7 +104,7 @@ class Duties:
         """Take the duties when they are free and perform them until they are lost, repeatedly."""
         while True:
             try:
-                await self._until(able=True)
+                await self._wait_until(able=True)
                 leadership = await self.engine.campaign(DUTY, self.manager_id, DUTY_TTL_S)
                 await self._hold(leadership)
             except ClusterError as error:
@@ -117,7 +123,7 @@ class Duties:
     async def _perform(self, leadership: interface.Leadership) -> None:
         """Perform the duties until they are lost; raises the first error of any of them."""
         self._orphaned_since.clear()
-        self._alive = await self._managers_alive()
+        self._alive = await self._fetch_live_managers()
         guard = leadership.guard
         holder = DutyHolder(
             self.store,
@@ -135,8 +141,8 @@ class Duties:
             *(self._start(name, partial(duty, holder)) for name, duty in further.items()),
             self._start("orphans", lambda: self._watch_orphans(guard)),
             asyncio.create_task(leadership.lost(), name="duty"),
-            asyncio.create_task(self._until(able=False), name="able"),
-            *self._audit_tasks(holder, guard),
+            asyncio.create_task(self._wait_until(able=False), name="able"),
+            *self._start_audit_tasks(holder, guard),
         )
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -147,7 +153,7 @@ class Duties:
         for task in done:
             task.result()
 
-    def _audit_tasks(
+    def _start_audit_tasks(
         self, holder: DutyHolder, guard: interface.Compare
     ) -> tuple[asyncio.Task[None], ...]:
         if self.trim is None:
@@ -160,10 +166,10 @@ class Duties:
         return audit, self._start("root-key", root_key.run)
 
     def _start(self, name: str, run: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
-        """Start a duty; a damaged record suspends it, and not the others."""
+        """Start a duty as a task. A damaged record suspends only the duty that needs it."""
         return asyncio.create_task(self.store.view.suspensions.repeat_if_damaged(run), name=name)
 
-    async def _until(self, *, able: bool) -> None:
+    async def _wait_until(self, *, able: bool) -> None:
         """Wait until this manager can perform the duties (`able`), or until it cannot."""
         while (self.is_able() and self.has_right_clock()) is not able:  # noqa: ASYNC110  # changes with time, without an event
             await asyncio.sleep(ABLE_POLL_S)
@@ -183,7 +189,7 @@ class Duties:
 
     async def _look_for_orphans(self, guard: interface.Compare) -> None:
         """Mark nodes down whose manager died and that have not connected to another one."""
-        self._alive = await self._managers_alive()
+        self._alive = await self._fetch_live_managers()
         now = self.clock.monotonic_s()
         orphans = {
             NodeId(stored.record.id): stored.record
@@ -198,7 +204,7 @@ class Duties:
             if now - since >= ORPHAN_AFTER_S:
                 await mark_down(self.store, status, self.clock, (guard,))
 
-    async def _managers_alive(self) -> frozenset[ManagerId]:
+    async def _fetch_live_managers(self) -> frozenset[ManagerId]:
         """Return the live managers, always including this one: it may not have won its liveness
         campaign yet."""
         return upgrade.live_managers(await self.engine.holders()) | {self.manager_id}

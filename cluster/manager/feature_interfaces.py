@@ -1,4 +1,4 @@
-"""What a feature can add to a manager, and what it gets for that. `features.py` lists them."""
+"""The interfaces through which a feature extends a manager. `features.py` lists the features."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -33,14 +33,14 @@ class ManagerParts:
     cases: UseCases
     status: StatusSource
     local_edge: Edge
-    """For routes on the admin socket, in place of `cases.edge`."""
+    """The `Edge` that routes on the admin socket use instead of `cases.edge`."""
     audit_exports: Path
     get_certificate: Callable[[], ManagerCertificate]
-    """Raises Locked until the manager has its certificate."""
+    """Returns the manager's certificate, or raises Locked until it has one."""
     _created: dict[object, object] = field(default_factory=dict)
 
     def create_once(self, create: Callable[[Self], T]) -> T:
-        """Return the result of `create`, the same one for all callers on this manager."""
+        """Call `create` once for this manager, and return the cached result afterwards."""
         if create not in self._created:
             self._created[create] = create(self)
         return cast("T", self._created[create])
@@ -63,7 +63,7 @@ class FeatureRoutes:
     paths: str
     """A regular expression that matches the start of each path."""
     join_paths: str = ""
-    """The same for port 7444; empty if there are none."""
+    """Like `paths`, for the join listener (port 7444); empty if the feature has no routes there."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,12 +74,12 @@ class MonitoredParts:
     engine: Engine
     writability: Writability
     certificate_end_s: Callable[[], float]
-    audit_links: Callable[[], int]
+    count_audit_records: Callable[[], int]
 
 
 @dataclass
 class Monitor:
-    """Measures a manager from its start. This class measures nothing; a feature extends it."""
+    """The base class for collecting a manager's metrics. It collects none; a feature extends it."""
 
     clock: Clock
     get_state: Callable[[], State]
@@ -87,7 +87,7 @@ class Monitor:
     counters: RequestCounters = field(default_factory=RequestCounters)
 
     def measure(self, engine: Engine) -> Engine:
-        """Return the engine that the store should use in place of this one."""
+        """Return `engine`, which a subclass may wrap to measure its calls."""
         return engine
 
     def follow(self, parts: MonitoredParts) -> None:
@@ -98,7 +98,7 @@ class Monitor:
         return Router()
 
     def create_loopback_routes(self) -> Router:
-        """Return the routes that give them to anybody on this machine."""
+        """Return the routes that serve the metrics to any user of this machine."""
         return Router()
 
 
@@ -108,7 +108,10 @@ class Features:
 
     routes: Sequence[FeatureRoutes] = ()
     admin_routes: Sequence[Callable[[Callable[[], ManagerParts]], Router]] = ()
-    """Routes below /admin. Each gets a function that raises while the manager is locked."""
+    """Factories of the routes below /admin.
+
+    Each gets a function that returns the `ManagerParts`, or raises while the manager is locked.
+    """
     duties: Mapping[str, Duty] = field(default_factory=dict)
     findings: Sequence[FindingSource] = ()
     monitor: type[Monitor] = Monitor

@@ -25,22 +25,21 @@ from strongroom.cluster.store.view import ViewChange
 JSON_BYTES: Final = 256 * 1024
 JOIN_BYTES: Final = 16 * 1024
 LOGIN_BYTES: Final = 256 * 1024
-"""An ID token and an access token, each of which may list all groups of a person."""
+"""The size limit of a login, whose two tokens may each list all of a person's groups."""
 API_RATE: Final = Rate(per_s=5_000, burst=10_000)
-"""Per identity."""
+"""The request rate that the API allows for each identity."""
 JOIN_RATE: Final = Rate(per_s=5, burst=50)
-"""Per address, on the listener without client certificates."""
+"""The request rate that the join listener allows for each client address."""
 SESSION_RATE: Final = Rate(per_s=2, burst=50)
-"""Sessions opened per identity: an agent may reconnect often for a short time only."""
+"""The rate at which one identity may open sessions; it allows only short bursts of reconnects."""
 API_CONCURRENCY: Final = 512
 OPERATOR_CONCURRENCY: Final = 128
 """The part of `API_CONCURRENCY` that nodes cannot use, so that operators can always evict them."""
 JOIN_CONCURRENCY: Final = 64
 LISTENERS: Final = ("api", "join")
-"""The names in metrics of ports 7443 and 7444."""
+"""The names that metrics use for the listeners on ports 7443 and 7444."""
 CUT_AFTER_S: Final = 2.5
-"""A revoked node may use its sessions for up to 2 s to wipe its files; then its connections are
-closed."""
+"""The delay before a revoked node's connections are closed; it gets 2 s to wipe its files."""
 
 
 class Listeners:

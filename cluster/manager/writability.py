@@ -31,15 +31,18 @@ from strongroom.cluster.store.sealed_store import SealedStore
 log = structlog.get_logger(__name__)
 
 WRITE_TEST_S: Final = 3.0
-"""Between two tests, and the time limit of each without a leader."""
+"""The pause between two write tests, and the timeout of a test while there is no leader."""
 IDLE_WRITE_S: Final = 120.0
-"""Between two test writes of an idle manager."""
+"""The time between two real test writes of an idle manager."""
 TESTS_PER_FILLER: Final = 2.4
-"""A compare of the longest key takes a little more of etcd's log than so many test writes."""
+"""How many skipped test writes one padding compare replaces in etcd's log (`_take_filler`)."""
 SLOW_TEST_S: Final = 15.0
 """The time limit of a test while there is a leader."""
 GIVE_UP_S: Final = 8.0
-"""More than one test without a leader and the pause before it can take."""
+"""How long writes must fail before this manager resigns its duties.
+
+It is longer than one failed test without a leader, together with the pause before that test.
+"""
 NO_QUORUM: Final = "the record cannot be written: no quorum"
 FULL: Final = "the record cannot be written: the engine is full"
 DISK_FULL: Final = "the record cannot be written: this manager's disk is full; free space in {}"
@@ -52,7 +55,7 @@ _NO_SPACE: Final = ("NOSPACE", "no space")
 
 @dataclass(slots=True)
 class Writability:
-    """The result of the last test."""
+    """Tests periodically whether this manager can write, and holds the last result."""
 
     engine: interface.Engine
     store: SealedStore
@@ -60,17 +63,16 @@ class Writability:
     clock: Clock
     entropy: Entropy
     directory: Path
-    """Of the engine's files."""
+    """The directory with the engine's files."""
     reason: str = ""
     """Why no record can be written; empty while one can."""
     _last_success_s: float = field(init=False)
     _key: bytes = field(init=False)
     _write_due_s: float = -math.inf
     _moment: int = 0
-    """Of the store at the last test write. Every transaction of this manager changes it, also one
-    that fails."""
+    """`SealedStore.moment()` at the last test write, to detect later transactions, even failed."""
     _left_out: int = 0
-    """Test writes since the last one."""
+    """How many test writes were skipped since the last real one."""
 
     def __post_init__(self) -> None:
         self._last_success_s = self.clock.monotonic_s()
@@ -87,7 +89,7 @@ class Writability:
     async def look(self) -> None:
         """Test once, and log a changed result."""
         began_s = self.clock.monotonic_s()
-        reason = await self._try()
+        reason = await self._run_test()
         # etcd ends on a full disk, which looks like a lost quorum.
         if reason not in {"", ALARM} and await asyncio.to_thread(is_nearly_full, self.directory):
             reason = DISK_FULL.format(self.directory)
@@ -104,7 +106,7 @@ class Writability:
         """Return whether writes have failed for so long that the duties should be given up."""
         return bool(self.reason) and self.clock.monotonic_s() - self._last_success_s >= GIVE_UP_S
 
-    async def _try(self) -> str:
+    async def _run_test(self) -> str:
         test = asyncio.create_task(self._write(), name="write-test")
         try:
             while True:
@@ -155,7 +157,7 @@ class Writability:
         return ""
 
     def _take_filler(self) -> list[interface.Absent]:
-        """Return compares that fill etcd's log as the test writes would have that were left out.
+        """Return padding compares that take as much of etcd's log as the skipped test writes.
 
         Only newer entries push superseded ciphertext out of that log. Compares are written nowhere
         else.

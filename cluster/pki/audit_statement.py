@@ -44,7 +44,7 @@ class StatedHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AuditStatement(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A manager's checkpoint. Only one that `verify_statement` returned is verified."""
+    """The content of a signed audit checkpoint. Trust it only if `verify_statement` returned it."""
 
     format: Annotated[int, Meta(ge=FORMAT, le=FORMAT)] = FORMAT
     cluster_id: _Text
@@ -56,7 +56,7 @@ class AuditStatement(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     incarnation_unique: _Text
     revision: _Count
     checkpoint: _Count
-    """Number of the store's own checkpoint, before which links were trimmed; 0: none."""
+    """The number of the store's last trim of the audit; 0 if it was never trimmed."""
     chains: tuple[StatedHead, ...]
     """All chains in the store, sorted by name."""
 
@@ -100,7 +100,7 @@ def verify_statement(file: bytes, control: Iterable[bytes], trust_domain: str) -
     the statement loses its use. Raises InvalidRequest for an unreadable file, and PermissionDenied
     if the signature is not one of a manager of this cluster.
     """
-    envelope = _opened(file)
+    envelope = _decode_envelope(file)
     (signature,) = envelope.signatures
     try:
         leaf = x509.load_der_x509_certificate(signature.certificates[0])
@@ -137,7 +137,7 @@ def _check_signer(statement: AuditStatement, identity: SpiffeId, leaf: x509.Cert
         raise PermissionDenied("the certificate was not valid when the checkpoint was signed")
 
 
-def _opened(file: bytes) -> _Envelope:
+def _decode_envelope(file: bytes) -> _Envelope:
     if len(file) > MAX_BYTES:
         raise InvalidRequest(_MALFORMED)
     try:

@@ -25,14 +25,14 @@ _TRUSTED_FOR_SERVERS: Final = bytes.fromhex("300c 300a 0608 2b06010505070301")
 _SIGNED_DATA: Final = re.compile(
     rb"\x30.{1,5}\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02", re.DOTALL
 )
-"""The start of PKCS #7. Its label does not tell: Windows writes CERTIFICATE."""
+"""Matches the start of PKCS #7 data. The PEM label is no guide: Windows writes CERTIFICATE."""
 _DER_STARTS: Final = (b"\x30\x80", b"\x30\x81", b"\x30\x82", b"\x30\x83")
 _BLOCK: Final = re.compile(
     r"(?:^|(?<=[\r\n])|(?<=-----))[ \t\ufeff]*"
     r"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE|PKCS7|PKCS #7 SIGNED DATA|CMS)-----"
     r"([^-]*)(-----END \1-----)?"
 )
-"""A block starts a line or follows another, so one that is commented out is not trusted."""
+"""Matches a PEM block that starts a line or follows another, but not a commented-out block."""
 _ADVICE: Final = "give the certificate of the server's CA as PEM, DER or PKCS #7"
 
 
@@ -75,7 +75,7 @@ def tls_context(authorities: str) -> ssl.SSLContext:
 
 
 def mark_trust_anchors(authorities: str) -> bytes:
-    """Return a CA file with which a program such as psql trusts an issuing CA alone, too.
+    """Return a CA file that makes programs such as psql trust an issuing CA without its root.
 
     Such programs accept a chain without its root only if it ends at a certificate that is marked as
     trusted. OpenSSL uses the first copy of a certificate, and other libraries skip the marked one.

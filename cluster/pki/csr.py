@@ -53,11 +53,11 @@ data. Source: the documentation of cryptography.x509; tests/search/fuzz.
 """
 
 CSR_LIMIT = 4096
-"""Bytes. A normal request has about 250; larger ones are refused before they are parsed."""
+"""The size limit of a signing request in bytes, checked before parsing; about 250 is normal."""
 
 _RETURN_DOMAIN = b"strongroom node return request v1\x00"
 MAX_BYTES = 8192
-"""The limit for the old certificate of a node that returns."""
+"""The size limit of the expired certificate that a returning node sends."""
 _EXPONENT = 65_537
 
 
@@ -209,7 +209,7 @@ class ReceivedLeaf:
 def check_received(
     chain_der: Sequence[bytes], key_pem: bytes, control_der: Iterable[bytes]
 ) -> ReceivedLeaf:
-    """Return what the first certificate of a chain says.
+    """Verify a newly issued certificate chain, and return its leaf's identity and validity.
 
     Raises PermissionDenied unless it is for this key and one of these control authorities signed
     it, and MalformedMessage if it cannot be read.

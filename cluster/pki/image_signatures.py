@@ -21,13 +21,13 @@ _BARE_SIGNATURE: Final = re.compile(rb"ME[A-Za-z0-9+/]{88,94}={0,2}\s*")
 
 @dataclass(frozen=True, slots=True)
 class VerifiedSignature:
-    """What a key signed."""
+    """A verified signature: its key, and the image digests that it covers."""
 
     format: str
     """`cosign` or `ssh`."""
     key: SigningKey
     digests: tuple[str, ...]
-    """Sorted and distinct; at least one."""
+    """The signed image digests, sorted and without duplicates. There is at least one."""
     names: tuple[str, ...]
     """The repositories that the signer wrote beside the digests. For display only."""
 

@@ -7,7 +7,10 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 
 EARLIEST, LATEST = 0.5, 0.8
-"""Shares of a certificate's life: late enough for few renewals, early enough for an outage."""
+"""The fractions of a certificate's lifetime between which it is renewed.
+
+That is late enough to keep renewals rare, and early enough to survive an outage.
+"""
 
 RETURN_GRACE = timedelta(days=7)
 

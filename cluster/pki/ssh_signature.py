@@ -28,7 +28,7 @@ _HEADER: Final = _MAGIC + (1).to_bytes(4)
 _REFERENCE: Final = re.compile(r"([A-Za-z0-9\[][A-Za-z0-9._:/\[\]-]{0,254}@)?sha256:[0-9a-f]{64}")
 _CURVE_HASHES: Final = {256: hashes.SHA256(), 384: hashes.SHA384(), 521: hashes.SHA512()}
 _RSA_HASHES: Final = {b"rsa-sha2-256": hashes.SHA256(), b"rsa-sha2-512": hashes.SHA512()}
-"""Without `ssh-rsa`, which means SHA-1."""
+"""The hash of each accepted RSA algorithm. `ssh-rsa` is omitted because it uses SHA-1."""
 _UNREADABLE: Final = "the SSH signature is damaged or incomplete; sign the image again"
 
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 _REHEARSAL_ROUNDS = 8
-"""A TLS 1.3 handshake takes three."""
+"""The most rounds of a test handshake in memory; TLS 1.3 needs three."""
 
 
 def server_context(

@@ -35,7 +35,7 @@ from strongroom.cluster.protocol.responses import checked, parse
 
 FORMAT = 1
 CERTIFICATES_LIMIT = 8
-"""Limit for each list; replacing an authority needs two."""
+"""The most certificates in each list of a bundle; replacing an authority needs two."""
 TIMEOUT_S: Final = 30.0
 
 R = TypeVar("R")

@@ -18,7 +18,7 @@ from typing import Final
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _RANDOM: Final = 10
-"""Characters of the id that stay random, so that no two requests have the same."""
+"""How many characters of a request id stay random, so that ids remain unique."""
 _MARK_SIZE: Final = 10
 """Bytes of the mark; 16 characters in base32."""
 
@@ -30,7 +30,7 @@ def private_mark(key_pem: SecretBytes, name: str, value: SecretBytes) -> bytes:
 
 
 def marked(request_id: str, key_pem: SecretBytes, name: str, value: SecretBytes) -> str:
-    """Return the id with the mark of `value` in it. An id that has this mark stays as it is."""
+    """Return `request_id` with its end replaced by a keyed digest of `value`; idempotent."""
     random = request_id[:_RANDOM]
     salt = salt_of(key_pem, f"{random} {name}")
     mark = hashlib.scrypt(value.reveal(), salt=salt, n=2**14, r=8, p=1, dklen=_MARK_SIZE)

@@ -107,7 +107,7 @@ def blind(index_key: SecretBytes, label: bytes) -> bytes:
 
 
 class Blinder:
-    """`blind` for many labels: sets up the key once, which halves the work."""
+    """Computes `blind` for many labels with one key, in half the time of separate calls."""
 
     __slots__ = ("_keyed",)
 

@@ -1,4 +1,4 @@
-"""Keys that a person keeps and the cluster does not have: their text, and what is sealed for them.
+"""Offline keys, which a person has and the cluster does not: their text form, and encryption.
 
 A manager has to write seal files and backups that such a key opens, at times when nobody is there
 to type it. And whoever reads the store must not learn the key. So the cluster has only a half of
@@ -11,9 +11,9 @@ a wrong key.
     text     PREFIX, then 8 groups of 7 base32 characters: 32 bytes of key, 3 bytes of their digest
     sealed   HPKE(public key, salted seal(proof key, secret))
 
-The owner derives an X25519 key pair and a proof key from the kept key. The cluster has the public
-key and the proof key. With the public key alone, others could seal something of their own that the
-kept key opens; the proof key prevents that, and protects what was sealed if X25519 is broken.
+The owner derives an X25519 key pair and a proof key from the offline key. The cluster has the
+public key and the proof key. With the public key alone, others could seal their own data that the
+offline key opens; the proof key prevents that, and protects what was sealed if X25519 is broken.
 
 For unlock keys and the recovery keys of backups. Source: ADR 0018, ADR 0019.
 """
@@ -41,7 +41,7 @@ _WHITE_SPACE: Final = string.whitespace.encode()
 
 
 def id_bytes(public_key: bytes) -> bytes:
-    """Return the id of a kept key, 5 bytes. It says nothing of a key of full entropy."""
+    """Return the 5-byte id of an offline key. It reveals nothing about a random key."""
     return aead.digest(public_key)[:ID_SIZE]
 
 
@@ -51,7 +51,7 @@ def id_text(key_id: bytes) -> str:
 
 
 def key_id(public_key: bytes) -> str:
-    """Return the id of a kept key as text."""
+    """Return the id of an offline key as text."""
     return id_text(id_bytes(public_key))
 
 
@@ -64,7 +64,7 @@ def seal(
     bound: bytes,
     entropy: Entropy,
 ) -> bytes:
-    """Seal a secret for a kept key. Opening requires the same `purpose`, `info` and `bound`."""
+    """Seal a secret for an offline key. Opening requires the same `purpose`, `info` and `bound`."""
     inner = aead.seal_salted(proof_key, info, secret.reveal(), bound, entropy)
     return aead.hpke_seal(public_key, purpose, bound, SecretBytes(inner))
 
@@ -91,7 +91,7 @@ class KeyText:
     """Hashed with the key, so that a key of another type has another digest."""
     article: str
     name: str
-    """With `article`, how messages call the key: "an", "unlock key"."""
+    """The key's name in error messages, such as "unlock key"; `article` comes before it."""
 
     def write(self, key: SecretBytes) -> SecretBytes:
         """Return a key (32 bytes) as ASCII text."""

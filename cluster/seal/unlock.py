@@ -54,7 +54,7 @@ _VERIFIER_INFO = b"strongroom unlock verifier 1"
 _PRIVATE_INFO = b"strongroom unlock x25519 1"
 
 MOST_KEYS: Final = 32
-"""Unlock keys of a cluster."""
+"""The most unlock keys that a cluster can have."""
 _HEADER_2 = _MAGIC + (2).to_bytes(2)
 _HEADERS = (_HEADER, _HEADER_2)
 _SLOT_PURPOSE = "strongroom seal file slot 2"
@@ -65,7 +65,7 @@ _TEXT = KeyText(b"SRUNLK-1-", b"strongroom unlock key 1", "an", "unlock key")
 
 @dataclass(frozen=True, slots=True)
 class UnlockKeyHalf:
-    """What the cluster stores of an unlock key: it seals to the key and recognises it."""
+    """The stored part of an unlock key, enough to encrypt for the key and to recognise it."""
 
     public_key: bytes
     """X25519, 32 bytes."""
@@ -81,7 +81,7 @@ class UnlockKeyHalf:
         return offline_key.key_id(self.public_key)
 
     def check(self) -> None:
-        """Raise InvalidRequest for a half to which nothing could be sealed."""
+        """Raise InvalidRequest if the public key or the verifier is not valid."""
         size = len(self.verifier)
         if size != aead.KEY_SIZE:
             raise errors.InvalidRequest("the verifier of an unlock key has 32 bytes")
@@ -123,12 +123,12 @@ class UnlockKey:
 
     @property
     def half(self) -> UnlockKeyHalf:
-        """What the cluster stores of this key."""
+        """The public key and the verifier, which the cluster stores."""
         public_key = aead.hpke_keypair(self._private_key).public_key
         return UnlockKeyHalf(public_key, SecretBytes(unlock_verifier(self)))
 
     def for_cluster(self) -> UnlockKeyDraft:
-        """Return that half, as `POST /v1/unlock-keys` takes it."""
+        """Return the public key and the verifier as the body of `POST /v1/unlock-keys`."""
         return UnlockKeyDraft(public_key=self.half.public_key, verifier=unlock_verifier(self))
 
     def open(self, purpose: str, info: bytes, sealed: bytes, bound: bytes) -> SecretBytes:
@@ -174,7 +174,7 @@ class SealKey:
     start: bytes = field(repr=False)
     """The file up to its body: format and slots."""
     opener: UnlockKeyHalf
-    """The cluster's half of the unlock key that the file was created or opened with."""
+    """The public key and verifier of the unlock key that created or opened the file."""
 
     @property
     def key_ids(self) -> frozenset[str]:

@@ -1,9 +1,10 @@
 """The audit log: chains of entries from which nothing can be removed or changed unnoticed.
 
 A log file beside the store could miss a write, and could be edited. So the entries are part of the
-store. Each transaction appends one *link*, with its entries and with the engine key and generation
-of each record that it writes. A link and its writes are committed together, so neither exists
-without the other. Each link contains the digest of the one before.
+store. Each transaction appends one *audit record*, with its entries and with the engine key and
+generation of each record that it writes. An audit record and its writes are committed together, so
+neither exists without the other. Each audit record contains the digest of the previous one.
+Messages and JSON call an audit record a "link".
 
 With one chain for the cluster, every write would have to wait for the one before it. So there is a
 chain for each manager, each start of that manager (*boot*), and each of its two senders (*lanes*,
@@ -30,29 +31,29 @@ from strongroom.cluster.store.records import audit
 from strongroom.cluster.store.records.codec import decode_audit, encode
 
 AUDIT_KIND: Final = "audit"
-"""The kind in the envelope of a link; its generation is the sequence number."""
-NO_LINK: Final = bytes(32)
-"""What the first link of a chain has in place of a digest."""
-LINKS_AT_ONCE: Final = 100
-"""When many streams are read together, so many links of each are in memory."""
+"""The kind under which audit records are sealed, with their sequence number as generation."""
+NO_DIGEST: Final = bytes(32)
+"""The placeholder for the previous record's digest in the first record of a chain."""
+RECORDS_PER_PAGE: Final = 100
+"""How many audit records of each chain are in memory when several chains are read together."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChainHead:
-    """The end of a chain: the number and the digest of its last link; 0 if it has none yet."""
+    """The end of an audit chain: the number and digest of its last record (0 if it is empty)."""
 
     manager_id: ManagerId
     boot: str
     lane: int
     sequence: int = 0
-    digest: bytes = NO_LINK
+    digest: bytes = NO_DIGEST
 
     @property
     def stream(self) -> str:
         """The name under which the chain's links are stored."""
         return audit.audit_stream(self.manager_id, self.boot, self.lane)
 
-    def link(
+    def build_next_record(
         self, entries: tuple[audit.AuditEntry, ...], writes: tuple[tuple[bytes, int], ...]
     ) -> audit.AuditRecord:
         """Return the next link; call `after` once it is committed."""
@@ -67,8 +68,11 @@ class ChainHead:
         )
 
     def after(self, record: audit.AuditRecord) -> "ChainHead":
-        """Return the head after a committed link. Raises AuditChainBroken if it does not follow."""
-        if record != self.link(record.entries, record.writes):
+        """Return the chain's head after `record` was committed.
+
+        Raises AuditChainBroken if `record` does not continue the chain.
+        """
+        if record != self.build_next_record(record.entries, record.writes):
             raise AuditChainBroken(
                 f"link {record.sequence} of {self.stream} does not follow link {self.sequence}"
             )
@@ -88,12 +92,12 @@ class ChainHead:
 
 
 def trimmed_head(head: audit.TrimmedHead) -> ChainHead:
-    """Return where a chain continues whose older links were removed (see `audit_trim`)."""
+    """Return the head from which a chain continues after it was trimmed (see `audit_trim`)."""
     return ChainHead(head.manager_id, head.boot, head.lane, head.sequence, head.digest)
 
 
 def writes_of(record: audit.AuditRecord) -> Iterator[tuple[bytes, int]]:
-    """Yield (blinded key, generation) of all writes recorded in a link; 0 is a removal."""
+    """Yield (engine key, generation) of each write in an audit record; 0 means a removal."""
     yield from record.writes
     for entry in record.entries:
         yield from entry.writes
@@ -115,13 +119,13 @@ async def read_chain(
         for entry in page.entries:
             if up_to is not None and entry.mod_revision > up_to:
                 return
-            yield open_link(keyring, stream, entry)
+            yield open_audit_record(keyring, stream, entry)
         if not page.more:
             return
         after = page.entries[-1].key
 
 
-async def links_in_commit_order(
+async def read_in_commit_order(
     engine: Engine,
     keyring: Keyring,
     behind: Mapping[str, int],
@@ -129,14 +133,14 @@ async def links_in_commit_order(
     *,
     linearizable: bool = True,
 ) -> AsyncIterator[Entry]:
-    """Yield the sealed links of several streams in the order of their revisions, up to `up_to`.
+    """Yield the sealed audit records of several chains by revision, up to revision `up_to`.
 
-    `behind` names the streams, each with the number of the link to begin after. Few links of each
-    are kept in memory. Without `linearizable`, only this manager's member is read, which needs no
-    majority.
+    `behind` maps each chain's stream to the number of the last record to skip. Only one page of
+    each chain is in memory. Without `linearizable`, only this manager's member is read, which needs
+    no majority.
     """
-    list_page = partial(engine.list_page, limit=LINKS_AT_ONCE, linearizable=linearizable)
-    streams = [_fetch_sealed_links(list_page, keyring, *start, up_to) for start in behind.items()]
+    list_page = partial(engine.list_page, limit=RECORDS_PER_PAGE, linearizable=linearizable)
+    streams = [_fetch_sealed_records(list_page, keyring, *start, up_to) for start in behind.items()]
     first = [(await anext(stream, None), number) for number, stream in enumerate(streams)]
     heads = [(entry.mod_revision, number, entry) for entry, number in first if entry is not None]
     heapify(heads)
@@ -150,7 +154,7 @@ async def links_in_commit_order(
             heapreplace(heads, (following.mod_revision, number, following))
 
 
-async def _fetch_sealed_links(
+async def _fetch_sealed_records(
     list_page: Callable[..., Awaitable[Page]],
     keyring: Keyring,
     stream: str,
@@ -169,7 +173,7 @@ async def _fetch_sealed_links(
         after = page.entries[-1].key
 
 
-def open_link(keyring: Keyring, stream: str, entry: Entry) -> audit.AuditRecord:
+def open_audit_record(keyring: Keyring, stream: str, entry: Entry) -> audit.AuditRecord:
     """Return the link in an engine entry. Raises AuditChainBroken."""
     try:
         opened = open_record(keyring, kind=AUDIT_KIND, engine_key=entry.key, sealed=entry.value)

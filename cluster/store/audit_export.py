@@ -6,7 +6,7 @@ sealed again with a key that only this file contains, wrapped under the root key
 readable when the store's key epochs are destroyed, and without the root key it shows only sizes.
 
     head         magic "SRAUDT" | format u16 = 1 | size u32 | wrapped keyring
-    frame        size u32 | sealed link, as (kind "audit-export", place u64 from 1), many
+    frame        size u32 | sealed audit record, as (kind "audit-export", place u64 from 1), many
     last frame   size u32 | sealed checkpoint record, as (kind "audit-export-end", place)
 
 `verify_archive` also compares the files in a manager's data directory with each other and with the
@@ -29,13 +29,13 @@ from strongroom.cluster.protocol.errors import AuditChainBroken, InvalidRequest,
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal.envelope import open_record, seal_record
 from strongroom.cluster.seal.keyring import Keyring
-from strongroom.cluster.store.audit_chain import NO_LINK, ChainHead, trimmed_head
+from strongroom.cluster.store.audit_chain import NO_DIGEST, ChainHead, trimmed_head
 from strongroom.cluster.store.records.audit import AuditCheckpointRecord, AuditRecord
 from strongroom.cluster.store.records.codec import decode, decode_audit, encode
 from strongroom.cluster.store.records.kinds import Kind
 
 MAGIC: Final = b"SRAUDT\x00\x01"
-LINK_KIND: Final = "audit-export"
+RECORD_KIND: Final = "audit-export"
 END_KIND: Final = "audit-export-end"
 SUFFIX: Final = ".links"
 MAX_FRAME_BYTES: Final = 2_000_000
@@ -48,16 +48,17 @@ class AuditExport:
     def __init__(self, file: NewFile, keyring: Keyring, entropy: Entropy) -> None:
         self.path = file.path
         self._file = file
-        self._keyring = keyring
+        self._unwrap_keyring = keyring
         self._entropy = entropy
         self._place = 0
 
     @classmethod
     def open(cls, path: Path, keyring: Keyring, wrapped: bytes, entropy: Entropy) -> Self:
-        """Start a file.
+        """Create an export file and write its header.
 
-        `keyring`: created for this file; `wrapped`: the same, wrapped under the root key. Creates
-        the directory with mode 0700, and removes unfinished exports from it. Raises OSError.
+        `keyring` was created for this file alone, and `wrapped` is that keyring encrypted with the
+        root key. Creates the directory with mode 0700, and removes unfinished exports from it.
+        Raises OSError.
         """
         path.parent.mkdir(mode=0o700, exist_ok=True)
         for left in path.parent.glob(f"*{PART}"):
@@ -66,9 +67,9 @@ class AuditExport:
         file.content.write(MAGIC + _SIZE.pack(len(wrapped)) + wrapped)
         return cls(file, keyring, entropy)
 
-    def add(self, link: AuditRecord) -> None:
-        """Write a link; links of a chain must come in order. Raises OSError."""
-        self._write(LINK_KIND, encode(link))
+    def add(self, record: AuditRecord) -> None:
+        """Append an audit record. Records of one chain must come in order. Raises OSError."""
+        self._write(RECORD_KIND, encode(record))
 
     def finish(self, checkpoint: AuditCheckpointRecord) -> None:
         """Close the file; on return it is durable and has its final name. Raises OSError."""
@@ -84,7 +85,7 @@ class AuditExport:
     def _write(self, kind: str, plaintext: bytes) -> None:
         self._place += 1
         sealed = seal_record(
-            self._keyring,
+            self._unwrap_keyring,
             kind=kind,
             engine_key=_place(self._place),
             generation=self._place,
@@ -104,17 +105,21 @@ class ExportReader:
         behind: AuditCheckpointRecord | None = None,
         former: Sequence[SecretBytes] = (),
     ) -> None:
-        """Read `path`; `behind`: checkpoint of the previous file, which this one must follow;
-        `former`: the root keys before `root_key`, each of which opens the files of its time."""
+        """Prepare to read the export file at `path`.
+
+        `behind` is the checkpoint of the previous file, whose chains this file must continue.
+        `former` has the earlier root keys, which open the files that were written while they were
+        in use.
+        """
         self._path = path
         self._root_keys = root_key, *former
         self.checkpoint: AuditCheckpointRecord | None = None
         heads = () if behind is None else behind.heads
         self._heads = {head.stream: trimmed_head(head) for head in heads}
-        self._met: set[str] = set()
+        self._seen_streams: set[str] = set()
         """Streams with a link in this file."""
 
-    def links(self) -> Iterator[AuditRecord]:
+    def read_records(self) -> Iterator[AuditRecord]:
         """Yield every link, chain by chain.
 
         Raises AuditChainBroken for a file that was truncated or changed, OSError.
@@ -123,47 +128,49 @@ class ExportReader:
             if file.read(len(MAGIC)) != MAGIC:
                 raise AuditChainBroken("this is not an audit export")
             try:
-                yield from self._links(file, self._keyring(_frame(file)))
+                yield from self._read_frames(file, self._unwrap_keyring(_read_frame(file)))
             except OpenFailed:
                 raise AuditChainBroken("an audit export cannot be opened") from None
 
-    def _keyring(self, wrapped: bytes) -> Keyring:
+    def _unwrap_keyring(self, wrapped: bytes) -> Keyring:
         for root_key in self._root_keys:
             with suppress(OpenFailed):
                 return Keyring.unwrap(root_key, wrapped)
         raise OpenFailed
 
-    def _links(self, file: BinaryIO, keyring: Keyring) -> Iterator[AuditRecord]:
+    def _read_frames(self, file: BinaryIO, keyring: Keyring) -> Iterator[AuditRecord]:
         place = 1
         while True:
-            sealed = _frame(file)
+            sealed = _read_frame(file)
             try:
-                plaintext = _opened(keyring, LINK_KIND, place, sealed)
+                plaintext = _open_frame(keyring, RECORD_KIND, place, sealed)
             except OpenFailed:
                 break
-            link = decode_audit(plaintext)
-            self._follow(link)
-            yield link
+            record = decode_audit(plaintext)
+            self._advance_head(record)
+            yield record
             place += 1
         # The last frame is the checkpoint, and nothing may follow it.
-        end = decode(Kind.AUDIT_CHECKPOINT, _opened(keyring, END_KIND, place, sealed))
+        end = decode(Kind.AUDIT_CHECKPOINT, _open_frame(keyring, END_KIND, place, sealed))
         if not isinstance(end, AuditCheckpointRecord) or file.read(1):
             raise OpenFailed
         self._check_end(end)
         self.checkpoint = end
 
-    def _follow(self, link: AuditRecord) -> None:
+    def _advance_head(self, record: AuditRecord) -> None:
         # Without the previous file, the first link's reference to its predecessor cannot be
         # verified.
-        previous = NO_LINK if link.sequence == 1 else link.previous
-        start = ChainHead(link.manager_id, link.boot, link.lane, link.sequence - 1, previous)
-        self._heads[start.stream] = self._heads.get(start.stream, start).after(link)
-        self._met.add(start.stream)
+        previous = NO_DIGEST if record.sequence == 1 else record.previous
+        start = ChainHead(
+            record.manager_id, record.boot, record.lane, record.sequence - 1, previous
+        )
+        self._heads[start.stream] = self._heads.get(start.stream, start).after(record)
+        self._seen_streams.add(start.stream)
 
     def _check_end(self, end: AuditCheckpointRecord) -> None:
         named = {head.stream: (head.sequence, head.digest) for head in end.heads}
         for stream, head in self._heads.items():
-            if stream in self._met and named.get(stream) != (head.sequence, head.digest):
+            if stream in self._seen_streams and named.get(stream) != (head.sequence, head.digest):
                 raise AuditChainBroken(f"an audit export does not hold all links of {stream}")
 
 
@@ -171,12 +178,12 @@ def _place(number: int) -> bytes:
     return number.to_bytes(8)
 
 
-def _opened(keyring: Keyring, kind: str, place: int, sealed: bytes) -> bytes:
+def _open_frame(keyring: Keyring, kind: str, place: int, sealed: bytes) -> bytes:
     opened = open_record(keyring, kind=kind, engine_key=_place(place), sealed=sealed)
     return opened.plaintext
 
 
-def _frame(file: BinaryIO) -> bytes:
+def _read_frame(file: BinaryIO) -> bytes:
     size = file.read(_SIZE.size)
     if len(size) != _SIZE.size or _SIZE.unpack(size)[0] > MAX_FRAME_BYTES:
         raise AuditChainBroken("an audit export was truncated or changed")
@@ -191,11 +198,11 @@ class Archived:
     """The result of verifying one file."""
 
     name: str
-    links: int = 0
+    audit_record_count: int = 0
     checkpoint: AuditCheckpointRecord | None = None
     """The checkpoint at the end of the file; None if the file is broken."""
     behind: str = ""
-    """Name of the file that it was verified to follow."""
+    """The name of the previous export file, if this file was verified to continue it."""
     wrong: str = ""
 
 
@@ -219,19 +226,19 @@ def verify_archive(
     owner: str,
     former: Sequence[SecretBytes] = (),
 ) -> list[Archived]:
-    """Verify every file, and that the file named by the store's checkpoint exists.
+    """Verify every export file, and that the file named by the store's checkpoint exists.
 
-    `newest`: that checkpoint; `owner`: the manager that the directory belongs to; `former`: as for
-    `ExportReader`.
+    `newest` is that checkpoint, `owner` is the id of the manager that the directory belongs to, and
+    `former` has the earlier root keys.
     """
     root_keys = root_key, *former
     results: list[Archived] = []
     for path in archive_paths(directory):
-        results.append(_verified(path, root_keys, results, newest))
+        results.append(_verify_file(path, root_keys, results, newest))
     if (
         newest is not None
         and newest.exported_by == owner
-        and newest.export not in {one.name for one in results}
+        and newest.export not in {result.name for result in results}
     ):
         results.append(
             Archived(newest.export, wrong="the file that the checkpoint names is missing")
@@ -239,7 +246,7 @@ def verify_archive(
     return results
 
 
-def _verified(
+def _verify_file(
     path: Path,
     root_keys: Sequence[SecretBytes],
     before: list[Archived],
@@ -273,9 +280,11 @@ def _read(path: Path, root_keys: Sequence[SecretBytes], behind: Archived | None)
     root_key, *former = root_keys
     reader = ExportReader(path, root_key, None if behind is None else behind.checkpoint, former)
     try:
-        links = sum(1 for _ in reader.links())
+        audit_record_count = sum(1 for _ in reader.read_records())
     except AuditChainBroken as error:
         return Archived(path.name, wrong=error.message)
     except OSError as error:
         return Archived(path.name, wrong=f"it cannot be read ({error.strerror})")
-    return Archived(path.name, links, reader.checkpoint, "" if behind is None else behind.name)
+    return Archived(
+        path.name, audit_record_count, reader.checkpoint, "" if behind is None else behind.name
+    )

@@ -19,15 +19,15 @@ import msgspec
 
 from strongroom.cluster.protocol.errors import AuditChainBroken, Unavailable
 from strongroom.cluster.seal.keyring import PREFIX_SIZE
-from strongroom.cluster.store.audit_chain import open_link
+from strongroom.cluster.store.audit_chain import open_audit_record
 from strongroom.cluster.store.records.audit import AuditRecord
 from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import checkpoint_of
 
 MAX_OPENED: Final = 10_000
-"""Links and entries that stay in memory once they were read, a few hundred bytes each."""
+"""The most audit records and entries in the cache; each takes a few hundred bytes."""
 MAX_RUN: Final = 500
-"""Links that are opened without yielding to other tasks."""
+"""The most audit records that are decrypted without yielding to other tasks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Place:
     """The position of a link in the store."""
 
     position: int
-    """The engine revision of its transaction."""
+    """The engine revision of the transaction that wrote the audit record."""
     stream: str
     sequence: int
 
@@ -45,11 +45,11 @@ class Placed:
     """A link and its position."""
 
     position: int
-    link: AuditRecord
+    record: AuditRecord
 
 
 class AuditIndex:
-    """The index of one store; reads each link's key once and drops trimmed links."""
+    """Lists the audit records of one store in commit order, and drops those that are trimmed."""
 
     def __init__(self, store: SealedStore) -> None:
         self._store = store
@@ -62,21 +62,24 @@ class AuditIndex:
         self._last: dict[str, bytes] = {}
         """Stream -> key of its last indexed link."""
         self._opened: dict[int, Placed] = {}
-        """By position. A search reads the newest links, and so does the next one."""
+        """Decrypted audit records by position, cached because every search reads the newest."""
         self._opened_size = 0
         self._behind = 0
         """Revision of the checkpoint up to which links were dropped."""
 
     async def refresh(self) -> int:
-        """Index every link committed before the call; return the revision up to which the index is
-        complete. Raises Unavailable if the engine cannot be read."""
+        """Add every audit record that was committed before the call to the index.
+
+        Returns the revision up to which the index is complete. Raises Unavailable if the engine
+        cannot be read.
+        """
         async with self._turn:
             revision = await self._store.barrier()
-            self._forget()
+            self._drop_trimmed()
             found: list[tuple[int, int, int]] = []
             last: dict[str, bytes] = {}
             for stream in list(self._store.view.audit_streams):
-                await self._learn(stream, revision, found, last)
+                await self._scan_stream(stream, revision, found, last)
             # Update only after all streams were read: links of a failed refresh would never be read
             # again.
             self._last |= last
@@ -89,12 +92,14 @@ class AuditIndex:
     def oldest_first(self, after: int, limit: int) -> Sequence[Place]:
         """Return up to `limit` places with positions greater than `after`, oldest first."""
         start = bisect_right(self._positions, after)
-        return [self._place(at) for at in range(start, min(start + limit, len(self._positions)))]
+        return [
+            self._get_place(at) for at in range(start, min(start + limit, len(self._positions)))
+        ]
 
     def newest_first(self, before: int, limit: int) -> Sequence[Place]:
         """Return up to `limit` places with positions less than `before`, newest first."""
         end = bisect_left(self._positions, before)
-        return [self._place(at) for at in range(end - 1, max(end - limit, 0) - 1, -1)]
+        return [self._get_place(at) for at in range(end - 1, max(end - limit, 0) - 1, -1)]
 
     async def read(self, places: Sequence[Place]) -> list[Placed]:
         """Return the links at `places` (at most `MAX_RUN`), oldest first.
@@ -110,14 +115,14 @@ class AuditIndex:
             if place.position not in opened
         )
         for stream, wanted in groupby(by_stream, key=itemgetter(0)):
-            for run in _runs([(sequence, position) for _, sequence, position in wanted]):
+            for run in _split_into_runs([(sequence, position) for _, sequence, position in wanted]):
                 read = [_without_writes(placed) for placed in await self._read_run(stream, run)]
-                self._keep(read)
+                self._add_to_cache(read)
                 found += read
         return sorted(found, key=lambda placed: placed.position)
 
-    def _keep(self, read: Sequence[Placed]) -> None:
-        count = sum(1 + len(placed.link.entries) for placed in read)
+    def _add_to_cache(self, read: Sequence[Placed]) -> None:
+        count = sum(1 + len(placed.record.entries) for placed in read)
         if self._opened_size + count > MAX_OPENED:
             self._opened, self._opened_size = {}, 0
         self._opened.update((placed.position, placed) for placed in read)
@@ -126,7 +131,7 @@ class AuditIndex:
     def __len__(self) -> int:
         return len(self._positions)
 
-    def _forget(self) -> None:
+    def _drop_trimmed(self) -> None:
         checkpoint = checkpoint_of(self._store)
         if checkpoint is None or checkpoint.revision == self._behind:
             return
@@ -138,7 +143,7 @@ class AuditIndex:
             key = self._store.keyring.stream_key(head.stream, head.sequence)
             self._last[head.stream] = max(self._last.get(head.stream, b""), key)
 
-    async def _learn(
+    async def _scan_stream(
         self, stream: str, up_to: int, found: list[tuple[int, int, int]], last: dict[str, bytes]
     ) -> None:
         prefix = self._store.keyring.stream_prefix(stream)
@@ -160,7 +165,7 @@ class AuditIndex:
             self._streams.append(stream)
         return self._numbers[stream]
 
-    def _place(self, at: int) -> Place:
+    def _get_place(self, at: int) -> Place:
         return Place(self._positions[at], self._streams[self._of_stream[at]], self._sequences[at])
 
     async def _read_run(self, stream: str, run: Sequence[tuple[int, int]]) -> list[Placed]:
@@ -168,32 +173,34 @@ class AuditIndex:
         keyring = self._store.keyring
         first, last = run[0][0], run[-1][0]
         prefix, after = keyring.stream_prefix(stream), keyring.stream_key(stream, first - 1)
-        links: list[AuditRecord] = []
-        while len(links) < len(run):
+        records: list[AuditRecord] = []
+        while len(records) < len(run):
             page = await self._store.engine.list_page(
-                prefix, after=after, limit=len(run) - len(links)
+                prefix, after=after, limit=len(run) - len(records)
             )
-            links += [open_link(keyring, stream, entry) for entry in page.entries]
+            records += [open_audit_record(keyring, stream, entry) for entry in page.entries]
             if not page.entries:
                 break
             after = page.entries[-1].key
-        if [link.sequence for link in links] != list(range(first, last + 1)):
+        if [record.sequence for record in records] != list(range(first, last + 1)):
             await self._store.barrier()
             checkpoint = checkpoint_of(self._store)
             if checkpoint is not None and checkpoint.revision >= run[0][1]:
                 raise Unavailable("the audit was trimmed while it was read; retry")
             raise AuditChainBroken(f"links of {stream} are missing")
-        return [Placed(position, link) for (_, position), link in zip(run, links, strict=True)]
+        return [
+            Placed(position, record) for (_, position), record in zip(run, records, strict=True)
+        ]
 
 
 def _without_writes(placed: Placed) -> Placed:
-    """Drop what only the start check needs: it is most of a link."""
+    """Return an audit record without its large lists of writes; only `start_check` needs them."""
     replace = msgspec.structs.replace
-    entries = tuple(replace(entry, writes=()) for entry in placed.link.entries)
-    return Placed(placed.position, replace(placed.link, entries=entries, writes=()))
+    entries = tuple(replace(entry, writes=()) for entry in placed.record.entries)
+    return Placed(placed.position, replace(placed.record, entries=entries, writes=()))
 
 
-def _runs(places: Sequence[tuple[int, int]]) -> Iterator[Sequence[tuple[int, int]]]:
+def _split_into_runs(places: Sequence[tuple[int, int]]) -> Iterator[Sequence[tuple[int, int]]]:
     """Yield runs of (sequence, position) with consecutive sequence numbers."""
     start = 0
     for at in range(1, len(places) + 1):

@@ -5,9 +5,9 @@ A crash may follow any of the steps:
     step                       state after a crash
     1 export, unfinished       a `.part` file; the next export removes it
     2 summary in the store     pieces that no checkpoint names; removed before the next trim
-    3 export durable           a complete file whose links are still in the store; it stays
-    4 checkpoint committed     trimmed links in the store; the next holder of the duty deletes them
-    5 links deleted            nothing to do
+    3 export durable           a complete file whose records are still in the store; it stays
+    4 checkpoint committed     trimmed records in the store; the duty's next holder deletes them
+    5 audit records deleted    nothing to do
 
 Only verified chains are trimmed: later checks trust the summary, so it must not contain a record
 that was tampered with. One manager trims at a time; every write carries the guard of its duty.
@@ -39,24 +39,24 @@ from strongroom.cluster.store.view import Stored, View
 log = structlog.get_logger(__name__)
 
 PAIRS_PER_PIECE: Final = 4_000
-"""Records in one piece of a summary: about 220 kB."""
+"""How many records one piece of a checkpoint's summary lists; a piece then has about 220 kB."""
 PIECES_PER_WRITE: Final = 20
-"""Pieces removed in one write."""
-LINKS_PER_DELETE: Final = 100
+"""How many pieces of outdated summaries are removed in one write."""
+RECORDS_PER_DELETE: Final = 100
 
 Guards = tuple[interface.Compare, ...]
 Describe = Callable[[str], audit.AuditEntry]
-"""Returns the audit entry of a step, given its detail."""
+"""A function that builds the audit entry for a trim from its detail text."""
 
 
 @dataclass(slots=True)
 class Growth:
-    """The links after the checkpoint."""
+    """The number and size of the audit records that were written since the last checkpoint."""
 
-    links: int = 0
+    audit_record_count: int = 0
     size_bytes: int = 0
     epochs: set[int] = field(default_factory=set)
-    """The key epochs that they are sealed with."""
+    """The key epochs with which these audit records are sealed."""
 
 
 class AuditTrim:
@@ -80,17 +80,17 @@ class AuditTrim:
         self._counted: dict[str, bytes] = {}
         """Stream -> key of the last counted link."""
         self._counted_from = ""
-        """Summary of the checkpoint that the count starts after."""
+        """The summary id of the checkpoint after which `_growth` is counted."""
         self._cleaned: str | None = None
-        """Summary of the last checkpoint whose trimmed links were all deleted."""
+        """The summary id of the last checkpoint for which `clean` has finished."""
 
     @property
-    def links(self) -> int:
+    def audit_record_count(self) -> int:
         """Number of links after the checkpoint, as last measured."""
-        return self._growth.links
+        return self._growth.audit_record_count
 
     async def measure(self) -> Growth:
-        """Return the growth since the checkpoint; reads only links added since the last call."""
+        """Return the audit's growth since the checkpoint, reading only what is new."""
         checkpoint = checkpoint_of(self.store)
         summary = "" if checkpoint is None else checkpoint.summary
         if summary != self._counted_from:
@@ -108,7 +108,7 @@ class AuditTrim:
         while True:
             page = await self.store.engine.list_page(prefix, after=self._counted.get(stream))
             for entry in page.entries:
-                growth.links += 1
+                growth.audit_record_count += 1
                 growth.size_bytes += len(entry.key) + len(entry.value)
                 growth.epochs.add(peek(entry.value).epoch)
                 self._counted[stream] = entry.key
@@ -116,7 +116,7 @@ class AuditTrim:
                 return
 
     async def trim(self, guards: Guards, describe: Describe) -> audit.AuditCheckpointRecord:
-        """Export all links up to now, set a checkpoint, and delete them; return the checkpoint.
+        """Export all audit records, store a checkpoint, delete them, and return the checkpoint.
 
         Raises AuditChainBroken, after reporting a fault, if the store contradicts its chains;
         Conflict if the duty is lost; Unavailable, also for a full disk: retry later.
@@ -135,24 +135,24 @@ class AuditTrim:
         return checkpoint
 
     async def clean(self, guards: Guards) -> None:
-        """Delete what the checkpoint replaces: links, finished chains, pieces of other summaries.
+        """Delete trimmed audit records, finished chains and the pieces of outdated summaries.
 
         Continues where another manager stopped; does nothing if all is deleted.
         """
         checkpoint = checkpoint_of(self.store)
         summary = "" if checkpoint is None else checkpoint.summary
-        if self._cleaned == summary and not self._unnamed_pieces(summary):
+        if self._cleaned == summary and not self._list_outdated_pieces(summary):
             return
         for head in () if checkpoint is None else checkpoint.heads:
-            await self._delete_links(head, guards)
+            await self._delete_trimmed_records(head, guards)
             if head.finished:
                 await self._unregister(head, guards)
-        while pieces := self._unnamed_pieces(summary)[:PIECES_PER_WRITE]:
+        while pieces := self._list_outdated_pieces(summary)[:PIECES_PER_WRITE]:
             await self.store.commit(Write(tuple(Remove(piece) for piece in pieces), guards=guards))
         self._cleaned = summary
 
     async def _export(self, guards: Guards) -> audit.AuditCheckpointRecord:
-        """Take steps 1 to 3."""
+        """Write the export file and the summary, and return the new checkpoint (steps 1 to 3)."""
         # The format of export files is independent of the store's, and still the first one.
         keyring = new_keyring(self._entropy, FIRST_FORMAT)
         before = checkpoint_of(self.store)
@@ -168,12 +168,14 @@ class AuditTrim:
             await self._require_intact(chains)
             summary = self._entropy.id()
             pieces = await self._write_summary(summary, chains, guards)
-            checkpoint = self._checkpoint(chains, summary, pieces, name)
+            checkpoint = self._build_checkpoint(chains, summary, pieces, name)
             await asyncio.to_thread(export.finish, checkpoint)
         except BaseException:
             export.discard()
             raise
-        log.info("audit.exported", links=chains.links, export=name, revision=chains.revision)
+        log.info(
+            "audit.exported", links=chains.audit_record_count, export=name, revision=chains.revision
+        )
         return checkpoint
 
     async def _require_intact(self, chains: ChainSummary) -> None:
@@ -200,7 +202,7 @@ class AuditTrim:
             await self.store.commit(Write((Create(piece),), guards=guards))
         return len(starts)
 
-    def _checkpoint(
+    def _build_checkpoint(
         self, chains: ChainSummary, summary: str, pieces: int, name: str
     ) -> audit.AuditCheckpointRecord:
         return audit.AuditCheckpointRecord(
@@ -208,7 +210,7 @@ class AuditTrim:
             number=1 if chains.checkpoint is None else chains.checkpoint.number + 1,
             revision=chains.revision,
             at=self._clock.now_s(),
-            heads=tuple(_heads(chains, _removed(self.store.view))),
+            heads=tuple(_build_trimmed_heads(chains, _list_removed_managers(self.store.view))),
             summary=summary,
             pieces=pieces,
             exported_by=self._manager_id,
@@ -218,7 +220,7 @@ class AuditTrim:
     async def _commit(
         self, checkpoint: audit.AuditCheckpointRecord, guards: Guards, entry: audit.AuditEntry
     ) -> None:
-        """Take step 4."""
+        """Store the checkpoint, unless another manager has trimmed meanwhile (step 4)."""
 
         def decide(view: View) -> Write | None:
             stored = view.audit_checkpoints.get(audit.CHECKPOINT_ID)
@@ -231,13 +233,13 @@ class AuditTrim:
 
         await self.store.update(decide)
 
-    async def _delete_links(self, head: audit.TrimmedHead, guards: Guards) -> None:
-        """Take step 5 for one chain."""
+    async def _delete_trimmed_records(self, head: audit.TrimmedHead, guards: Guards) -> None:
+        """Delete the audit records of one chain up to `head` (step 5)."""
         prefix = self.store.keyring.stream_prefix(head.stream)
         last = self.store.keyring.stream_key(head.stream, head.sequence)
         after = None  # from the start, each page would pass over the history of all deleted links
         while True:
-            page = await self.store.engine.list_page(prefix, after=after, limit=LINKS_PER_DELETE)
+            page = await self.store.engine.list_page(prefix, after=after, limit=RECORDS_PER_DELETE)
             keys = [entry.key for entry in page.entries if entry.key <= last]
             if not keys:
                 return
@@ -263,13 +265,13 @@ class AuditTrim:
             return
         await self.store.commit(Write((Remove(stored),), guards=guards))
 
-    def _unnamed_pieces(self, summary: str) -> list[Stored[audit.AuditSummaryRecord]]:
-        """Return the pieces of other summaries."""
+    def _list_outdated_pieces(self, summary: str) -> list[Stored[audit.AuditSummaryRecord]]:
+        """Return the stored pieces of all summaries except `summary`."""
         pieces = self.store.view.audit_summaries.values()
         return [piece for piece in pieces if piece.record.summary != summary]
 
 
-def _removed(view: View) -> frozenset[ManagerId]:
+def _list_removed_managers(view: View) -> frozenset[ManagerId]:
     return frozenset(
         ManagerId(stored.record.id)
         for stored in view.managers.values()
@@ -277,7 +279,9 @@ def _removed(view: View) -> frozenset[ManagerId]:
     )
 
 
-def _heads(chains: ChainSummary, removed: frozenset[ManagerId]) -> Iterator[audit.TrimmedHead]:
+def _build_trimmed_heads(
+    chains: ChainSummary, removed: frozenset[ManagerId]
+) -> Iterator[audit.TrimmedHead]:
     """Yield the head of every chain.
 
     A chain is finished if it has no new links since the previous checkpoint, and its manager was

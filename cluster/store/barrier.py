@@ -28,8 +28,11 @@ BARRIER_S: Final = 10.0
 GRACE_S: Final = 0.05
 """How long to wait for the watch to deliver the revision; it usually takes a millisecond."""
 REST_S: Final = 0.001
-"""The pause between two rounds, so that more callers share the next: a round costs the engines of
-all managers. A caller that arrives while no round runs does not wait."""
+"""The pause between two barrier requests, so that more callers can share the second.
+
+Each request puts load on the engines of all managers. A caller that arrives while no request runs
+does not wait.
+"""
 FRESH_S: Final = 1.0
 """How long after it was sent a transaction can serve as a barrier. A manager that was suspended, or
 delayed by an election, must ask the majority again instead of deciding from old state."""
@@ -41,9 +44,9 @@ class InFlight:
 
     number: int
     at_s: float
-    """When it was sent, on the clock that includes the machine's sleep."""
+    """When the transaction was sent, on the clock that keeps running during suspend."""
     seen: int
-    """Revision of the view when it was sent."""
+    """The revision of the view when the transaction was sent."""
 
 
 class OwnCommits:
@@ -96,7 +99,7 @@ def report_rollback(view: View) -> StoreRolledBack:
 
 
 class Barrier:
-    """Runs the barriers of one manager, in rounds."""
+    """Waits until a manager's view is up to date; concurrent callers share one engine request."""
 
     def __init__(
         self, engine: Engine, view: View, commits: OwnCommits, tick_key: bytes, entropy: Entropy

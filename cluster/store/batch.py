@@ -51,10 +51,12 @@ MAX_WRITES: Final = 40
 LARGE_BYTES: Final = 256 * 1024
 """The size limit of a batch; a larger write is sent alone."""
 OWN_OPERATIONS: Final = 3
-"""The operations, and as many compares, that a transaction needs besides those of its writes: for
-the request id, for its link of the audit chain, and to register a new chain."""
+"""How many operations, and how many compares, each transaction reserves for itself.
+
+They store the request id, append the audit record, and register a new audit chain.
+"""
 AUDIT_BYTES: Final = 16 * 1024
-"""The bytes that are reserved for these: their keys, the registration and the link's padding."""
+"""The bytes reserved for `OWN_OPERATIONS`: their keys, the chain's registration, and padding."""
 AUDIT_GROWTH = 1.2
 """Factor by which padding may enlarge an entry's share of the audit link."""
 
@@ -73,14 +75,14 @@ class PlainPut(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass(slots=True, eq=False)
 class Pending:
-    """A write in the engine's terms, which waits for its batch. `prepare` makes it."""
+    """A write that `prepare` has translated for the engine, and that waits to be sent."""
 
     done: Future[int]
-    """Receives the revision or an error."""
+    """The future that receives the revision of the commit, or an error."""
     compares: tuple[interface.Compare, ...]
-    """The conditions of its steps."""
+    """The conditions of the write's steps, which the engine checks."""
     guards: tuple[interface.Compare, ...]
-    """The conditions that this manager still has its duties."""
+    """Conditions that fail if this manager has lost a duty that the write requires."""
     creates: frozenset[bytes]
     """Keys that must be absent because the write creates them."""
     puts: tuple[PlainPut, ...]
@@ -93,9 +95,9 @@ class Pending:
     audit_bytes: int
     """The most bytes that `audit` and `writes` add to the audit link."""
     size: int = field(init=False)
-    """Bytes in a transaction, including its part of the audit link."""
+    """The bytes that the write adds to a transaction, including its part of the audit record."""
     written: frozenset[bytes] = field(init=False)
-    """The keys it writes or removes."""
+    """The engine keys that the write sets or removes."""
     _sealed: tuple[interface.Put, ...] = ()
     _sealed_by: Keyring | None = None
 
@@ -111,7 +113,7 @@ class Pending:
         self.size = size
 
     def touches(self, keys: set[bytes]) -> bool:
-        """Return whether it writes, removes or compares one of these keys."""
+        """Return whether the write sets, removes or compares one of these keys."""
         return not keys.isdisjoint(self.written) or any(
             compare.key in keys for compare in self.compares
         )
@@ -233,7 +235,7 @@ class OwnWrites:
 
     Every write comes back through the engine's watch. If that delivers exactly the ciphertext that
     was sealed here for the same key, its plaintext is known: comparing is as safe as decrypting,
-    and takes a tenth of the time. Any other ciphertext is decrypted as usual. An entry is kept only
+    and takes a tenth of the time. Any other ciphertext is decrypted as usual. An entry exists only
     while its writer waits.
     """
 
@@ -242,7 +244,7 @@ class OwnWrites:
         """For each engine key, the write and the index in its `puts`."""
 
     def expect(self, write: Pending) -> None:
-        """Add a write; for a key written twice, the later write counts."""
+        """Remember a write that is about to be sent. If two set the same key, the later counts."""
         for place, put in enumerate(write.puts):
             self._sent[put.key] = write, place
 
@@ -347,7 +349,7 @@ def prepare(
     `revision` is the view's. The future `done` will receive the result.
     """
     parts = _Parts(keyring, history, revision)
-    audit, link_writes = _attach_writes(write.audit, parts.add_steps(write.steps))
+    audit, unattached_writes = _attach_writes(write.audit, parts.add_steps(write.steps))
     for share in write.shares:
         written = parts.add_steps(share.steps)
         audit = (*audit, msgspec.structs.replace(share.audit, writes=written))
@@ -362,8 +364,8 @@ def prepare(
         puts=tuple(parts.puts),
         ready=tuple(parts.deletes),
         audit=audit,
-        writes=link_writes,
-        audit_bytes=audit_size(audit, link_writes),
+        writes=unattached_writes,
+        audit_bytes=audit_size(audit, unattached_writes),
     )
 
 
@@ -375,7 +377,7 @@ def audit_size(audit: tuple[AuditEntry, ...], writes: tuple[tuple[bytes, int], .
 def _attach_writes(
     audit: tuple[AuditEntry, ...], written: tuple[tuple[bytes, int], ...]
 ) -> tuple[tuple[AuditEntry, ...], tuple[tuple[bytes, int], ...]]:
-    """Put `written` into the first audit entry; without entries, return it for the link itself."""
+    """Return the audit entries with `written` in the first, and the writes that no entry lists."""
     if not audit:
         return (), written
     return (msgspec.structs.replace(audit[0], writes=written), *audit[1:]), ()

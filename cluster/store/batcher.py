@@ -48,24 +48,26 @@ from strongroom.cluster.store.records.codec import encode
 log = structlog.get_logger(__name__)
 
 LANES: Final = 2
-SETTLE_S: Final = 10.0
+RESOLVE_S: Final = 10.0
 """How long writers wait until the unknown outcome of their batch is resolved."""
-SETTLE_RETRY_S: Final = 0.5
+RESOLVE_RETRY_S: Final = 0.5
 COMMIT_S: Final = 30.0
 """The time limit of a write, including its time in the queue."""
 KEYRING_S: Final = 10.0
 """How long a batch waits for a keyring that another manager has stored."""
 MANY_CALLERS: Final = 6
-"""Only after a transaction of so many writes does the next one wait for more. Deliveries and duties
-together have fewer under way, so they alone cause no wait."""
+"""The batch size from which the batcher waits for more writes before it sends the next batch.
+
+Deliveries and duties together have fewer writes in flight, so they alone cause no wait.
+"""
 ENOUGH_WRITES: Final = MAX_WRITES // 2
-"""So many writes are sent without waiting for more."""
+"""The queue length at which the batcher stops waiting for more writes."""
 COLLECT_S: Final = 0.03
 """The longest wait for more writes."""
 
 
 class Batcher:
-    """The queue of writes, and the lanes that empty it while `run` runs."""
+    """Queues this manager's writes, and sends them to the engine in batches while `run` runs."""
 
     def __init__(
         self,
@@ -87,7 +89,7 @@ class Batcher:
         self._filled = asyncio.Event()
         self._lanes = [_Lane(self, ChainHead(manager_id, boot, number)) for number in range(LANES)]
         self.turn = asyncio.Lock()
-        """Locked by the lane that sends."""
+        """The lock that lets only one lane send at a time."""
         self._closed = False
 
     async def submit(self, write: Pending) -> int:
@@ -138,8 +140,8 @@ class Batcher:
         They may have none. The wait is at most as long as the batch took (`took_s`), so waiting in
         vain at most doubles the time of a write.
         """
-        answered = sum(write.done.done() for write in batch)  # the others are queued again
-        expected = min(len(self._queue) + answered, ENOUGH_WRITES)
+        finished = sum(write.done.done() for write in batch)  # the others are queued again
+        expected = min(len(self._queue) + finished, ENOUGH_WRITES)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(took_s, COLLECT_S)):
                 while len(self._queue) < expected:
@@ -186,13 +188,13 @@ class _Lane:
         # The transaction requires that this is still the stored keyring. So no record is committed
         # under a key that has been replaced, and that may be destroyed.
         keyring, unchanged_keyring = cell.keyring, cell.compare
-        link = self._build_link(batch)
-        link_compares, link_operations = self._seal_link(link, keyring)
+        audit_record = self._build_audit_record(batch)
+        audit_compares, audit_operations = self._seal_audit_record(audit_record, keyring)
         compares = drop_duplicates(
-            [unchanged_keyring, *link_compares]
+            [unchanged_keyring, *audit_compares]
             + [compare for write in batch for compare in (*write.compares, *write.guards)]
         )
-        operations = link_operations + [
+        operations = audit_operations + [
             operation for write in batch for operation in write.seal_operations(keyring, entropy)
         ]
         request_id = entropy.token(interface.REQUEST_ID_SIZE)
@@ -201,7 +203,7 @@ class _Lane:
         match await self._engine.transact(request_id, compares, operations):
             case interface.Committed(revision):
                 self._batcher.commits.note_committed(sending, revision)
-                self._finish_batch(batch, link, revision)
+                self._finish_batch(batch, audit_record, revision)
             case interface.CompareFailed(
                 ()
             ):  # nothing was applied, but nobody is known to conflict
@@ -211,26 +213,28 @@ class _Lane:
                 if not interface.holds(unchanged_keyring, found[unchanged_keyring]):
                     await self._await_keyring(batch, unchanged_keyring)
                 else:
-                    self._handle_conflict(batch, found, link_compares)
+                    self._handle_conflict(batch, found, audit_compares)
             case interface.OutcomeUnknown(reason):
                 log.warning("store.outcome_unknown", lane=self.head.lane, reason=reason)
-                return link, request_id
+                return audit_record, request_id
         return None
 
-    def _build_link(self, batch: list[Pending]) -> AuditRecord:
+    def _build_audit_record(self, batch: list[Pending]) -> AuditRecord:
         entries = tuple(entry for write in batch for entry in write.audit)
-        return self.head.link(entries, tuple(pair for write in batch for pair in write.writes))
+        return self.head.build_next_record(
+            entries, tuple(pair for write in batch for pair in write.writes)
+        )
 
-    def _seal_link(
-        self, link: AuditRecord, keyring: Keyring
+    def _seal_audit_record(
+        self, audit_record: AuditRecord, keyring: Keyring
     ) -> tuple[list[interface.Compare], list[interface.Operation]]:
         """Return the compares and operations that append a link to the lane's chain.
 
         A chain's first link comes with a record that registers the chain, so that readers can find
         it.
         """
-        key = keyring.stream_key(self.head.stream, link.sequence)
-        records = [(AUDIT_KIND, key, link.sequence, encode(link))]
+        key = keyring.stream_key(self.head.stream, audit_record.sequence)
+        records = [(AUDIT_KIND, key, audit_record.sequence, encode(audit_record))]
         if self.head.sequence == 0:
             registration = self.head.registration(self._batcher.clock.now_s())
             kind = registration.kind.value
@@ -252,8 +256,8 @@ class _Lane:
         ]
         return [interface.Absent(put.key) for put in puts], puts
 
-    def _finish_batch(self, batch: list[Pending], link: AuditRecord, revision: int) -> None:
-        self.head = self.head.after(link)
+    def _finish_batch(self, batch: list[Pending], audit_record: AuditRecord, revision: int) -> None:
+        self.head = self.head.after(audit_record)
         for write in batch:
             write.succeed(revision)
 
@@ -261,13 +265,13 @@ class _Lane:
         self,
         batch: list[Pending],
         found: dict[interface.Compare, interface.Entry | None],
-        link_compares: list[interface.Compare],
+        audit_compares: list[interface.Compare],
     ) -> None:
         """After a refusal, fail the writes whose own compares failed, and queue the others again.
 
-        `found` has the entry that each compare found. `link_compares` are those of the audit link.
+        `found` has the entry that each compare found. `audit_compares` are those of the audit link.
         """
-        if not all(interface.holds(compare, found[compare]) for compare in link_compares):
+        if not all(interface.holds(compare, found[compare]) for compare in audit_compares):
             log.error("store.integrity", kind=AUDIT_KIND, what="another writer in our chain")
             raise errors.AuditChainBroken("another writer appended to this manager's audit chain")
         again = []
@@ -288,25 +292,25 @@ class _Lane:
         self._batcher.merge_again(batch)
 
     async def _resolve_outcome(
-        self, batch: list[Pending], link: AuditRecord, request_id: bytes
+        self, batch: list[Pending], audit_record: AuditRecord, request_id: bytes
     ) -> None:
         """Find out whether a transaction was applied, by cancelling its request id.
 
         The lane sends nothing until it knows. The writers do not wait that long: they get
-        OutcomeUnknown when a cancellation has no result either, or after `SETTLE_S`.
+        OutcomeUnknown when a cancellation has no result either, or after `RESOLVE_S`.
         """
         loop = asyncio.get_running_loop()
-        deadline = loop.call_later(SETTLE_S, _fail_batch, batch, errors.OutcomeUnknown())
+        deadline = loop.call_later(RESOLVE_S, _fail_batch, batch, errors.OutcomeUnknown())
         try:
             while True:
                 match await self._cancel(request_id):
                     case interface.Committed(revision):
-                        return self._finish_batch(batch, link, revision)
+                        return self._finish_batch(batch, audit_record, revision)
                     case interface.Cancelled():
                         return self._batcher.merge_again(batch)
                     case interface.OutcomeUnknown():
                         _fail_batch(batch, errors.OutcomeUnknown())
-                await asyncio.sleep(SETTLE_RETRY_S)
+                await asyncio.sleep(RESOLVE_RETRY_S)
         finally:
             deadline.cancel()
 

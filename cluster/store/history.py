@@ -30,9 +30,9 @@ import msgspec
 from strongroom.cluster.store.records.kinds import Kind
 
 MAX_REMOVED: Final = 100_000
-"""So many removed keys are remembered; the oldest removals are forgotten first."""
+"""How many removed keys are remembered; the oldest removals are forgotten first."""
 MAX_SEALS: Final = 64
-"""For kinds that reuse ids, the digests of so many ciphertexts are remembered for each key."""
+"""How many ciphertext digests are remembered for each key of a kind that reuses ids."""
 
 
 class _Past(msgspec.Struct, frozen=True, gc=False):

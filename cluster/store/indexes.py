@@ -1,4 +1,4 @@
-"""Three answers that the view keeps ready, because computing them would read too many records.
+"""Three indexes of the view, for lookups that would otherwise read too many records.
 
 Which node was sent which version? A *receipt* records that for one version, service and node. A
 rotation creates one for each node, so many of them are stored together in a `DeliveryRecord`, while
@@ -12,7 +12,7 @@ earlier one, and `RolloutHolds` says at which. A task that was placed later is n
 the change once the canaries have passed, and the previous version or spec until then. An object has
 at most one open rollout. Source: docs/how-to/grow.md#roll-out-safely.
 
-How much of its quota has a project used? Every write to a project asks, so the answer must not cost
+How much of its quota has a project used? Every write to a project asks, so the lookup must not cost
 more with more secrets. `ProjectUse` keeps the sums for each project's label.
 
 Pure.
@@ -65,7 +65,7 @@ class StoredReceipt(Stored[ReceiptRecord], frozen=True, gc=False):
 
 
 class ReceiptChange(NamedTuple):
-    """A receipt before and after; None: there is none."""
+    """A receipt before and after a change; None means that it did not exist, or was removed."""
 
     id: str
     before: ReceiptRecord | None
@@ -73,12 +73,12 @@ class ReceiptChange(NamedTuple):
 
 
 class ReceiptTable(Table[ReceiptRecord]):
-    """All receipts by id, wherever they are stored.
+    """All receipts by id, whichever record stores them.
 
-    Several records may have the same receipt, because a version was sent again, or by two managers
-    at once. Only one copy is shown. One that is not dropped goes first. Among those, an
-    acknowledged one goes first, because the node's former manager may write its copy after the
-    node's only acknowledgement. Otherwise the latest is shown.
+    Several records may contain the same receipt, because a version was sent again, or by two
+    managers at once. The table shows only one copy, and prefers a copy that is not dropped. Among
+    those it prefers an acknowledged copy, because the node's former manager may write its copy
+    after the node's only acknowledgement. Otherwise it shows the latest.
     """
 
     def __init__(self) -> None:
@@ -195,7 +195,7 @@ def mounted_versions(receipts: Iterable[Stored[ReceiptRecord]]) -> tuple[Mounted
 
 
 def with_mounted(status: TaskStatusRecord, mounted: tuple[MountedVersion, ...]) -> TaskStatusRecord:
-    """Return a status with these mounted versions, and without results that are about others."""
+    """Return a status with these mounted versions; if they differ, clear its check results."""
     at = max(status.at, *(version.since for version in mounted))
     after = msgspec.structs.replace(status, mounted=mounted, at=at)
     if _mounted_keys_of(status) == _mounted_keys_of(after):
@@ -254,7 +254,7 @@ def _rank_of(stored: Stored[ReceiptRecord]) -> tuple[bool, bool, float, str]:
 
 
 def is_holding(rollout: RolloutRecord) -> bool:
-    """Return whether a rollout may hold tasks back."""
+    """Return whether a rollout may still keep some tasks on their earlier version or spec."""
     return rollout.finished_at is None and rollout.policy is not None and rollout.state in HOLDING
 
 
@@ -264,7 +264,7 @@ def includes_new_tasks(rollout: RolloutRecord) -> bool:
 
 
 def earlier_number_of(rollout: RolloutRecord, target: RolloutTarget | None) -> int | None:
-    """Return the version or spec number that a task is kept at; None if it gets the change.
+    """Return the earlier version or spec number that a task stays on; None if it is updated.
 
     `target` is None for a task that was placed after the rollout began.
     """
@@ -294,7 +294,7 @@ class RolloutHolds:
         self._of_secret: dict[SecretId, _OpenRollout] = {}
         self._of_service: dict[ServiceId, _OpenRollout] = {}
         self._holding = defaultdict[SecretId, set[ServiceId]](set)
-        """For each secret, the services with an earlier spec that refers to it. Kept ready because
+        """For each secret, the services with an earlier spec that refers to it. Indexed because
         every line of a list of secrets needs it."""
         for rollout in rollouts:
             self.put(rollout)
@@ -324,7 +324,7 @@ class RolloutHolds:
                 self._holding[secret_id].add(rollout.service_id)
 
     def drop(self, rollout: RolloutRecord) -> None:
-        """Remove a rollout, but not one that replaced it."""
+        """Remove a rollout from the index, unless a newer rollout has replaced it there."""
         if rollout.secret_id is not None:
             known = self._of_secret.get(rollout.secret_id)
             if known is not None and known.rollout.id == rollout.id:
@@ -342,13 +342,13 @@ class RolloutHolds:
                 del self._holding[secret_id]
 
     def version(self, task: TaskRecord, secret_id: SecretId) -> VersionNumber | None:
-        """Return the version of a secret that a task is kept at; None: the primary."""
+        """Return the earlier version of a secret that a task stays on; None for the primary."""
         entry = self._of_secret.get(secret_id)
         number = entry.earlier_number(TaskId(task.id)) if entry is not None else None
         return VersionNumber(number) if number is not None else None
 
     def spec(self, task: TaskRecord) -> EarlierSpec | None:
-        """Return the spec that a task is kept at; None: the service's current spec."""
+        """Return the earlier spec that a task stays on; None for the service's current spec."""
         entry = self._of_service.get(task.service_id)
         number = entry.earlier_number(TaskId(task.id)) if entry is not None else None
         if entry is None or number is None:
@@ -383,10 +383,10 @@ def _secrets_of_earlier_specs(rollout: RolloutRecord) -> set[SecretId]:
 def nodes_moved(
     before: RolloutRecord | None, after: RolloutRecord | None
 ) -> tuple[frozenset[NodeId], bool]:
-    """Return which tasks a change of a rollout releases or holds back.
+    """Return which nodes are affected when a rollout changes from `before` to `after`.
 
-    The result has the nodes of those that are targets, and whether it also affects the tasks that
-    are not.
+    The first result has the nodes of the targets that are newly released or held back. The second
+    says whether tasks that were placed after the rollout began are affected too.
     """
     before = before if before is not None and is_holding(before) else None
     after = after if after is not None and is_holding(after) else None
@@ -399,7 +399,7 @@ def nodes_moved(
 def _find_changed_targets(
     before: RolloutRecord | None, after: RolloutRecord | None
 ) -> tuple[Sequence[RolloutTarget], Sequence[RolloutTarget]]:
-    """Return the targets of two states of a rollout, without those that a step left as they are."""
+    """Return a rollout's old and new targets; after a journal step, only the changed ones."""
     old, new = () if before is None else before.targets, () if after is None else after.targets
     if before is None or after is None or before.steps >= after.steps or before.id != after.id:
         return old, new
@@ -410,7 +410,7 @@ def _find_changed_targets(
 def _earlier_numbers_of(
     rollout: RolloutRecord | None, targets: Iterable[RolloutTarget]
 ) -> dict[tuple[ServiceId, NodeId], int]:
-    """Return the numbers that some targets of a rollout are kept at."""
+    """Return the earlier version or spec number of each target that is still held back."""
     return {
         (target.service_id, target.node_id): number
         for target in targets
@@ -419,7 +419,7 @@ def _earlier_numbers_of(
 
 
 def _number_for_new_tasks(rollout: RolloutRecord | None) -> int | None:
-    """Return the number that tasks which are no targets are kept at; None if they are not."""
+    """Return the earlier version or spec number for newly placed tasks; None for the current."""
     if rollout is None or not is_holding(rollout):
         return None
     return earlier_number_of(rollout, None)
@@ -429,9 +429,9 @@ class Use(NamedTuple):
     """How much of a quota a record uses, or a whole project."""
 
     secrets: int = 0
-    """Secrets and configs."""
+    """The number of secrets and configs."""
     bytes: int = 0
-    """The size of all their stored versions."""
+    """The total size of the stored versions of those secrets and configs."""
     services: int = 0
 
     def plus(self, other: "Use", sign: int = 1) -> "Use":
@@ -444,7 +444,7 @@ _NO_LABELS: Final[Mapping[str, str]] = {}
 
 
 def use_of(record: Record | None) -> tuple[Mapping[str, str], Use]:
-    """Return a record's labels, and what it counts in each project that has one of them."""
+    """Return a record's labels, and how much quota it uses in each project with such a label."""
     match record:
         case SecretRecord() | ConfigRecord():
             stored = sum(version.size for version in record.versions if not version.destroyed)
@@ -456,7 +456,7 @@ def use_of(record: Record | None) -> tuple[Mapping[str, str], Use]:
 
 
 class ProjectUse:
-    """The use of each project, by label."""
+    """Running totals of the quota that each project uses, by the project's label."""
 
     def __init__(self) -> None:
         self._used: dict[tuple[str, str], Use] = {}
@@ -471,7 +471,7 @@ class ProjectUse:
                 self._add(record, 1, only=label)
 
     def forget(self, project: ProjectRecord) -> None:
-        """Count a removed project no longer."""
+        """Stop counting for a project that was removed."""
         label = label_of(project.label)
         if self._ids.get(label) == project.id:
             del self._used[label], self._ids[label]
@@ -483,7 +483,7 @@ class ProjectUse:
             self._add(after, 1)
 
     def of(self, project: ProjectRecord) -> Use:
-        """Return how much carries a project's label."""
+        """Return the quota used by all objects with a project's label."""
         return self._used.get(label_of(project.label), NOTHING)
 
     def project_with(self, label: tuple[str, str]) -> str | None:

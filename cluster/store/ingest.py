@@ -44,12 +44,14 @@ RETRY_S: Final = 0.5
 LIST_ATTEMPTS: Final = 5
 PAGE_ATTEMPTS: Final = 5
 PAGE: Final = 10_000
-"""Records per page, if they are small."""
+"""The most records in one page of a listing; pages with large records end earlier."""
 YIELD_RECORDS: Final = 1_000
-"""After so many records, a listing lets other tasks run."""
+"""How many records a listing processes before it yields to other tasks."""
 FREEZE_RECORDS: Final = 10_000
-"""If the first listing has so many records, they are excluded from cyclic garbage collection. They
-contain no cycles, and each full collection would stop the process to scan them all."""
+"""The store size from which the loaded records are excluded from cyclic garbage collection.
+
+They contain no cycles, and each full collection would stop the process to scan them all.
+"""
 
 
 class _Staged(msgspec.Struct, frozen=True):
@@ -60,11 +62,11 @@ class _Staged(msgspec.Struct, frozen=True):
     generation: int
     epoch: int
     record: Record | None
-    """None for a secret value, which stays sealed."""
+    """The decoded record, or None for a secret's value, which stays sealed."""
 
 
 class Ingest:
-    """The only writer of a view."""
+    """Checks the engine's changes and applies them to the view. Nothing else changes the view."""
 
     def __init__(
         self, engine: Engine, cell: KeyringCell, view: View, history: History, own: OwnWrites
@@ -139,13 +141,13 @@ class Ingest:
             return self._remove(entry.key)
         kind = self.kind_of(entry.key)
         if kind is None:
-            # Not a record of the view, but a link of an audit chain, or a write for a barrier.
-            self._check_link_unchanged(entry)
+            # Not a record of the view, but an audit record, or a write for a barrier.
+            self._check_audit_record_unchanged(entry)
             return ()
         staged = self._open_or_report(kind, entry)
         return () if staged is None else self._put_record(staged)
 
-    def _check_link_unchanged(self, entry: Entry) -> None:
+    def _check_audit_record_unchanged(self, entry: Entry) -> None:
         """Report an audit link that was overwritten: a manager writes each one once."""
         # The keys that are rewritten all the time, for barriers, have the sequence number 0.
         if entry.create_revision == entry.mod_revision or not any(entry.key[PREFIX_SIZE:]):
@@ -165,7 +167,7 @@ class Ingest:
         return generations
 
     def kind_of(self, key: bytes) -> Kind | None:
-        """Return the kind whose keyspace a key lies in."""
+        """Return the kind of record that an engine key belongs to, or None."""
         return self._kinds.get(key[:PREFIX_SIZE])
 
     async def _list_all(self) -> None:
@@ -248,7 +250,7 @@ class Ingest:
         return await list_page(prefix, after=after, at_revision=revision, limit=PAGE)
 
     def _apply_keyring(self, entry: Entry | None) -> None:
-        """Use the stored keyring from now on, or report why not. None: the store has none."""
+        """Switch to the stored keyring, or report a fault. `entry` is None if none is stored."""
         if entry is None:
             if self._cell.stored:
                 self._view.report_fault(KEYRING, "the stored keyring was removed")

@@ -77,7 +77,7 @@ class KeyringCell:
         return self._root_key
 
     def expect_root_key(self, root_key: SecretBytes) -> None:
-        """Accept keyrings under this root key too, and once one was stored, no others."""
+        """Accept keyrings under this new root key too; the first of them retires the old key."""
         self._next_root_key = root_key
 
     @property
@@ -149,8 +149,8 @@ async def bootstrap_store(
     request_id = entropy.token(interface.REQUEST_ID_SIZE)
     outcome = await engine.transact(request_id, compares, operations)
     if isinstance(outcome, interface.OutcomeUnknown):
-        settled = await engine.cancel(request_id)
-        outcome = settled if isinstance(settled, interface.Committed) else outcome
+        resolved = await engine.cancel(request_id)
+        outcome = resolved if isinstance(resolved, interface.Committed) else outcome
     match outcome:
         case interface.Committed(revision):
             return revision
@@ -195,7 +195,7 @@ async def reseal(store: "SealedStore", batch: int = BATCH) -> AsyncIterator[int]
 
 
 def count_older(store: "SealedStore", epoch: int | None = None) -> int:
-    """Return how many records and values are not sealed under `epoch`; None: the current one."""
+    """Return how many records and values are not sealed under `epoch` (default: the current)."""
     wanted = epoch or store.keyring.current
     return sum(used != wanted for used in _list_epochs(store.view))
 

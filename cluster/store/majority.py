@@ -30,7 +30,7 @@ CUT_OFF_S: Final = 10.0
 no leader for `LEADERLESS_S`."""
 LEADERLESS_S: Final = 5.0
 CUT_OFF_WITH_LEADER_S: Final = 30.0
-"""The same limit while the member knows a leader."""
+"""The time without a confirmed read after which a manager is cut off, even if it knows a leader."""
 RETRY_S: Final = 0.1
 
 
@@ -49,7 +49,7 @@ class Majority:
         return self._lost.is_set()
 
     def record(self, *, is_lost: bool) -> None:
-        """Set the state; a loss interrupts every block under `required`."""
+        """Set whether the majority is lost. A loss interrupts all running `required` blocks."""
         if not is_lost:
             self._lost.clear()
             self._reached.set()

@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.seal import aead
 from strongroom.cluster.seal.envelope import open_record, reseal_record
 from strongroom.cluster.seal.keyring import Keyring
-from strongroom.cluster.store.audit_chain import AUDIT_KIND, links_in_commit_order
+from strongroom.cluster.store.audit_chain import AUDIT_KIND, read_in_commit_order
 from strongroom.cluster.store.key_epochs import KEYRING_KEY
 from strongroom.cluster.store.records.codec import decode
 from strongroom.cluster.store.records.kinds import Kind
@@ -38,7 +38,7 @@ class Sealed(NamedTuple):
 
 
 Source = Callable[[], AsyncIterator[Sealed]]
-"""Returns a whole store: every record, then the audit links in commit order."""
+"""A function that yields a whole store: every record, then the audit records in commit order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class _Content:
 
     count: int = 0
     _sum: int = 0
-    """Of all digests, because a backup has the records in another order than an engine."""
+    """The sum of all digests. A sum ignores the order, which differs in a backup and an engine."""
 
     def add(self, key: bytes, sealed: bytes) -> None:
         self._sum += int.from_bytes(aead.digest(key + sealed))
@@ -66,7 +66,7 @@ class _Content:
 
 
 def engine_source(engine: interface.Engine, keyring: Keyring) -> Source:
-    """Return the source for an engine that nobody writes to."""
+    """Return a `Source` that reads a whole engine. Nobody may write to the engine meanwhile."""
 
     async def entries() -> AsyncIterator[Sealed]:
         streams: list[str] = []
@@ -77,10 +77,10 @@ def engine_source(engine: interface.Engine, keyring: Keyring) -> Source:
             ):
                 found = Sealed(kind.value, entry.key, entry.value)
                 if kind is Kind.AUDIT_STREAM:
-                    streams.append(_stream_in(keyring, found))
+                    streams.append(_read_stream_id(keyring, found))
                 yield found
         after = dict.fromkeys(streams, 0)
-        async for entry in links_in_commit_order(engine, keyring, after, head):
+        async for entry in read_in_commit_order(engine, keyring, after, head):
             yield Sealed(AUDIT_KIND, entry.key, entry.value)
 
     return entries
@@ -107,8 +107,9 @@ class StoreCopy:
     _content: _Content = field(default_factory=_Content, init=False)
 
     async def steps(self, root_key: SecretBytes, count: int | None = None) -> AsyncIterator[str]:
-        """Copy everything, compare, and yield the progress. `count`: the records and links in the
-        source, if known.
+        """Copy the store, verify the copy, and yield progress messages.
+
+        `count` is the number of records and audit records in the source, if known.
 
         Raises the errors of `run`, and IntegrityError if the copy differs.
         """
@@ -143,8 +144,8 @@ class StoreCopy:
         wrapped = self.successor.wrap(root_key, self.entropy)
         await self._commit([interface.Put(KEYRING_KEY, wrapped)], [interface.Absent(KEYRING_KEY)])
         self._content = _Content()
-        done, told = 0, 0
-        async with aclosing(self._batches()) as batches:
+        done, reported = 0, 0
+        async with aclosing(self._build_batches()) as batches:
             batch = await anext(batches, None)
             while batch is not None:
                 # The engine writes one batch while the next one is sealed.
@@ -154,19 +155,19 @@ class StoreCopy:
                     batch = await anext(batches, None)
                 finally:
                     done += await writing
-                if done - told >= BATCH:
-                    told = done
+                if done - reported >= BATCH:
+                    reported = done
                     yield done
         yield done
 
-    async def _batches(self) -> AsyncGenerator[list[interface.Operation], None]:
+    async def _build_batches(self) -> AsyncGenerator[list[interface.Operation], None]:
         """Yield the whole store, sealed again, as transactions."""
         batch: list[interface.Operation] = []
         size = 0
         async for sealed in self.source():
-            put = self._resealed(sealed)
-            is_link = sealed.kind == AUDIT_KIND
-            if batch and (is_link or len(batch) == BATCH or size + len(put.value) > BATCH_BYTES):
+            put = self._reseal(sealed)
+            is_audit = sealed.kind == AUDIT_KIND
+            if batch and (is_audit or len(batch) == BATCH or size + len(put.value) > BATCH_BYTES):
                 yield batch
                 batch, size = [], 0
             batch.append(put)
@@ -174,7 +175,7 @@ class StoreCopy:
         if batch:
             yield batch
 
-    def _resealed(self, sealed: Sealed) -> interface.Put:
+    def _reseal(self, sealed: Sealed) -> interface.Put:
         try:
             value = reseal_record(
                 self.keyring,
@@ -185,7 +186,7 @@ class StoreCopy:
                 entropy=self.entropy,
             )
         except errors.OpenFailed:
-            raise _unreadable(sealed) from None
+            raise _make_unreadable_error(sealed) from None
         self._content.add(sealed.key, value)
         return interface.Put(sealed.key, value)
 
@@ -205,16 +206,16 @@ class StoreCopy:
                 raise errors.Unavailable("the new engine does not accept the copy; see its log")
 
 
-def _stream_in(keyring: Keyring, sealed: Sealed) -> str:
+def _read_stream_id(keyring: Keyring, sealed: Sealed) -> str:
     """Return the id of a registered audit chain."""
     try:
         opened = open_record(keyring, kind=sealed.kind, engine_key=sealed.key, sealed=sealed.value)
     except errors.OpenFailed:
-        raise _unreadable(sealed) from None
+        raise _make_unreadable_error(sealed) from None
     return decode(Kind.AUDIT_STREAM, opened.plaintext).id
 
 
-def _unreadable(sealed: Sealed) -> errors.IntegrityError:
+def _make_unreadable_error(sealed: Sealed) -> errors.IntegrityError:
     return errors.IntegrityError(
         f"a record of kind {sealed.kind} cannot be opened; see docs/how-to/audit.md#integrity"
     )

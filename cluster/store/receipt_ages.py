@@ -27,14 +27,14 @@ K = TypeVar("K")
 
 
 class ReceiptAges:
-    """The records that contain receipts, grouped as the sweep needs them."""
+    """Groups the records that contain receipts, so that the periodic cleanup reads few of them."""
 
     def __init__(self) -> None:
         self._unmarked = defaultdict[SecretId, _Group](dict)
         self._marked = defaultdict[float, _Group](dict)
-        """By the start of the hour of the mark."""
+        """The records with orphaned receipts, by the hour of their `orphaned_at`."""
         self._unchecked: dict[SecretId, None] = {}
-        """The secrets whose unmarked receipts may lack their version, in order of their changes."""
+        """The secrets to check for newly orphaned receipts, in the order of their changes."""
 
     def move(self, before: Stored[Record] | None, after: Stored[Record] | None) -> None:
         """Update the groups after a change of one record; None: it does not exist."""
@@ -83,7 +83,11 @@ class ReceiptAges:
                 del self._unchecked[secret_id]
 
     def marked_until(self, at: float) -> Iterator[Stored[Record]]:
-        """Yield the records with a mark from the hour of `at` or earlier; used like `to_mark`."""
+        """Yield the records with a receipt that was orphaned in the hour of `at` or earlier.
+
+        A record may be yielded more than once. Consume or drop the iterator before any record
+        changes.
+        """
         for hour, group in self._marked.items():
             if hour <= at:
                 yield from group.values()

@@ -32,10 +32,12 @@ from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.tables import Stored, Table
 
 FEW_TARGETS: Final = 100
-"""A rollout with at most so many targets is always written whole. That is cheaper than a step's
-record, which must also be removed again."""
+"""The most targets for which a rollout's whole record is rewritten at every step.
+
+That is cheaper than a separate step record, which must also be removed later.
+"""
 MAX_STEPS: Final = 1_000
-"""After so many steps the rollout is written whole, so that their records can be removed."""
+"""The number of step records after which the whole rollout is written, so they can be removed."""
 
 
 def has_journal(rollout: deliveries.RolloutRecord) -> bool:
@@ -58,9 +60,9 @@ def next_step_id(record: Record) -> str | None:
 def changed_places(
     before: Sequence[deliveries.RolloutTarget], after: Sequence[deliveries.RolloutTarget]
 ) -> list[int]:
-    """Return the indexes at which `after` has another object than `before`, or an additional one.
+    """Return the indexes of the targets that `after` replaces or appends.
 
-    Targets keep their index, and a step keeps the objects of those that it does not change.
+    Compares by identity: targets keep their index, and a step reuses the unchanged objects.
     """
     return [*compress(count(), map(is_not, before, after)), *range(len(before), len(after))]
 
@@ -158,7 +160,7 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
         return sorted({place for step in later for place, _ in step.targets})
 
     def unneeded(self) -> Iterator[Stored[deliveries.RolloutStepRecord]]:
-        """Yield the steps that their rollout's record includes, and those without a rollout."""
+        """Yield the step records that are merged into their rollout, or whose rollout is gone."""
         self._rollouts.check()
         for stored in self.values():
             included = self._included.get(stored.record.rollout_id)

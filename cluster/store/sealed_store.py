@@ -60,11 +60,14 @@ UPDATE_ATTEMPTS: Final = 64
 """The most attempts of an update. Each failed attempt means that another write succeeded, so this
 many concurrent writers of one record all succeed, on any number of managers."""
 FREE_ATTEMPTS: Final = 2
-"""After so many failed attempts, an update takes turns with the others of this manager."""
+"""The number of conflicts after which this manager's competing updates run one at a time."""
 
 
 class SealedStore:
-    """A manager's store: `open` starts it, `close` stops it, `failure` raises what stopped it."""
+    """A manager's encrypted store of records.
+
+    `open` starts it and `close` stops it. `failure` raises the error if it stops by itself.
+    """
 
     def __init__(
         self,
@@ -166,7 +169,7 @@ class SealedStore:
 
     @property
     def incarnation(self) -> ids.Incarnation:
-        """Which life of the store this is; a restore, for example, begins a new one."""
+        """The store's incarnation, which changes with each restore, migration or recovery."""
         return self.cluster.incarnation
 
     @property
@@ -176,7 +179,7 @@ class SealedStore:
 
     @property
     def key_epoch(self) -> int:
-        """The number of the key that seals new records; for callers that need no key."""
+        """The number of the key that seals new records, for callers without the keyring."""
         return self._cell.keyring.current
 
     @property
@@ -185,11 +188,11 @@ class SealedStore:
         return frozenset(self._cell.keyring.epochs) - {self.key_epoch}
 
     def engine_key(self, kind: str, record_id: str) -> bytes:
-        """Return the keyed hash under which a record is stored; for callers that need no key."""
+        """Return the keyed hash under which a record is stored, for callers without the keyring."""
         return self._cell.keyring.engine_key(kind, record_id)
 
     def stream_key(self, stream: str, sequence: int) -> bytes:
-        """Return the same for an entry of a stream, such as an audit chain."""
+        """Return the engine key of an entry in a stream, such as an audit chain."""
         return self._cell.keyring.stream_key(stream, sequence)
 
     @property
@@ -225,9 +228,9 @@ class SealedStore:
     async def barrier(self, since: int | None = None) -> int:
         """Wait until the view has every write that any manager has acknowledged so far.
 
-        Returns a revision that includes them. If it is enough to have the writes from before the
-        caller began, it passes the `moment` of its beginning as `since`. If this manager has
-        committed a write since then, the engine need not be asked.
+        Returns a revision that includes those writes. A caller that needs only the writes from
+        before its own start passes the result of `moment()` from that time as `since`. If this
+        manager has committed a write since then, no request to the engine is needed.
         """
         self.majority.check()
         return await self._barrier.wait(since)

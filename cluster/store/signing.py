@@ -66,7 +66,7 @@ def services_under(view: View, policy: SigningPolicyRecord) -> list[ServiceRecor
 
 
 def teams_designated_since_restore(view: View, policy: SigningPolicyRecord) -> set[str]:
-    """Return the teams of a policy whose signatures no restore can have lost."""
+    """Return the teams that were added to a policy, or confirmed, since the last restore."""
     present = view.cluster[CLUSTER_ID].record.first_version
     return {team for team, first_version in policy.teams.items() if first_version == present}
 
@@ -76,9 +76,22 @@ def team_signatures(team: str, signatures: Iterable[ImageSignatureRecord]) -> Te
 
     Those that wait for admission are in neither list: running containers then retain their files.
     """
-    decided = (one for one in signatures if one.counts or one.withdrawn_at is not None)
-    newest_first = sorted(decided, key=lambda one: one.withdrawn_at or 0.0, reverse=True)
-    signed = {digest for one in newest_first if one.withdrawn_at is None for digest in one.digests}
-    others = dict.fromkeys(d for one in newest_first for d in one.digests if d not in signed)
+    decided = (
+        signature
+        for signature in signatures
+        if signature.counts or signature.withdrawn_at is not None
+    )
+    newest_first = sorted(
+        decided, key=lambda signature: signature.withdrawn_at or 0.0, reverse=True
+    )
+    signed = {
+        digest
+        for signature in newest_first
+        if signature.withdrawn_at is None
+        for digest in signature.digests
+    }
+    others = dict.fromkeys(
+        d for signature in newest_first for d in signature.digests if d not in signed
+    )
     withdrawn = list(others)[:MAX_WITHDRAWN_DIGESTS]
     return TeamSignatures(team, tuple(sorted(signed)), tuple(sorted(withdrawn)))

@@ -1,7 +1,7 @@
 """The check at a manager's start: do the stored records match the audit chains?
 
 A running manager detects a rollback itself (`history`). After a restart it has no such memory, but
-the chains are sealed and linked: if an attacker puts old records into a stopped engine, the chains
+the chains are sealed and hashed: if an attacker puts old records into a stopped engine, the chains
 still record newer ones. If the chains are cut at the same point, the check finds nothing: see the
 threat model.
 
@@ -32,8 +32,8 @@ from strongroom.cluster.store.view import AUDIT, View
 log = structlog.get_logger(__name__)
 
 RETRY_S: Final = 1.0
-YIELD_LINKS: Final = 50
-"""Links that are opened without yielding to other tasks, because opening them uses the CPU."""
+YIELD_RECORDS: Final = 50
+"""How many audit records are decrypted before the check yields to other tasks."""
 
 
 class KeyHistory(msgspec.Struct, frozen=True, gc=False):
@@ -44,12 +44,12 @@ class KeyHistory(msgspec.Struct, frozen=True, gc=False):
 
 
 _share_history: Final = lru_cache(maxsize=1_024)(KeyHistory)
-"""Most records have one of a few histories, and a store may have hundreds of thousands."""
+"""Creates `KeyHistory` objects, and reuses equal ones to save memory in a large store."""
 
 
 @dataclass(slots=True)
 class ChainSummary:
-    """The records in the view at one revision, and what the chains record up to it."""
+    """The view's records at one revision, and the writes that the audit chains list up to then."""
 
     revision: int
     checkpoint: audit.AuditCheckpointRecord | None
@@ -58,15 +58,15 @@ class ChainSummary:
     heads: dict[str, ChainHead] = field(default_factory=dict)
     """The head of each chain at the revision, by stream."""
     histories: dict[bytes, KeyHistory | None] = field(default_factory=dict)
-    """By engine key; None for a present record that no link has recorded so far."""
-    links: int = 0
+    """The audited writes by engine key; None for a record that no audit record has listed yet."""
+    audit_record_count: int = 0
     wrong: list[tuple[str, str]] = field(default_factory=list)
     """Kind and description of every contradiction."""
     _wrong_keys: dict[int, bytes] = field(default_factory=dict)
     """The engine key of each contradiction about one record, by its index in `wrong`."""
 
     def take(self, writes: Iterable[tuple[bytes, int]]) -> None:
-        """Add (blinded key, generation) of recorded writes."""
+        """Add audited writes, as (engine key, generation), to `histories`."""
         if not self.histories:
             # The keys of present records are in memory already; those from links would be copies.
             self.histories = dict.fromkeys(self.present)
@@ -76,13 +76,15 @@ class ChainSummary:
                 max(before.highest, generation), before.removed or generation == 0
             )
 
-    def take_link(self, keyring: Keyring, stream: str, link: audit.AuditRecord) -> None:
+    def add_audit_record(
+        self, keyring: Keyring, stream: str, audit_record: audit.AuditRecord
+    ) -> None:
         """Add the writes of a verified link."""
-        self.take(writes_of(link))
-        if link.sequence == 1:
+        self.take(writes_of(audit_record))
+        if audit_record.sequence == 1:
             # The registration is written with the first link, which does not list it.
             self.take(((keyring.engine_key(Kind.AUDIT_STREAM.value, stream), 1),))
-        self.links += 1
+        self.audit_record_count += 1
 
     def compare(self, kind_of: Callable[[bytes], Kind | None]) -> None:
         """Add every contradiction between the records and their histories to `wrong`.
@@ -116,7 +118,9 @@ class ChainSummary:
 
 
 async def check_against_chains(store: SealedStore) -> int:
-    """Report every contradiction as a fault; return the number of links read.
+    """Compare the view with the audit chains, and report every contradiction as a fault.
+
+    Returns the number of audit records read.
 
     May run during writes and trimming: it checks the state of the view at its start, and starts
     again if links were trimmed meanwhile. Retries while the engine cannot be read.
@@ -140,7 +144,7 @@ async def check_against_chains(store: SealedStore) -> int:
             store.view.suspensions.note(error, "start-check")
             return 0
         chains.report_faults(store.view)
-        return chains.links
+        return chains.audit_record_count
 
 
 async def check_values(store: SealedStore) -> None:
@@ -158,11 +162,11 @@ async def check_values(store: SealedStore) -> None:
 
 
 async def summarize_chains(
-    store: SealedStore, on_link: Callable[[audit.AuditRecord], None] | None = None
+    store: SealedStore, on_audit_record: Callable[[audit.AuditRecord], None] | None = None
 ) -> ChainSummary:
     """Verify every chain up to the current revision of the view, and compare the view with them.
 
-    `on_link` is called with each verified link. Raises Unavailable if the engine cannot be
+    `on_audit_record` is called with each verified link. Raises Unavailable if the engine cannot be
     read.
     """
     checkpoint = checkpoint_of(store)
@@ -170,11 +174,11 @@ async def summarize_chains(
     streams = [stored.record for stored in store.view.audit_streams.values()]
     trimmed = {} if checkpoint is None else {head.stream: head for head in checkpoint.heads}
     if checkpoint is not None:
-        _take_summary(store, checkpoint, chains)
+        _add_checkpoint_summary(store, checkpoint, chains)
     for stream in streams:
         head = trimmed_head(trimmed[stream.id]) if stream.id in trimmed else _start(stream)
         try:
-            await _read(store, head, chains, on_link)
+            await _read(store, head, chains, on_audit_record)
         except AuditChainBroken as error:
             chains.wrong.append((AUDIT, error.message))
     chains.compare(store.kind_of)
@@ -213,7 +217,7 @@ def _start(record: audit.AuditStreamRecord) -> ChainHead:
     return ChainHead(ManagerId(record.manager_id), record.boot, record.lane)
 
 
-def _take_summary(
+def _add_checkpoint_summary(
     store: SealedStore, checkpoint: audit.AuditCheckpointRecord, chains: ChainSummary
 ) -> None:
     for number in range(checkpoint.pieces):
@@ -228,18 +232,18 @@ async def _read(
     store: SealedStore,
     head: ChainHead,
     chains: ChainSummary,
-    on_link: Callable[[audit.AuditRecord], None] | None,
+    on_audit_record: Callable[[audit.AuditRecord], None] | None,
 ) -> None:
     """Verify one chain and add its writes to the summary."""
-    links = read_chain(
+    audit_records = read_chain(
         store.engine, store.keyring, head.stream, up_to=chains.revision, behind=head.sequence
     )
-    async for link in links:
-        head = head.after(link)
-        chains.take_link(store.keyring, head.stream, link)
-        if on_link is not None:
-            on_link(link)
-        if chains.links % YIELD_LINKS == 0:
+    async for audit_record in audit_records:
+        head = head.after(audit_record)
+        chains.add_audit_record(store.keyring, head.stream, audit_record)
+        if on_audit_record is not None:
+            on_audit_record(audit_record)
+        if chains.audit_record_count % YIELD_RECORDS == 0:
             await asyncio.sleep(0)
     if head.sequence == 0:
         raise AuditChainBroken(f"{head.stream} is registered but has no links")

@@ -83,7 +83,7 @@ class Write:
     """Stored in the same transaction. The first entry also lists the records that `steps` write. A
     write may have only entries, for example for a refused request."""
     guards: tuple[Compare, ...] = ()
-    """Conditions that this manager still has the duties for this work (`Leadership.guard`)."""
+    """Conditions that fail if this manager has lost a required duty (`Leadership.guard`)."""
     shares: tuple[Share, ...] = ()
     """Steps of several callers in one write, each with its own audit entry."""
     keyring: Keyring | None = None

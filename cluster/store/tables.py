@@ -3,11 +3,11 @@
 A record is *damaged* if it fails the checks of `ingest`, for example because it does not decrypt.
 The table may still have its earlier content. But the unreadable change may be a revocation, so
 using that content, or leaving the record out, would be as dangerous as believing a forged one.
-Therefore the record *poisons* every read that it might have answered. If the secret "a" is damaged:
+Therefore the record *poisons* every read that it might affect. If the secret "a" is damaged:
 
     view.secrets["a"], .get("a")      raise IntegrityError
     view.secrets["b"], .get("b")      work as usual
-    .values(), .by_name(), len()      raise IntegrityError, because "a" might belong to the answer
+    .values(), .by_name(), len()      raise IntegrityError, because "a" might belong to the result
     .intact()                         leaves "a" out, for the few callers for which that is safe
 
 Nothing removes the mark while the manager runs. `Poisonable` keeps the marks, and `Table` checks
@@ -76,8 +76,10 @@ class NameOrders:
     def __init__(self) -> None:
         self._orders: dict[frozenset[tuple[str, str]], NameOrder] = {}
         self._by_label = defaultdict[tuple[str, str] | None, list[frozenset[tuple[str, str]]]](list)
-        """Each scope under one of its labels, to find those that a change can affect. The scope of
-        all records is under None."""
+        """The scopes, each indexed by one of its labels, to find those that a change affects.
+
+        The scope of all records is under None.
+        """
 
     def of(self, scope: Mapping[str, str], records: Callable[[], Iterable[Record]]) -> NameOrder:
         """Return the order of a scope. If it is new, `records` is called to get all records."""
@@ -130,8 +132,11 @@ R_co = TypeVar("R_co", bound=Record, covariant=True)
 
 
 class Stored(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
-    """A record as it was read. A write that depends on the record names this, and fails if the
-    record has changed since."""
+    """A record with the revision at which it was last written.
+
+    A write that depends on the record passes this object, and fails if the record has changed
+    since.
+    """
 
     record: R_co
     generation: int
@@ -143,7 +148,7 @@ class Stored(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
 
 
 class SealedValue(Record, frozen=True, kw_only=True):
-    """Stands for a secret's value in a `Stored`. It has only the id: the value stays sealed."""
+    """A placeholder for a secret's value in a `Stored`, with only the id of the sealed value."""
 
     kind = Kind.SECRET_VALUE
 
@@ -214,7 +219,7 @@ class Table(Poisonable, Generic[R]):
         self.rows: dict[str, Stored[R]] = {}
         """The records, without the check for damage. Only the view changes them."""
         self.orders = NameOrders()
-        """Updated by `View.put` and `View.drop`."""
+        """The records sorted by name; `View.put` and `View.drop` keep this current."""
         self.changes = 0
         """Counts the changes of `rows`, so that a cache can tell whether it is outdated."""
 
@@ -234,13 +239,14 @@ class Table(Poisonable, Generic[R]):
         return self.rows[record_id]
 
     def get_intact(self, record_id: str) -> Stored[R] | None:
-        """Return the record with an id, None if it is damaged; for the same callers as `intact`."""
+        """Return the record with an id, or None if it is missing or damaged. See `intact`."""
         return None if self.is_damaged(record_id) else self.rows.get(record_id)
 
     def intact(self, record_ids: frozenset[str] | None = None) -> tuple[Stored[R], ...]:
         """Return the records that are not damaged: all of them, or those with the given ids.
 
-        Only for callers to whom a missing record means less work, never a right or a removal.
+        Use it only where an omitted record means less work, and never grants a right or causes a
+        removal.
         """
         wanted = self.rows if record_ids is None else sorted(record_ids)
         return tuple(
@@ -316,7 +322,7 @@ class SealedRow(msgspec.Struct, frozen=True, gc=False):
 class SealedValues(Poisonable):
     """The values of secrets, still encrypted.
 
-    A value's id is inside the ciphertext, so the rows are kept by engine key, which `blind`
+    A value's id is inside the ciphertext, so the rows are stored by engine key, which `blind`
     computes from an id.
     """
 
@@ -326,7 +332,7 @@ class SealedValues(Poisonable):
         self.rows: dict[bytes, SealedRow] = {}
 
     def get(self, record_id: str) -> Stored[SealedValue] | None:
-        """Return what a `Remove` or `Require` of a value needs; None if there is no such value."""
+        """Return a value's placeholder for a `Remove` or `Require` step; None if it is absent."""
         row = self.row(record_id)
         if row is None:
             return None

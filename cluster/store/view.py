@@ -1,7 +1,7 @@
 """The view: a manager's copy of all records, decrypted in memory, at one revision.
 
-The engine has only ciphertext under hashed keys, so it cannot answer a question such as "which
-tasks are on this node?". Each manager therefore keeps every record in memory, and answers all reads
+The engine has only ciphertext under hashed keys, so it cannot run a query such as "which
+tasks are on this node?". Each manager therefore keeps every record in memory, and serves all reads
 from there. A read needs no network and no await, so code that does not await sees one consistent
 state.
 
@@ -177,7 +177,7 @@ def _history_terms(history: TaskHistoryRecord) -> Iterable[Term]:
     former_tasks = history.open_former_tasks()
     yield from (("history.former-task", ended.node_id) for ended in former_tasks)
     if any(ended.files_state is not FormerTaskState.ABSENT for ended in former_tasks):
-        yield "history.kept", ""
+        yield "history.retained", ""
 
 
 def _team_terms(team: TeamRecord) -> Iterable[Term]:
@@ -191,7 +191,7 @@ def _name_terms(name_entry: NameRecord) -> Iterable[Term]:
     if name_entry.taken_by:
         yield "name.taken-by", name_entry.taken_by
     if name_entry.kept is not None:
-        yield "name.kept", ""
+        yield "name.reserved", ""
 
 
 def _receipt_terms(receipt: ReceiptRecord) -> Iterable[Term]:
@@ -216,14 +216,14 @@ def _secret_terms(secret: SecretRecord) -> Iterable[Term]:
     # "secret.passing" has the secrets of `View.secrets_with_deadlines`. The states are put into
     # variables because looking up a member of an enum is slow.
     active, primary, retired = VersionState.ACTIVE, VersionState.PRIMARY, VersionState.RETIRED
-    kept = 0
+    retained = 0
     for version in secret.versions:
         ends = version.state is primary and version.expires_at is not None
         if ends or version.state is active:
             yield "secret.passing", ""
             return
-        kept += version.state is retired and not version.destroyed
-    if kept > secret.keep:
+        retained += version.state is retired and not version.destroyed
+    if retained > secret.keep:
         yield "secret.passing", ""
 
 
@@ -303,7 +303,7 @@ class View:
         """Only the receipts with a record of their own, as in format 1. Read `receipts` instead."""
         self.deliveries = Table(DeliveryRecord)
         self.rollouts = Table(RolloutRecord)
-        """Each with the later steps from `rollout_steps` already applied."""
+        """The rollouts, each with its later steps from `rollout_steps` already applied."""
         self.rollout_steps = RolloutJournal(self.rollouts)
         self.rotations = Table(RotationRecord)
         self.requests = Table(RequestRecord)
@@ -424,22 +424,22 @@ class View:
         return self.tasks.pick(self._indexes.get("task.service", service_id))
 
     def has_former_tasks_concerning(self, node_id: NodeId) -> bool:
-        """Return whether a node has a former task, or may have the replacement of another's.
+        """Return whether a node has a former task, or may have taken over that of another node.
 
         A *former task* was moved while its node was down, and that node may still need its files.
         """
         own = self._indexes.get("history.former-task", node_id)
-        return bool(own or self._indexes.get("history.kept", ""))
+        return bool(own or self._indexes.get("history.retained", ""))
 
     def histories_with_former_task_of(
         self, node_id: NodeId
     ) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Return the intact histories in which a node has an open former task."""
+        """Return the intact task histories with a moved task whose files this node may need."""
         return self.task_histories.intact(self._indexes.get("history.former-task", node_id))
 
-    def histories_with_kept_files(self) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Return the intact histories with an open former task of a node that has returned."""
-        return self.task_histories.intact(self._indexes.get("history.kept", ""))
+    def histories_with_retained_files(self) -> tuple[Stored[TaskHistoryRecord], ...]:
+        """Return the intact task histories with a moved task whose returned node retains files."""
+        return self.task_histories.intact(self._indexes.get("history.retained", ""))
 
     def receipts_of_node(self, node_id: NodeId) -> tuple[Stored[ReceiptRecord], ...]:
         """Return every receipt of a node."""
@@ -454,7 +454,7 @@ class View:
     ) -> tuple[Stored[ReceiptRecord], ...]:
         """Return the receipts of a service on a node, without those of dropped versions.
 
-        There is one for each rotation that is still on record, and every ack reads them.
+        Every acknowledgement reads this list, and the dropped receipts grow with each rotation.
         """
         return self.receipts.pick(self._indexes.get("receipt.task", f"{service_id}.{node_id}"))
 
@@ -484,7 +484,7 @@ class View:
 
     @property
     def holds(self) -> RolloutHolds:
-        """The versions and specs that open rollouts hold tasks at."""
+        """The earlier versions and specs that tasks use until their rollout reaches them."""
         self.rollouts.check()
         return self._holds
 
@@ -498,7 +498,7 @@ class View:
         return self.secrets.intact(self._indexes.get("secret.scheduled", ""))
 
     def secrets_owing(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the intact secrets with a revocation that is owed, or a queued rotation."""
+        """Return the intact secrets with a pending revocation or a queued rotation."""
         return self.secrets.intact(self._indexes.get("secret.owing", ""))
 
     def secrets_with_deadlines(self) -> tuple[Stored[SecretRecord], ...]:
@@ -531,15 +531,15 @@ class View:
         )
 
     def gives_rights(self, label: tuple[str, str]) -> bool:
-        """Return whether a label decides over rights or limits: of a team, deployer or project."""
+        """Return whether a team's grant, a deployer's scope or a project uses a label."""
         for table in (self.teams, self.operators, self.projects):
             table.check()
         known = self._indexes.get("label", "=".join(label))
         return bool(known) or self.project_use.project_with(label) is not None
 
-    def names_kept(self) -> tuple[Stored[NameRecord], ...]:
+    def reserved_names(self) -> tuple[Stored[NameRecord], ...]:
         """Return the reserved names of removed services, in order."""
-        return self.names.pick(self._indexes.get("name.kept", ""))
+        return self.names.pick(self._indexes.get("name.reserved", ""))
 
     def count_names(self, taken_by: str) -> int:
         """Return how many names count towards an operator's limit."""

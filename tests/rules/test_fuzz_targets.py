@@ -71,13 +71,17 @@ WITHOUT: Final = {
     "cluster/features/doctor/machine.py::_admins": "fields that `context` took",
     "cluster/pki/generated_keys.py::derive_pem_public_key": "generated here",
     "cluster/pki/generated_keys.py::derive_ssh_public_key": "generated here",
-    "cluster/manager/membership/joining.py::Joiner._keys": "what `seal-file` took",
+    "cluster/manager/membership/joining.py::Joiner._load_or_create_keys": "what `seal-file` took",
     "cluster/manager/membership/joining.py::Joiner.ask": "sealed by a manager to our key; `hpke`",
-    "cluster/manager/membership/joining.py::_pem": MANAGER,
+    "cluster/manager/membership/joining.py::_encode_pem": MANAGER,
     "cluster/manager/keys/certificate.py::ManagerCertificate._is_trusted": "what `seal-file` took",
-    "cluster/manager/keys/certificate.py::ManagerCertificate._plan": "what `seal-file` took",
+    "cluster/manager/keys/certificate.py::ManagerCertificate._plan_renewal": (
+        "what `seal-file` took"
+    ),
     "cluster/manager/keys/certificate.py::ManagerCertificate._renew": "issued here",
-    "cluster/manager/keys/unlocking.py::_sealed_by": "24 letters of root's file for systemd",
+    "cluster/manager/keys/unlocking.py::_identify_credential": (
+        "24 letters of root's file for systemd"
+    ),
     "cluster/pki/audit_statement.py::sign": "what `seal-file` took",
     "cluster/pki/ca.py::Authority.from_der": STORE,
     "cluster/features/sign_on/login_provider.py::_Exchange.redeem": (

@@ -70,9 +70,9 @@ class ManagerCertificate:
     clock: Clock
     entropy: Entropy
     membership: EngineMembership | None = None
-    """The engine's members, of which this manager's own has an address too. None on SQLite."""
+    """Used to update the address of this manager's etcd member; None on SQLite."""
     api_context: LiveContext = field(init=False)
-    """Requires a client certificate of the control authorities."""
+    """The API's TLS context, which requires a client certificate of a control authority."""
     join_context: LiveContext = field(init=False)
     _renew_at: datetime = field(default=datetime.min.replace(tzinfo=UTC))
     _not_before: datetime = field(default=datetime.min.replace(tzinfo=UTC))
@@ -83,7 +83,7 @@ class ManagerCertificate:
     """Called when an authority is no longer trusted, with the key ids of the others."""
     lacks_key_file: Callable[[], bool] = bool
     _skew_s: float = 0.0
-    """Of the machine's clock, at the last renewal."""
+    """How far the machine's clock was ahead of the cluster's time at the last renewal."""
 
     @property
     def contents(self) -> SealFileContents:
@@ -105,14 +105,14 @@ class ManagerCertificate:
 
         Raises IntegrityError if an authority is damaged.
         """
-        self._plan()
+        self._plan_renewal()
         with suppress(ClusterError):  # `run` tries again
             await self._renew_authorities()
-            await self._follow_address()
-            await self._follow_unlocking()
+            await self._record_addresses()
+            await self._record_key_source()
         with self.store.view.suspensions.skip_if_damaged("certificate"):
             await self._renew_while_due()
-        api, join = self._contexts()
+        api, join = self._build_contexts()
         self.api_context, self.join_context = LiveContext(api), LiveContext(join)
         self._in_force = self._current()
 
@@ -123,7 +123,7 @@ class ManagerCertificate:
                 await self._renew()
             except Unavailable as error:
                 log.warning("certificate.renewal_postponed", code=error.code)
-                if self._is_in_time():
+                if self._is_valid_now():
                     break  # still valid; `run` tries again
                 await asyncio.sleep(RETRY_S)
 
@@ -144,9 +144,9 @@ class ManagerCertificate:
     async def look(self) -> None:
         """Renew the certificate if it is due, and reload the TLS contexts if anything changed."""
         await self._renew_authorities()
-        await self._follow_address()
-        await self._follow_unlocking()
-        if self._is_trusted() and self._is_in_time():
+        await self._record_addresses()
+        await self._record_key_source()
+        if self._is_trusted() and self._is_valid_now():
             # Before the renewal, which tells the others that this manager trusts a new authority.
             # With an invalid certificate the reload would fail, and the renewal never be reached.
             self._reload()
@@ -155,23 +155,23 @@ class ManagerCertificate:
         self._reload()
 
     def wake(self) -> None:
-        """Look at once: the authorities have changed, or the clock."""
+        """Make `run` check the certificate now, because the authorities or the clock changed."""
         self._woken.set()
 
     def _reload(self) -> None:
         if self._in_force != self._current():
-            self._swap()
+            self._replace_contexts()
 
     def _current(self) -> tuple[bytes, tuple[bytes, ...]]:
         """Return the inputs of the TLS contexts: the own chain and the trusted authorities."""
         return self.contents.tls_certificate_chain, trust_bundle(self.store.view).control
 
-    def _contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    def _build_contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         chain, trusted = self._current()
         key = self.contents.tls_key.reveal()
         return server_context(chain, key, trusted), server_context(chain, key, None)
 
-    def _plan(self) -> None:
+    def _plan_renewal(self) -> None:
         leaf = x509.load_pem_x509_certificates(self.contents.tls_certificate_chain)[0]
         self._not_before = leaf.not_valid_before_utc
         self._not_after = leaf.not_valid_after_utc
@@ -194,7 +194,7 @@ class ManagerCertificate:
         stored = self.store.view.managers.get(own)
         return bool(mark) and stored is not None and stored.record.renewed_in != mark
 
-    def _is_in_time(self) -> bool:
+    def _is_valid_now(self) -> bool:
         machine_now = self.clock.now() + timedelta(seconds=self.clock.skew_s())
         return self._not_before <= machine_now < self._not_after
 
@@ -206,7 +206,7 @@ class ManagerCertificate:
     async def _renew_authorities(self) -> None:
         await renew_authorities(self.store, self.principal, self.clock, self.entropy)
 
-    async def _follow_address(self) -> None:
+    async def _record_addresses(self) -> None:
         """Record this manager's configured addresses if the record has others. Raises ClusterError.
 
         The engine's member comes first: while its new address is refused, the record keeps the old
@@ -244,8 +244,8 @@ class ManagerCertificate:
             self.wake()  # `run` tries again after `RETRY_S`
             raise
 
-    async def _follow_unlocking(self) -> None:
-        """Record what gives this manager its unlock key, if that changed. Raises ClusterError."""
+    async def _record_key_source(self) -> None:
+        """Record the source of this manager's unlock key, if it changed. Raises ClusterError."""
         stored = self.store.view.managers.get(self.contents.manager_id)
         source = key_source(self.config, lacks_file=self.lacks_key_file())
         now = "" if source is KeySource.OPERATOR else source.value
@@ -268,13 +268,13 @@ class ManagerCertificate:
             lambda contents: replace(contents, tls_certificate_chain=pem, tls_key=tls_key)
         )
         self._skew_s = skew_s
-        self._plan()
+        self._plan_renewal()
         log.info("certificate.renewed", manager_id=self.contents.manager_id)
 
-    def _swap(self) -> None:
+    def _replace_contexts(self) -> None:
         chain, trusted = self._current()
         rehearsal = client_context(trusted, chain, self.contents.tls_key.reveal())
-        api, join = self._contexts()
+        api, join = self._build_contexts()
         self.api_context.reload(api, rehearsal, self.contents.trust_domain)
         self.join_context.reload(join, rehearsal, self.contents.trust_domain)
         if not set(self._in_force[1]) <= set(trusted):

@@ -49,7 +49,7 @@ POLL_S: Final = 1.0
 
 
 class RootKeyShares:
-    """This manager's part: it gets the new root key, and hands it on."""
+    """Receives a new root key on this manager, and passes it to the managers that lack it."""
 
     def __init__(
         self, file: SealFile, store: SealedStore, manager_id: ManagerId, entropy: Entropy
@@ -62,7 +62,7 @@ class RootKeyShares:
         self._changing = asyncio.Lock()
 
     async def run(self) -> None:
-        """Follow rotations until cancelled."""
+        """Take part in every rotation of the root key, until cancelled."""
         await reconcile_loop.ReconcileLoop(
             self.store.view, reconcile_loop.changes_of(*_CONCERNED), self._follow
         ).run()
@@ -71,12 +71,14 @@ class RootKeyShares:
         try:
             await self.look()
         except (errors.ClusterError, OSError) as error:
-            log.warning("root_key.postponed", error=type(error).__name__, reason=_reason(error))
+            log.warning(
+                "root_key.postponed", error=type(error).__name__, reason=_describe_error(error)
+            )
             return reconcile_loop.Pause(RETRY_S)
         return reconcile_loop.Pause(RECHECK_S)
 
     async def look(self) -> None:
-        """Do what this manager can do now."""
+        """Update the seal file, then request, save or pass on the new root key as needed."""
         async with self._changing:
             root_key = self.store.root_key
             if self.file.contents.root_key != root_key:
@@ -84,10 +86,10 @@ class RootKeyShares:
                 log.info("root_key.replaced")
             await self._receive()
             await self.store.update(self._report)
-        await self.store.update(self._hand_on)
+        await self.store.update(self._decide_sharing)
 
     async def make(self, commit: Callable[[str], Write]) -> None:
-        """Make a new root key and save it, then commit what `commit` returns for its id."""
+        """Generate and save a new root key, then commit the write that `commit(key_id)` returns."""
         async with self._changing:
             # The seal file's next key may already open the store, or others may count on it.
             await self.store.barrier()
@@ -129,7 +131,7 @@ class RootKeyShares:
         await self._save(root_key)
 
     def _report(self, view: View) -> Write | None:
-        """Ask for the new root key, or say that it is saved."""
+        """Return the write that requests the new root key, or reports that it is saved."""
         rotation, stored = keys.rotation_of(view), self._own(view)
         if stored is None:
             return None
@@ -143,7 +145,7 @@ class RootKeyShares:
                 wanted = cluster.RootKeyShare(public_key=self._pair.public_key)
         return None if share == wanted else Write((_with_share(stored, wanted),))
 
-    def _hand_on(self, view: View) -> Write | None:
+    def _decide_sharing(self, view: View) -> Write | None:
         """Seal the new root key to the managers that ask for it."""
         rotation = keys.rotation_of(view)
         root_key = None if rotation is None else self.new_root_key(rotation)
@@ -166,7 +168,7 @@ class RootKeyShares:
 
 
 class RootKeyDuty:
-    """The part of the manager with the duties; create one whenever this manager takes them."""
+    """Advances a rotation of the root key. Create it anew whenever this manager wins the duties."""
 
     def __init__(
         self,
@@ -174,7 +176,7 @@ class RootKeyDuty:
         shares: RootKeyShares,
         drop_epochs: Callable[[], None],
     ) -> None:
-        """`drop_epochs`: asks the audit duty to destroy the old epochs soon."""
+        """Create the duty. `drop_epochs` asks the audit duty to destroy the old key epochs soon."""
         self._holder = holder
         self._store, self._clock = holder.store, holder.clock
         self._shares = shares
@@ -197,18 +199,18 @@ class RootKeyDuty:
             ):
                 raise
             # Also for a record that fails its check: the other duties go on without this one.
-            log.warning("root_key.again", error=type(error).__name__, reason=_reason(error))
+            log.warning("root_key.again", error=type(error).__name__, reason=_describe_error(error))
             return reconcile_loop.Pause(RETRY_S)
 
     async def round(self) -> float:
-        """Take the next step if nothing is missing; return in how many seconds to look again."""
+        """Take the rotation's next step if possible, and return the seconds until the next try."""
         view = self._store.view
         rotation = keys.rotation_of(view)
         if rotation is None:
             return RECHECK_S
         match rotation.step:
             case cluster.RootKeyStep.SHARE if not self._has_new_key(rotation):
-                await self._shares.make(self._made)
+                await self._shares.make(self._build_new_key_write)
                 return POLL_S
             case cluster.RootKeyStep.SHARE if keys.managers_without_new_key(view):
                 return RETRY_S
@@ -236,18 +238,18 @@ class RootKeyDuty:
         """Return whether a manager that runs has the new root key, and can hand it on."""
         alive = self._holder.alive()
         return any(
-            keys.has_new_key(one.record, rotation)
-            for one in keys.managers_of(self._store.view)
-            if one.record.id in alive
+            keys.has_new_key(stored.record, rotation)
+            for stored in keys.managers_of(self._store.view)
+            if stored.record.id in alive
         )
 
     def _ask_to_drop(self, rotation: cluster.RootKeyRotation) -> None:
-        """Ask once: an export of the audit that fails is not to be hurried."""
+        """Ask only once to drop the old epochs, so that a failed export is not retried early."""
         if self._dropping != rotation.key_id:
             self._dropping = rotation.key_id
             self._drop_epochs()
 
-    def _made(self, key_id: str) -> Write:
+    def _build_new_key_write(self, key_id: str) -> Write:
         """Return the write that names a new root key and the manager that has it."""
         own = self._store.view.managers[self._shares.manager_id]
         steps = (
@@ -272,12 +274,12 @@ class RootKeyDuty:
             # A manager without the new root key could never open the store again.
             *(Require(manager) for manager in keys.managers_of(self._store.view)),
         )
-        write = self._write(steps, _detail(rotation))
+        write = self._write(steps, _describe_step(rotation))
         await self._store.replace_keyring(keyring, write=write, root_key=root_key)
         log.info("root_key.step_done", step=rotation.step.value)
 
     async def _commit(self, rotation: cluster.RootKeyRotation, step: Replace) -> None:
-        await self._store.commit(self._write((step,), _detail(rotation)))
+        await self._store.commit(self._write((step,), _describe_step(rotation)))
         log.info("root_key.step_done", step=rotation.step.value)
 
     def _cluster_with(self, rotation: cluster.RootKeyRotation | None, **changed: float) -> Replace:
@@ -290,11 +292,11 @@ class RootKeyDuty:
         return self._holder.write(steps, Action.ROOT_KEY_STEP, keys.RESOURCE, detail)
 
 
-def _reason(error: errors.ClusterError | OSError) -> str | None:
+def _describe_error(error: errors.ClusterError | OSError) -> str | None:
     return error.message if isinstance(error, errors.ClusterError) else error.strerror
 
 
-def _detail(rotation: cluster.RootKeyRotation) -> str:
+def _describe_step(rotation: cluster.RootKeyRotation) -> str:
     return f"{rotation.step.value} is done"
 
 

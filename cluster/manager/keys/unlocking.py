@@ -49,7 +49,7 @@ RETRY_S: Final = 5.0
 CREDENTIAL: Final = "unlock-key"
 """The name of the systemd credential with the unlock key."""
 SEALED_CREDENTIAL: Final = "unlock-key.cred"
-"""The same as it is on the disk, if the unit passes it too. It shows what seals it."""
+"""The name of the credential's encrypted form, whose first bytes show which key protects it."""
 COMMAND_TIMEOUT_S: Final = 30.0
 FIRST_WAIT_S: Final = 1.0
 LONGEST_WAIT_S: Final = 60.0
@@ -102,7 +102,7 @@ class UnlockKeyFollower:
         manager_id: ManagerId,
         config: Config | None = None,
     ) -> None:
-        """`config`: names the source of the key, if the manager has one."""
+        """Create the follower. `config` names the source of the unlock key, if there is one."""
         self._config = config
         self._source_key_id = ""
         self._source_read_for: dict[str, str] | None = None
@@ -112,14 +112,14 @@ class UnlockKeyFollower:
         self._manager_id = manager_id
 
     async def run(self) -> None:
-        """Follow the list until cancelled."""
+        """Apply every change of the cluster's unlock keys, until cancelled."""
         changed = asyncio.Event()
         followed = {Kind.CLUSTER, Kind.MANAGER}
 
         def on_change(change: ViewChange) -> None:
             # Finishing an upgrade starts the list, and changes no record.
             if not self._store.cluster.unlock_keys or any(
-                one.kind in followed for one in change.changed
+                record.kind in followed for record in change.changed
             ):
                 changed.set()
 
@@ -142,7 +142,7 @@ class UnlockKeyFollower:
             unsubscribe()
 
     async def _wait(self, changed: asyncio.Event) -> None:
-        """Wait for a change; while the source gives an invalid key, also for its next reading."""
+        """Wait for a change, or until it is time to reread a source that gave an invalid key."""
         is_invalid = self._source_key_id and self._source_key_id not in (
             self._source_read_for or ()
         )
@@ -169,7 +169,7 @@ class UnlockKeyFollower:
         self._source_read_for = names
 
     async def look(self) -> None:
-        """Take over the list if it was changed, and report the keys that open the seal file."""
+        """Reseal the seal file if the cluster's unlock keys changed, and record which open it."""
         if self._store.view.format < FORMAT_2:
             return
         if not self._store.cluster.unlock_keys:
@@ -204,7 +204,7 @@ class UnlockKeyFollower:
 
 
 class KeySource(StrEnum):
-    """What gives a manager its unlock key after a start."""
+    """Where a manager gets its unlock key after a start."""
 
     OPERATOR = "operator"
     TPM = "tpm"
@@ -212,7 +212,7 @@ class KeySource(StrEnum):
     HOST_KEY = "host-key"
     """A systemd credential that a key on the same disk opens."""
     CREDENTIAL = "credential"
-    """A systemd credential, sealed by something unknown or by nothing."""
+    """A systemd credential that is unencrypted, or encrypted in an unknown way."""
     COMMAND = "command"
     FILE = "file"
 
@@ -244,9 +244,10 @@ _IDENTIFIER_LETTERS: Final = 24
 
 
 def key_source(config: Config, *, lacks_file: bool = False) -> KeySource:
-    """Return what gives this manager its key. Settings come before a credential.
+    """Return the source of this manager's unlock key; settings override a systemd credential.
 
-    `lacks_file`: a person unlocked it, and the file of its settings has not existed since it began.
+    `lacks_file` means that the configured key file has not existed since the manager started, so an
+    operator unlocked it.
     """
     if config.unlock_command:
         return KeySource.COMMAND
@@ -254,11 +255,11 @@ def key_source(config: Config, *, lacks_file: bool = False) -> KeySource:
         return KeySource.OPERATOR if lacks_file else KeySource.FILE
     if passed_credential(CREDENTIAL) is None:
         return KeySource.OPERATOR
-    return _sealed_by(passed_credential(SEALED_CREDENTIAL))
+    return _identify_credential(passed_credential(SEALED_CREDENTIAL))
 
 
 def protection(source: str) -> Unlocking:
-    """Return against whom the data of a locked manager are protected, for `strongroom status`."""
+    """Return which attackers can read a manager's data with this key source, for `status`."""
     disk, machine, root = _AGAINST.get(source, ("unknown", "unknown", "unknown"))
     return {"by": source, "stolen_disk": disk, "stolen_machine": machine, "root": root}
 
@@ -283,8 +284,8 @@ def check_program(program: Path) -> None:
     check_owned(program, _COMMAND)
 
 
-def _sealed_by(file: Path | None) -> KeySource:
-    """Return what seals a credential, by its first bytes."""
+def _identify_credential(file: Path | None) -> KeySource:
+    """Return which kind of key encrypts a systemd credential, according to its first bytes."""
     if file is None:
         return KeySource.CREDENTIAL
     with file.open("rb") as opened:

@@ -58,7 +58,7 @@ JOIN_PURPOSE = "strongroom manager join 1"
 MEMBERSHIP_DUTY = "membership"
 """The campaign whose winner may change the engine's members: joins and removals take turns."""
 JOIN_TTL_S = 60.0
-"""How long that campaign stays won after the winner has died."""
+"""How long the membership duty stays taken if its holder dies during a join."""
 
 DUTY_TTL_S: Final = 10.0
 POLL_S: Final = 5.0
@@ -168,13 +168,13 @@ class ManagerAdmission:
         and added again. A voter is refused: without its data it would have forgotten acknowledged
         writes.
         """
-        joiner = self._joiner(principal)
+        joiner = self._get_joining_manager(principal)
         leadership = await self.engine.campaign(
             MEMBERSHIP_DUTY, self.contents.manager_id, JOIN_TTL_S
         )
         try:
             await self.store.barrier()
-            self._joiner(principal)  # it may have been removed during the wait
+            self._get_joining_manager(principal)  # it may have been removed during the wait
             for member in await self.engine.membership.members():
                 if member.is_learner and member.peer_address != joiner.peer_address:
                     log.warning("engine.stale_learner_removed", name=member.name)
@@ -193,7 +193,7 @@ class ManagerAdmission:
                 members = await self.engine.membership.add_learner(joiner.peer_address)
         finally:
             await leadership.resign()
-        names = self._names()
+        names = self._get_names_by_address()
         return {
             "added": own is None,
             "initial_cluster": {
@@ -204,7 +204,7 @@ class ManagerAdmission:
 
     async def promote(self, principal: Principal) -> api.PromotedManager:
         """Make the caller's member a voter and its record active; may be repeated."""
-        joiner = self._joiner(principal)
+        joiner = self._get_joining_manager(principal)
         for member in await self.engine.membership.members():
             if member.peer_address == joiner.peer_address:
                 if member.is_learner:
@@ -215,7 +215,7 @@ class ManagerAdmission:
             "this manager's member is not in the engine; run `strongroom join` again"
         )
 
-    def _joiner(self, principal: Principal) -> ManagerRecord:
+    def _get_joining_manager(self, principal: Principal) -> ManagerRecord:
         if principal.identity is None or principal.role not in {Role.JOINING_MANAGER, Role.MANAGER}:
             raise errors.PermissionDenied
         stored = self.store.view.managers.get(principal.identity.subject)
@@ -223,7 +223,7 @@ class ManagerAdmission:
             raise errors.PermissionDenied
         return stored.record
 
-    def _names(self) -> dict[str, str]:
+    def _get_names_by_address(self) -> dict[str, str]:
         """Return peer address -> name. etcd knows a member's name only after its first start."""
         return {
             stored.record.peer_address: stored.record.name
@@ -243,19 +243,19 @@ class NoAdmission:
         reads: int = NEWEST_FORMAT,  # noqa: ARG002  # signature of the Protocol
         etcd: str = "",  # noqa: ARG002  # signature of the Protocol
     ) -> NoReturn:
-        """Refuse."""
-        raise _sqlite_alone()
+        """Raise WrongEngine: a cluster on SQLite has only one manager."""
+        raise _make_sqlite_error()
 
     async def add_learner(self, principal: Principal, body: api.LearnerRequest) -> NoReturn:  # noqa: ARG002  # signature of the Protocol
-        """Refuse."""
-        raise _sqlite_alone()
+        """Raise WrongEngine: SQLite has no members to add."""
+        raise _make_sqlite_error()
 
     async def promote(self, principal: Principal) -> NoReturn:  # noqa: ARG002  # signature of the Protocol
-        """Refuse."""
-        raise _sqlite_alone()
+        """Raise WrongEngine: SQLite has no members to promote."""
+        raise _make_sqlite_error()
 
 
-def _sqlite_alone() -> errors.WrongEngine:
+def _make_sqlite_error() -> errors.WrongEngine:
     return errors.WrongEngine(
         "this cluster runs on SQLite, which supports one manager; move it to etcd with "
         "`strongroom store migrate --to etcd` first"
@@ -269,7 +269,7 @@ class MemberRemoval:
     store: SealedStore
     engine: Engine
     membership: EngineMembership | None
-    """None on SQLite, whose only manager cannot be removed."""
+    """The engine's members; None on SQLite, whose only manager cannot be removed."""
     removal: ManagerRemoval
     own: Principal
     manager_id: ManagerId
@@ -277,7 +277,7 @@ class MemberRemoval:
     async def remove(self, context: RequestContext, name: str) -> Result[api.RemovedManager]:
         """Record the removal of a manager; `run` does the rest. Raises NotFound, Conflict."""
         self.removal.check(context.principal, name)
-        return await self.removal.begin(context, name, await self._alive())
+        return await self.removal.begin(context, name, await self._fetch_live_managers())
 
     async def run(self) -> None:
         """Remove the managers that are recorded as leaving, until cancelled."""
@@ -296,15 +296,15 @@ class MemberRemoval:
 
     async def _remove_all(self) -> None:
         """Remove all leaving managers. If one fails, the others are still removed."""
-        if self.membership is None or not self._to_remove():
+        if self.membership is None or not self._list_leaving():
             return
         failure: errors.ClusterError | None = None
         leadership = await self.engine.campaign(MEMBERSHIP_DUTY, self.manager_id, DUTY_TTL_S)
         try:
             await self.store.barrier()
-            alive = await self._alive()
+            alive = await self._fetch_live_managers()
             # Dead managers first: etcd may refuse to remove a running one until they are removed.
-            for record in sorted(self._to_remove(), key=lambda record: record.id in alive):
+            for record in sorted(self._list_leaving(), key=lambda record: record.id in alive):
                 try:
                     await self._remove_member(self.membership, record)
                 except errors.IntegrityError:
@@ -324,7 +324,7 @@ class MemberRemoval:
         await self.removal.finish(self.own, ManagerId(record.id))
         log.info("manager.removed", name=record.name)
 
-    def _to_remove(self) -> list[ManagerRecord]:
+    def _list_leaving(self) -> list[ManagerRecord]:
         """Return the leaving managers; none if this manager is one of them.
 
         It could not record its own removal, and leaves the work to the remaining managers.
@@ -346,6 +346,6 @@ class MemberRemoval:
             for other in records
         )
 
-    async def _alive(self) -> frozenset[ManagerId]:
+    async def _fetch_live_managers(self) -> frozenset[ManagerId]:
         """Return the live managers, always including this one."""
         return live_managers(await self.engine.holders()) | {self.manager_id}

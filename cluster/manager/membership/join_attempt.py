@@ -20,19 +20,19 @@ from strongroom.cluster.manager.storage.engine_start import StartedEngine
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 
 STOP_TIMEOUT_S: Final = 30.0
-"""etcd removes no member in the first seconds of a connection."""
+"""How long a shutdown waits for the join; etcd refuses removals for the first few seconds."""
 EXIT_TIMEOUT_S: Final = 15.0
-SETTLE_S: Final = 0.5
-"""For a promotion that the leader has committed to reach this member."""
+PROMOTION_DELAY_S: Final = 0.5
+"""How long to wait for a promotion that the leader has committed to reach this member."""
 
 log = structlog.get_logger(__name__)
 
 
 class JoinAttempt:
-    """One run of the command on the joining manager."""
+    """One run of `strongroom join` on the joining manager."""
 
     def __init__(self, config: Config, changing: asyncio.Lock) -> None:
-        """`changing`: locked by whatever changes the manager's state."""
+        """Create the attempt. `changing` is the lock for changes of the manager's state."""
         self._config = config
         self.background = Background(changing)
         self.abandoned = asyncio.Event()
@@ -41,7 +41,7 @@ class JoinAttempt:
 
     @contextlib.asynccontextmanager
     async def promoting(self, started: StartedEngine) -> AsyncIterator[None]:
-        """Enclose the stage in which the member may be a voter; after an error it is removed."""
+        """Run a block in which the member may become a voter; remove that voter after an error."""
         async with self._promoting:
             try:
                 yield
@@ -55,7 +55,7 @@ class JoinAttempt:
                 raise Unavailable(f"{cause}. {self._advise(has_left)}") from None
 
     async def stop(self) -> None:
-        """End the attempt, at the end of the process; a voter may finish or leave first."""
+        """End the attempt at shutdown, after giving a voter time to finish joining or to leave."""
         self.abandoned.set()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_TIMEOUT_S), self._promoting:
@@ -63,7 +63,7 @@ class JoinAttempt:
         await self.background.stop()
 
     async def _is_voter(self, started: StartedEngine) -> bool:
-        await asyncio.sleep(SETTLE_S)
+        await asyncio.sleep(PROMOTION_DELAY_S)
         try:
             return self._config.peer_address in await started.voters()
         except Unavailable:

@@ -90,9 +90,9 @@ class Joiner:
     ) -> Admitted:
         """Request admission and store the keys received; safe to repeat until the join expires."""
         is_first_attempt = not self.config.seal_file.exists()
-        contents, seal_key, pending = self._keys(unlock_key)
+        contents, seal_key, pending = self._load_or_create_keys(unlock_key)
         cluster = ProvenCluster.prove(join_addresses, token.root_digest)
-        body = self._request(token, unlock_key, contents, pending)
+        body = self._build_request(token, unlock_key, contents, pending)
         try:
             headers = {FORMAT_HEADER: str(NEWEST_FORMAT), ETCD_HEADER: self.etcd}
             response = cluster.send(api.join_manager(body=body), headers)
@@ -116,7 +116,7 @@ class Joiner:
                 cluster.addresses[0], advertised, response.get("join_addresses", ())
             )
             managers = tuple(dict.fromkeys((*advertised, reached)))
-            chain = _pem(
+            chain = _encode_pem(
                 tuple(b64decode(der, validate=True) for der in response["certificate_chain"])
             )
             sealed = b64decode(response["sealed"], validate=True)
@@ -142,7 +142,7 @@ class Joiner:
         unlock.rewrite_seal_file(self.config.seal_file, seal_key, complete, self.entropy)
         return Admitted(complete, seal_key, cluster.bundle, managers)
 
-    def _request(
+    def _build_request(
         self,
         token: JoinToken,
         unlock_key: unlock.UnlockKey,
@@ -200,7 +200,7 @@ class Joiner:
         unlock.rewrite_seal_file(self.config.seal_file, admitted.seal_key, contents, self.entropy)
         return contents
 
-    def _keys(
+    def _load_or_create_keys(
         self, unlock_key: unlock.UnlockKey
     ) -> tuple[unlock.SealFileContents, unlock.SealKey, _Pending]:
         if self.config.seal_file.exists():
@@ -234,7 +234,7 @@ class Joiner:
         return contents, seal_key, pending
 
 
-def _pem(chain: tuple[bytes, ...]) -> bytes:
+def _encode_pem(chain: tuple[bytes, ...]) -> bytes:
     return b"".join(x509.load_der_x509_certificate(der).public_bytes(Encoding.PEM) for der in chain)
 
 
@@ -248,7 +248,7 @@ async def start_learner(
     """Have this manager's member added as a learner, and start it."""
     config = joiner.config
     fresh = not engine_start.has_engine_log(config)
-    members, added = await _learner(joiner, admitted, fresh=fresh)
+    members, added = await _request_learner(joiner, admitted, fresh=fresh)
     if added or fresh:
         await asyncio.to_thread(shutil.rmtree, config.engine_dir, ignore_errors=True)
     started = await engines.start(
@@ -272,7 +272,7 @@ async def start_learner(
 async def _require_peer(peer_addresses: list[str]) -> None:
     """Raise Unavailable if no other member responds: etcd uses only the advertised addresses."""
     for _ in range(PEER_PROBES):
-        if await engine_start.answering(peer_addresses):
+        if await engine_start.find_reachable(peer_addresses):
             return
         await asyncio.sleep(RETRY_S)
     raise errors.Unavailable(
@@ -282,10 +282,10 @@ async def _require_peer(peer_addresses: list[str]) -> None:
     )
 
 
-async def _learner(
+async def _request_learner(
     joiner: Joiner, admitted: Admitted, *, fresh: bool
 ) -> tuple[dict[str, str], bool]:
-    """Have the member added. Retries while the manager asked has not seen the admission yet."""
+    """Request to become a learner; retry until the other manager has seen the admission."""
     for _ in range(ADMISSION_ATTEMPTS):
         try:
             return await asyncio.to_thread(joiner.become_learner, admitted, fresh=fresh)
@@ -303,9 +303,10 @@ async def promoted(
     started: engine_start.StartedEngine,
     abandoned: asyncio.Event,
 ) -> None:
-    """Wait until this manager's member is a voter.
+    """Request this member's promotion until it is a voter.
 
-    Raises Unavailable if it does not catch up, or soon if it ends at every start or is `abandoned`.
+    Raises Unavailable if the member does not catch up in time, if etcd keeps crashing, or if
+    `abandoned` is set.
     """
     try:
         async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
@@ -331,7 +332,7 @@ def require_joined(config: Config, contents: unlock.SealFileContents) -> None:
     engine's data are gone: started without them, etcd would create a new cluster.
     """
     if contents.pending and not (contents.manager_id and engine_start.has_engine_log(config)):
-        raise _not_complete()
+        raise _make_incomplete_error()
     if not engine_start.has_engine_log(config):
         raise errors.IntegrityError(
             "the engine's data are gone; restore them, or remove this manager and join a new one"
@@ -349,7 +350,7 @@ async def completed(
     """
     if not await _is_voter(config, started):
         await started.stop()
-        raise _not_complete()
+        raise _make_incomplete_error()
     return replace(contents, pending=SecretBytes(b""))
 
 
@@ -369,5 +370,5 @@ async def _is_voter(config: Config, started: engine_start.StartedEngine) -> bool
         return False
 
 
-def _not_complete() -> errors.Conflict:
+def _make_incomplete_error() -> errors.Conflict:
     return errors.Conflict("this manager's join is not complete; run `strongroom join` again")

@@ -3,7 +3,7 @@
 Such a manager has no view, and its etcd member serves no reads. So, as in a quorum recovery, the
 member is stopped while its data are copied, and the copy is opened without the other members. The
 manager itself continues to wait, with its own data unchanged. After a crash the next start deletes
-the copy (`RecoveryDirectory.settle`).
+the copy (`RecoveryDirectory.clean_up`).
 """
 
 import asyncio
@@ -37,11 +37,11 @@ QUEUED_PARTS: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class BackupWhileWaiting:
-    """One such backup."""
+    """Creates one backup on a manager that is waiting for a quorum."""
 
     life: PausableManager
     lock: asyncio.Lock
-    """Shared with other code that changes the manager's state."""
+    """The lock that serialises all changes of the manager's state."""
 
     async def create(self) -> AsyncGenerator[bytes, None]:
         """Return the backup in parts, once the first one is ready.
@@ -77,7 +77,7 @@ class BackupWhileWaiting:
         async with self.lock, AsyncExitStack() as stack:
             await self._require_waiting()
             await asyncio.to_thread(place.require_space, "the backup", 1)
-            stack.push_async_callback(asyncio.to_thread, place.settle)
+            stack.push_async_callback(asyncio.to_thread, place.clean_up)
             contents, seal_key = await _finish_if_cancelled(self._copy_member(place))
             store = await self._open_copy(place, contents, stack)
             requests = Requests(store, life.clock, Refusals(life.clock))
@@ -112,7 +112,7 @@ class BackupWhileWaiting:
             try:
                 await asyncio.to_thread(place.begin)
             except OSError:
-                await asyncio.to_thread(place.settle)
+                await asyncio.to_thread(place.clean_up)
                 failure = Unavailable(f"the data cannot be copied in {life.config.engine_dir}")
             started = await engine_start.start_engine(
                 life.config, "etcd", contents, life.clock, life.entropy
@@ -139,7 +139,7 @@ class BackupWhileWaiting:
             alone=True,
         )
         stack.push_async_callback(copy.stop)
-        await engine_start.engine_answers(copy, OPEN_S)
+        await engine_start.wait_for_engine(copy, OPEN_S)
         wrapped = await load_wrapped_keyring(copy.engine)
         if wrapped is None:
             raise IntegrityError("this manager's store is empty; back up another manager")

@@ -21,14 +21,14 @@ from strongroom.cluster.protocol.errors import Conflict, InvalidRequest
 from strongroom.cluster.seal.unlock import SealFileContents, SealKey
 
 ReportProgress = Callable[[str | Step], None]
-"""Receives each step, or its name."""
+"""A callback that reports progress, as a `Step` or as the step's name."""
 
 
 class Background:
     """Runs one piece of work at a time, which continues if its client disconnects."""
 
     def __init__(self, lock: asyncio.Lock) -> None:
-        """`lock`: shared with other code that changes the manager's state."""
+        """Create the runner. `lock` serialises all changes of the manager's state."""
         self._lock = lock
         self._task: asyncio.Task[None] | None = None
 

@@ -5,7 +5,7 @@ The restore copies this backup like any other, so no old key is ever in force in
     in the backup                      in the result
     root, control, workload authority  new ones; the old control certificates verify old checkpoints
     record keys                        a new one
-    index key                          a new one, so every record and link has a new engine key
+    index key                          a new one, so every stored entry has a new engine key
     unlock keys, recovery keys         the new unlock key alone
     join tokens, stored responses      none
     versions of secrets                marked as exposed, with the digests of their values
@@ -67,23 +67,23 @@ _LEFT_OUT: Final = frozenset(
 
 @dataclass(slots=True)
 class _Survey:
-    """What has to be known of the whole backup before its first record is replaced."""
+    """Facts that a first pass collects from a backup, before its keys are replaced."""
 
     control: list[bytes] = field(default_factory=list)
     root_key_ids: list[str] = field(default_factory=list)
     checkpoint: AuditCheckpointRecord | None = None
-    last_links: dict[str, int] = field(default_factory=dict)
+    last_sequences: dict[str, int] = field(default_factory=dict)
     manager_id: str = ""
-    """Any of the old managers."""
+    """The id of any one manager in the backup."""
     digests: dict[str, bytes] = field(default_factory=dict)
-    """Of each stored value under the new index key, by its record's id."""
+    """The digest of each stored value under the new index key, by the value's record id."""
     recorded: set[str] = field(default_factory=set)
-    """The ids of the values that have a record as exposed values already."""
+    """The ids of the values that already have an `ExposedValueRecord`."""
     parked: waiting_rights_format2.ParkedKeys = field(
         default_factory=waiting_rights_format2.ParkedKeys
     )
     count: int = 0
-    """Records and links, for the progress."""
+    """The number of records and audit records, for progress messages."""
 
     def read(self, backup: OpenBackup, keyring: Keyring) -> None:
         """Read the whole backup; `keyring` is the new one."""
@@ -91,12 +91,12 @@ class _Survey:
             plaintext = backup.open_entry(sealed).plaintext
             self.count += 1
             if sealed.kind == AUDIT_KIND:
-                link = decode_audit(plaintext)
-                self.last_links[link.stream] = link.sequence
+                audit_record = decode_audit(plaintext)
+                self.last_sequences[audit_record.stream] = audit_record.sequence
             else:
-                self._take(decode(Kind(sealed.kind), plaintext), keyring)
+                self._note_record(decode(Kind(sealed.kind), plaintext), keyring)
 
-    def _take(self, record: Record, keyring: Keyring) -> None:
+    def _note_record(self, record: Record, keyring: Keyring) -> None:
         match record:
             case AuthorityRecord(role="control"):
                 self.control.append(record.certificate)
@@ -104,7 +104,7 @@ class _Survey:
                 self.root_key_ids.append(record.id)
             case AuditCheckpointRecord():
                 self.checkpoint = record
-                self.last_links |= {head.stream: head.sequence for head in record.heads}
+                self.last_sequences |= {head.stream: head.sequence for head in record.heads}
             case ManagerRecord():
                 self.manager_id = record.id
             case secrets.SecretValueRecord():
@@ -121,7 +121,7 @@ class _Survey:
 
 @dataclass(frozen=True, slots=True)
 class RekeyedBackup(OpenBackup):
-    """A verified backup as it is with new keys: `keyring` is the new one.
+    """A verified backup whose records are re-encrypted with the new `keyring` as they are read.
 
     `root_key` is still the old one, which the restore retains for the audit exports.
     """
@@ -158,7 +158,10 @@ class RekeyedBackup(OpenBackup):
             waiting_unlock_keys=(),
             root_rotation=None,
             root_key_at=now_s,
-            former_authorities=(*old.former_authorities, _former(backup, old, survey, now_s)),
+            former_authorities=(
+                *old.former_authorities,
+                _build_former_authorities(backup, old, survey, now_s),
+            ),
         )
         authorities = new_authority_records(old.trust_domain, clock, entropy)
         kinds = {keyring.kind_prefix(kind.value): kind.value for kind in Kind}
@@ -173,7 +176,7 @@ class RekeyedBackup(OpenBackup):
 
     def founding_records(self) -> tuple[ClusterRecord, AuthorityRecord]:
         """Return the cluster, and the new control authority."""
-        return self.cluster, next(one for one in self.authorities if one.role == "control")
+        return self.cluster, next(record for record in self.authorities if record.role == "control")
 
     def entries(self) -> Generator[Sealed, None, None]:
         """Yield every record, then the audit links in commit order. Raises IntegrityError."""
@@ -187,15 +190,17 @@ class RekeyedBackup(OpenBackup):
         for sealed in self.original.entries():
             opened = self.original.open_entry(sealed)
             if sealed.kind == AUDIT_KIND:
-                yield self._seal_link(decode_audit(opened.plaintext))
+                yield self._seal_audit_record(decode_audit(opened.plaintext))
             elif sealed.kind not in _LEFT_OUT:
                 for record in self._replace_record(decode(Kind(sealed.kind), opened.plaintext)):
                     is_same = record.kind == sealed.kind
                     yield self._seal_record(record, opened.generation if is_same else 1, written)
         for start in range(0, len(written), PAIRS_PER_PIECE):
-            link = head.link((), tuple(written[start : start + PAIRS_PER_PIECE]))
-            head = head.after(link)
-            yield self._seal_link(link)
+            audit_record = head.build_next_record(
+                (), tuple(written[start : start + PAIRS_PER_PIECE])
+            )
+            head = head.after(audit_record)
+            yield self._seal_audit_record(audit_record)
 
     def export_pieces(self) -> Iterator[ExportPiece]:
         """Yield the audit exports as they are; the old root keys open them."""
@@ -242,9 +247,9 @@ class RekeyedBackup(OpenBackup):
         written.append((key, generation))
         return self._seal(record.kind.value, key, generation, encode(record))
 
-    def _seal_link(self, link: AuditRecord) -> Sealed:
-        key = self.keyring.stream_key(link.stream, link.sequence)
-        return self._seal(AUDIT_KIND, key, link.sequence, encode(link))
+    def _seal_audit_record(self, audit_record: AuditRecord) -> Sealed:
+        key = self.keyring.stream_key(audit_record.stream, audit_record.sequence)
+        return self._seal(AUDIT_KIND, key, audit_record.sequence, encode(audit_record))
 
     def _seal(self, kind: str, key: bytes, generation: int, plaintext: bytes) -> Sealed:
         value = seal_record(
@@ -258,10 +263,10 @@ class RekeyedBackup(OpenBackup):
         return Sealed(kind, key, value)
 
 
-def _former(
+def _build_former_authorities(
     backup: OpenBackup, cluster: ClusterRecord, survey: _Survey, now_s: float
 ) -> FormerAuthorities:
-    """Return what is needed to check the past of a cluster after its keys were replaced."""
+    """Return the data needed to verify the cluster's old audit after its keys are replaced."""
     checkpoint = survey.checkpoint
     has_destroyed_values = bool(survey.recorded - survey.digests.keys())
     return FormerAuthorities(
@@ -270,7 +275,7 @@ def _former(
         incarnation_counter=cluster.incarnation_counter,
         incarnation_unique=cluster.incarnation_unique,
         control=tuple(survey.control),
-        last_links=survey.last_links,
+        last_links=survey.last_sequences,
         root_key_ids=(*survey.root_key_ids, root_key_id(backup.root_key)),
         checkpoint_number=0 if checkpoint is None else checkpoint.number,
         checkpoint_digest=b"" if checkpoint is None else digest_checkpoint(checkpoint),

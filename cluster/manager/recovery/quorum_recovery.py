@@ -19,8 +19,8 @@ The engine's directory meanwhile:
     given-up, member                  committed: only the old data remain to be deleted
 
 `survivor` is a copy of the member's data, from which the records are read; `recovered` holds the
-new engine's data. Renaming `member` to `given-up` commits the recovery. `settle` does the rest, in
-the same process or at the next start; it blocks, so run it in a thread.
+new engine's data. Renaming `member` to `given-up` commits the recovery. `clean_up` does the rest,
+in the same process or at the next start; it blocks, so run it in a thread.
 
 The new cluster has a higher incarnation and a new key epoch, without the other managers and without
 join tokens. The survivor may lack a removal, so rights are suspended as in a restore; the
@@ -72,15 +72,15 @@ log = structlog.get_logger(__name__)
 
 _BLOCK: Final = 512
 SPARE_BYTES: Final = 80 * 1024**2
-"""For the next file of a log, which etcd allocates ahead, and for the member's own restart."""
+"""Extra disk space for the log file that etcd preallocates, and for the member's restart."""
 COPIES: Final = 2
-"""Besides the data themselves: `survivor` and `recovered`."""
+"""How many copies of the member's data a recovery makes: `survivor` and `recovered`."""
 
 QUORUM_POLL_S: Final = 1.5
-"""Twice as long as a majority needs to elect a leader."""
+"""How long to wait for a quorum: twice the time that a majority needs to elect a leader."""
 START_S: Final = 15.0
 OPEN_S: Final = 120.0
-"""For an engine that has to read a large log first."""
+"""How long to wait for an engine to start, which may have to replay a large log first."""
 POLL_S: Final = 0.1
 
 
@@ -120,7 +120,7 @@ class RecoveryDirectory:
 
     def begin(self) -> None:
         """Copy the member's data. The caller has stopped the member."""
-        self.settle()
+        self.clean_up()
         shutil.copytree(self.member, self.survivor)
 
     def decide(self) -> None:
@@ -134,7 +134,7 @@ class RecoveryDirectory:
         self.member.rename(self.given_up)
         flush_directory(self.config.engine_dir)
 
-    def settle(self) -> None:
+    def clean_up(self) -> None:
         """Finish a committed recovery, or delete the copies of an interrupted one; may be repeated.
 
         Raises Unavailable if leftovers cannot be deleted: they would block the next step, and they
@@ -215,24 +215,24 @@ async def inspect_loss(config: Config, started: engine_start.StartedEngine) -> L
         raise errors.WrongEngine("this cluster runs on SQLite: its one manager needs no quorum")
     # The quorum is checked first, because a newly started engine has not read all members yet.
     has_quorum = await _has_quorum(started)
-    voters = await _voters(started)
+    voters = await _fetch_voters(started)
     await engine_start.require_not_superseded(started)
     if config.peer_address not in voters:
         raise errors.Conflict(
             f"this manager's member does not vote at {config.peer_address}; recover on one that "
             "does, or if this one moved, start it with the --advertise that it had"
         )
-    up = await engine_start.answering(voters)
+    up = await engine_start.find_reachable(voters)
     unreachable = tuple(address for address in voters if address not in up)
     if has_quorum or len(voters) - len(unreachable) > len(voters) // 2:
         raise errors.Conflict(
             "a majority of the managers answers: the quorum is not lost; wait for it, and remove "
             "managers that will not come back with `strongroom manager rm`"
         )
-    return Loss(config.peer_address, voters, unreachable, await _revision(started))
+    return Loss(config.peer_address, voters, unreachable, await _fetch_revision(started))
 
 
-async def _voters(started: engine_start.StartedEngine) -> tuple[str, ...]:
+async def _fetch_voters(started: engine_start.StartedEngine) -> tuple[str, ...]:
     """Return the voters; waits for an engine that was just started."""
     try:
         async with asyncio.timeout(START_S):
@@ -245,7 +245,7 @@ async def _voters(started: engine_start.StartedEngine) -> tuple[str, ...]:
         raise errors.Unavailable("etcd does not answer; see its log in the run directory") from None
 
 
-async def _revision(started: engine_start.StartedEngine) -> int:
+async def _fetch_revision(started: engine_start.StartedEngine) -> int:
     try:
         return (await started.engine.status()).revision
     except errors.ClusterError:
@@ -272,11 +272,11 @@ class Recovery:
     voters: tuple[str, ...]
     """host:port of the old cluster's voters, including this one."""
     unlock_key: UnlockKeyHalf | None = None
-    """The key that this manager was unlocked with, which alone stays valid."""
+    """The key with which this manager was unlocked; all other unlock keys are suspended."""
     awaits_admission: bool = False
     """Whether operators and nodes have to be admitted too."""
     review: Review | None = field(default=None, init=False)
-    """What the operator has to decide, after `run`."""
+    """The rights, operators and nodes that an operator has to review; set by `run`."""
     place: RecoveryDirectory = field(init=False)
     _running: list[engine_start.StartedEngine] = field(default_factory=list)
 
@@ -291,10 +291,10 @@ class Recovery:
         audit.
         """
         yield "copying the engine's data"
-        await _uninterrupted(self.place.begin)
+        await _run_to_completion(self.place.begin)
         yield "opening the copy without the other managers"
         source = await self._start(self.place.survivor.name, alone=True)
-        keyring = await self._keyring(source)
+        keyring = await self._load_keyring(source)
         fresh = keyring_for_copy(keyring, self.entropy)
         yield "starting a new engine"
         target = await self._start(self.place.recovered.name)
@@ -333,7 +333,7 @@ class Recovery:
         nodes = (stored.record for stored in store.view.nodes.values())
         return Review(
             rights=list(rights),
-            operators=sorted(one.id for one in operators if one.removed_at is None),
+            operators=sorted(operator.id for operator in operators if operator.removed_at is None),
             unlock_keys=[key.name for key in store.cluster.unlock_keys],
             waiting_nodes=sorted(node.name for node in nodes if node.waits),
         )
@@ -344,12 +344,12 @@ class Recovery:
         Otherwise two clusters would continue from the same data.
         """
         others = [address for address in self.voters if address != self.config.peer_address]
-        if len(await engine_start.answering(others)) > len(self.voters) // 2:
+        if len(await engine_start.find_reachable(others)) > len(self.voters) // 2:
             raise errors.Conflict(
                 "a majority of the managers answers again: the quorum is not lost, and nothing "
                 "was changed"
             )
-        await _uninterrupted(self.place.decide)
+        await _run_to_completion(self.place.decide)
 
     async def stop(self) -> None:
         """Stop the engines that the recovery started."""
@@ -368,10 +368,10 @@ class Recovery:
             alone=alone,
         )
         self._running.append(started)
-        await engine_start.engine_answers(started, OPEN_S)
+        await engine_start.wait_for_engine(started, OPEN_S)
         return started
 
-    async def _keyring(self, source: engine_start.StartedEngine) -> Keyring:
+    async def _load_keyring(self, source: engine_start.StartedEngine) -> Keyring:
         wrapped = await load_wrapped_keyring(source.engine)
         if wrapped is None:
             raise errors.IntegrityError("the survivor's store is empty; recover on another manager")
@@ -385,7 +385,7 @@ class Recovery:
             detail += "; operators and nodes wait for admission"
         cluster, now = Resource("cluster"), self.clock.now()
         entry = authorize(LOCAL_ROOT, Action.QUORUM_RECOVER, cluster, now, detail)
-        steps = [*steps, *_without_others(view, self.contents.manager_id)]
+        steps = [*steps, *_list_manager_removals(view, self.contents.manager_id)]
         return Write(tuple(steps), (entry,))
 
 
@@ -400,7 +400,7 @@ def _require_not_removed(view: View, manager_id: str) -> None:
         )
 
 
-def _without_others(view: View, manager_id: str) -> list[Step]:
+def _list_manager_removals(view: View, manager_id: str) -> list[Step]:
     """Return the steps that remove the other managers and reject their certificates."""
     steps: list[Step] = []
     for stored in view.managers.values():
@@ -417,7 +417,7 @@ def _without_others(view: View, manager_id: str) -> list[Step]:
     return steps
 
 
-async def _uninterrupted(work: Callable[[], None]) -> None:
+async def _run_to_completion(work: Callable[[], None]) -> None:
     """Run blocking work in a thread, and wait for its end even if cancelled.
 
     A thread cannot be cancelled, and the caller's next step works on the same files.
@@ -453,7 +453,7 @@ async def run_recovery(
         )
     finally:
         await recovery.stop()
-    await asyncio.to_thread(recovery.place.settle)
+    await asyncio.to_thread(recovery.place.clean_up)
     following = await engine_start.start_engine(
         recovery.config, "etcd", recovery.contents, recovery.clock, recovery.entropy
     )

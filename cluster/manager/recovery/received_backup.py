@@ -28,13 +28,13 @@ from strongroom.cluster.protocol.errors import ClusterError, Conflict, StorageFu
 
 @dataclass(frozen=True, slots=True)
 class RestoreSize:
-    """What determines the disk space of a restore."""
+    """The sizes from which the disk space for a restore is estimated."""
 
     engine: str
     file_bytes: int
-    """Of the whole backup and its increments."""
+    """The total size of the full backup and its increments."""
     export_bytes: int = 0
-    """The part of that which is audit exports."""
+    """How many of `file_bytes` are audit exports."""
 
     @property
     def needed_bytes(self) -> int:
@@ -54,7 +54,7 @@ class ReceivedBackup:
     config: Config
 
     def path(self, number: int) -> Path:
-        """Where a file lies until the restore ends; 0 is the whole backup, then increments."""
+        """Return the path of an uploaded file: 0 is the full backup, and increments follow."""
         return self.config.data_dir / f"restoring.backup{f'.{number}' if number else ''}"
 
     @property
@@ -64,7 +64,7 @@ class ReceivedBackup:
     def add(self, at: int, content: bytes, number: int = 0, size: RestoreSize | None = None) -> int:
         """Write a part that begins at byte `at` of a file, and return the file's size.
 
-        The first part of the first file begins again. `size`: what the client is going to send.
+        The first part of the first file discards any earlier upload. `size` describes all files.
         Raises Conflict for a part in the wrong place, StorageFull, Unavailable.
         """
         if not (number or at):
@@ -140,7 +140,11 @@ class ReceivedBackup:
             raise self.explain(error, size) from None
 
     def _refuse(self, size: RestoreSize | None) -> StorageFull:
-        """Remove the files, so that the free space is what the next attempt will find."""
+        """Delete the uploaded files, and return the error for a lack of disk space.
+
+        They are deleted first, so that the message has the free space that the next attempt will
+        find.
+        """
         self.remove()
         directory = self.config.data_dir
         if size is None:

@@ -76,13 +76,13 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class RestoredStore:
-    """A restored cluster, its running engine and its open store: opening it again takes long."""
+    """The result of a restore. It includes the open store, because reopening that is slow."""
 
     contents: SealFileContents
     seal_key: SealKey
     started: engine_start.StartedEngine
     store: SealedStore
-    answer: Restored
+    response: Restored
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +97,7 @@ class Restorer:
     operator: str
     csr: bytes
     measured: Callable[[Engine], Engine]
-    """Returns the engine that the open store uses."""
+    """A function that wraps the engine, so that the store's calls appear in the metrics."""
 
     async def run(
         self, backup: OpenBackup, engine: engine_start.EngineKind
@@ -125,7 +125,7 @@ class Restorer:
             self.config, engine, contents, self.clock, self.entropy, cluster_token=token
         )
         try:
-            await engine_start.engine_answers(started)
+            await engine_start.wait_for_engine(started)
             fresh = keyring_for_copy(backup.keyring, self.entropy)
             source = _source_of(backup)
             copy = StoreCopy(source, started.engine, backup.keyring, fresh, self.entropy)
@@ -142,9 +142,9 @@ class Restorer:
             )
             store = await new.open(self.measured(started.engine), fresh)
             try:
-                nodes, operators = _members(store.view)
+                nodes, operators = _list_members(store.view)
                 await self._retain_root_key(store, backup.root_key)
-                reply, rights = await self._begin(store, new, manager, request)
+                reply, rights = await self._begin_incarnation(store, new, manager, request)
                 seal_key = await asyncio.to_thread(
                     create_seal_file, self.config.seal_file, self.unlock_key, contents, self.entropy
                 )
@@ -157,12 +157,12 @@ class Restorer:
             raise
         directory.end_founding()
         log.warning("backup.restored", revision=backup.cover.head.revision)
-        answer = Restored(
+        response = Restored(
             reply=reply, as_of=backup.cover.head.at, nodes=nodes, operators=operators, rights=rights
         )
-        yield RestoredStore(contents, seal_key, started, store, answer)
+        yield RestoredStore(contents, seal_key, started, store, response)
 
-    async def _begin(
+    async def _begin_incarnation(
         self, store: SealedStore, new: NewIncarnation, manager: ManagerRecord, request: Request
     ) -> tuple[FirstOperator, list[Right]]:
         """Admit this manager and one operator alone, and begin the new incarnation.
@@ -234,16 +234,16 @@ def _source_of(backup: OpenBackup) -> Callable[[], AsyncIterator[Sealed]]:
     return entries
 
 
-def _members(view: View) -> tuple[list[RestoredNode], list[RestoredOperator]]:
-    """Return the nodes and operators that the backup admits, for people."""
+def _list_members(view: View) -> tuple[list[RestoredNode], list[RestoredOperator]]:
+    """Return the backup's nodes and operators that were not removed, for display."""
     nodes = (stored.record for stored in view.nodes.values())
     operators = (stored.record for stored in view.operators.values())
     return (
         [{"name": n.name, "labels": n.labels} for n in nodes if n.revoked_at is None],
         [
-            {"name": one.id, "role": one.role.value, "labels": one.labels}
-            for one in operators
-            if one.removed_at is None
+            {"name": operator.id, "role": operator.role.value, "labels": operator.labels}
+            for operator in operators
+            if operator.removed_at is None
         ],
     )
 

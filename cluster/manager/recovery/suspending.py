@@ -27,6 +27,6 @@ async def commit_in_batches(store: SealedStore, steps: Iterable[Step]) -> None:
 async def suspend_and_list_rights(
     store: SealedStore, now_s: float, unlock_key: UnlockKeyEntry | None
 ) -> list[Right]:
-    """Suspend all rights but `unlock_key`; return them with the commands that give them back."""
+    """Suspend all rights except `unlock_key`, and return them with the commands to admit them."""
     await commit_in_batches(store, waiting_rights.suspend_rights(store.view, now_s, unlock_key))
     return waiting_rights.list_all(store.view)

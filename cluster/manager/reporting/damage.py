@@ -54,7 +54,7 @@ class DamageAnnouncer:
             await asyncio.sleep(POLL_S)
 
     async def _announce(self) -> None:
-        """Hold the campaign until it is lost."""
+        """Hold the campaign that announces the damage, and watch for an intact manager."""
         name = DAMAGED_PREFIX + self.manager_id
         leadership = await self.engine.campaign(name, self.manager_id, CAMPAIGN_TTL_S)
         try:
@@ -97,7 +97,7 @@ def damage_findings(
     others = damaged_managers(holders) - {own_id}
     if others:
         known = {stored.record.id: stored.record.name for stored in view.managers.intact()}
-        listed = ", ".join(sorted(known.get(one, one) for one in others))
+        listed = ", ".join(sorted(known.get(manager_id, manager_id) for manager_id in others))
         yield unhealthy(
             Code.DATA_DAMAGED,
             f"other managers report damaged data: {listed}",
@@ -113,7 +113,7 @@ def _is_wholly_damaged(view: View, kind: str) -> bool:
 
 
 def _damaged_names(view: View, kind: str) -> Iterator[str]:
-    """Yield the names of a kind's damaged records, as far as other records tell them."""
+    """Yield the names of a kind's damaged records, where intact records reveal those names."""
     with suppress(IntegrityError):
         if _is_wholly_damaged(view, kind):
             yield "no record of this kind is trusted"

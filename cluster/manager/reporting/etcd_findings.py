@@ -1,4 +1,4 @@
-"""What `strongroom status` reports as weak about the version of this manager's etcd."""
+"""The warnings of `strongroom status` about the version of this manager's etcd."""
 
 from collections.abc import Iterator
 

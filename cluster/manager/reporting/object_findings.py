@@ -43,11 +43,11 @@ from strongroom.cluster.store.records.services import ServiceRecord, TaskStatusR
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10
-"""Objects that are named for each kind of finding."""
+"""The most objects that each kind of finding names."""
 MAX_NODES: Final = 3
-"""Nodes that are named for each service."""
+"""The most nodes that a finding names for one service."""
 MAX_EXPOSED: Final = 1000
-"""Exposed secrets that are named beside the findings. A theft can expose every secret."""
+"""The most exposed secrets that the status lists; a theft can expose every secret."""
 _ADMIT: Final = "read docs/how-to/backup.md#restore, then run `strongroom node admit NAME`"
 _TRUST: Final = (
     "read docs/how-to/disasters.md#restore-after-a-theft, then run "
@@ -155,7 +155,7 @@ def group_exposed_secrets(view: View, principal: Principal) -> Exposure | None:
 
 
 def _list_exposed(view: View, principal: Principal) -> tuple[list[SecretRecord], int]:
-    """Return the exposed secrets that the caller may see, by name, and the number of all."""
+    """Return the exposed secrets that the caller may see, sorted, and the count of all exposed."""
     exposed = [stored.record for stored in view.secrets_exposed() if must_rotate(stored.record)]
     visible = (secret for secret in exposed if in_reach(principal, secret.labels))
     return sorted(visible, key=lambda secret: secret.name), len(exposed)
@@ -184,7 +184,10 @@ def revoked_pins(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _find_revoked_pins(view: View) -> Iterator[tuple[ServiceRecord, str, int]]:
-    """Yield service, secret's name and version. A revoked primary has a finding of its own."""
+    """Yield (service, secret name, version) for each pin of a revoked, non-primary version.
+
+    A revoked primary version has a separate finding.
+    """
     for secret in (stored.record for stored in view.secrets_with_deadlines()):
         active = (version for version in secret.versions if version.state is VersionState.ACTIVE)
         if revoked := {version.number for version in active if version.revoked is not None}:
@@ -216,7 +219,7 @@ def failed_rotations(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _list_rotation_fixes(view: View, secret: SecretRecord) -> list[Fix]:
-    """Return the commands that end the finding of a failed rotation; a value by hand does not."""
+    """Return the commands that clear a failed rotation. Setting a value manually does not."""
     rotation = rotation_rules.get_latest(view, SecretId(secret.id))
     fixes = [findings.fix("Find the cause", "secret", "rotation", secret.name)]
     rotate = "secret", "rotate", secret.name
@@ -261,7 +264,10 @@ def paused_rollouts(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
-    """Return the ways out of a pause. After a failure, resuming alone would only pause again."""
+    """Return the commands that resume or undo a paused rollout, the best first.
+
+    After a failure, resuming alone would only pause the rollout again.
+    """
     if rollout.policy is None:  # it continues by itself once its programs run
         version = rollouts.find_rollback_version(view, rollout)
         back = ("secret", "rollback", rollout.name, "--to", str(version))
@@ -312,7 +318,7 @@ def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Find
 
 
 def _advise_on_expired(view: View, down: list[NodeRecord], now: datetime) -> str:
-    """Return the step for the nodes that cannot return by themselves any more, or ""."""
+    """Return advice for the nodes whose certificates expired too long ago to renew, or ""."""
     expired = {
         node.name: node.not_after
         for node in down

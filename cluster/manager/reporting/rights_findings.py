@@ -35,25 +35,25 @@ def rights_that_wait(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def leftovers(view: View, principal: Principal, now_s: float) -> Iterator[Finding]:
-    """Yield what removed operators made that still gives access."""
+    """Yield findings for things that removed operators created and that still give access."""
     if not _sees_rights(principal):
         return
     grouped = defaultdict[str, list[Leftover]](list)
     for leftover in list_leftovers(view, now_s, get_operator_name(principal.name)):
         grouped[leftover["left_by"]].append(leftover)
     for name, leftovers in sorted(grouped.items()):
-        for one in leftovers[:MAX_NAMED]:
-            accept = ["operator", "accept", name, one["id"]]
-            commands = dict.fromkeys(shlex.join(words) for words in (one["command"], accept))
+        for leftover in leftovers[:MAX_NAMED]:
+            accept = ["operator", "accept", name, leftover["id"]]
+            commands = dict.fromkeys(shlex.join(words) for words in (leftover["command"], accept))
             yield weak(
                 Code.OPERATOR_LEFTOVER,
                 f"operator {name} was removed, but this still gives access: "
-                f"{one['description'].partition(';')[0]}",
+                f"{leftover['description'].partition(';')[0]}",
                 about("operator"),
                 step="run " + " or ".join(f"`strongroom {command}`" for command in commands),
             )
         if len(leftovers) > MAX_NAMED:
-            more = ", ".join(one["id"] for one in leftovers[MAX_NAMED : 5 * MAX_NAMED])
+            more = ", ".join(leftover["id"] for leftover in leftovers[MAX_NAMED : 5 * MAX_NAMED])
             yield weak(
                 Code.OPERATOR_LEFTOVER,
                 f"operator {name} left {len(leftovers) - MAX_NAMED} more, such as {more}",
@@ -63,7 +63,7 @@ def leftovers(view: View, principal: Principal, now_s: float) -> Iterator[Findin
 
 
 def lost_policies(principal: Principal, reports: LostReports) -> Iterator[Finding]:
-    """Yield the signing policies that only nodes still have."""
+    """Yield a finding for each signing policy that nodes enforce but the restored store lacks."""
     nodes = defaultdict[tuple[str, tuple[str, ...]], list[str]](list)
     for node, policy in reports.collect_policies() if _sees_rights(principal) else ():
         nodes[policy.service, policy.teams].append(node)

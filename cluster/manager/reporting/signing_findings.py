@@ -48,8 +48,10 @@ def signers_who_left(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def policies_to_review(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the policies that admit no image or no new one, or that are older than a restore."""
-    policies = sorted((one.record for one in view.signing_policies.intact()), key=lambda p: p.id)
+    """Report policies that predate a restore, or whose team is removed or has signed nothing."""
+    policies = sorted(
+        (stored.record for stored in view.signing_policies.intact()), key=lambda p: p.id
+    )
     in_use = [
         policy
         for policy in policies
@@ -58,14 +60,18 @@ def policies_to_review(view: View, principal: Principal) -> Iterator[Finding]:
     ]
     teams = {team for policy in in_use for team in policy.teams}
     signing = {t for t in teams if any(s.withdrawn_at is None for s in view.signatures_of_team(t))}
-    findings = [one for policy in in_use for one in _problems(view, policy, signing)]
+    findings = [
+        finding for policy in in_use for finding in _find_team_problems(view, policy, signing)
+    ]
     yield from _limit(findings, "signing policies that admit no image, or no new one")
     if sees_all(principal):
-        restored = [one for policy in in_use for one in _unconfirmed(view, policy)]
+        restored = [finding for policy in in_use for finding in _find_unconfirmed(view, policy)]
         yield from _limit(restored, "signing policies that are older than the restore")
 
 
-def _problems(view: View, policy: SigningPolicyRecord, signing: set[str]) -> Iterator[Finding]:
+def _find_team_problems(
+    view: View, policy: SigningPolicyRecord, signing: set[str]
+) -> Iterator[Finding]:
     needs = f"{policy.subject_kind} {policy.name} needs images signed by team"
     subject = about(policy.subject_kind, policy.name)
     for team in policy.teams:
@@ -86,7 +92,7 @@ def _problems(view: View, policy: SigningPolicyRecord, signing: set[str]) -> Ite
             )
 
 
-def _unconfirmed(view: View, policy: SigningPolicyRecord) -> Iterator[Finding]:
+def _find_unconfirmed(view: View, policy: SigningPolicyRecord) -> Iterator[Finding]:
     if teams := sorted(policy.teams.keys() - teams_designated_since_restore(view, policy)):
         flags = " ".join(f"--signed-by {team}" for team in teams)
         yield weak(

@@ -10,17 +10,17 @@ from typing import Final
 from strongroom.cluster.host.system import Clock
 
 TESTS: Final = 3
-"""Slow tests in a row that make a finding; an election delays only one."""
+"""How many test writes in a row must be slow to be reported; an election delays only one."""
 SLOW_WRITE_S: Final = 0.5
 SLOW_SYNC_S: Final = 0.2
 
 
 class SlowWrites:
-    """The durations of the last test writes, and what they suggest."""
+    """Tracks the durations of the last test writes, and explains them if they are slow."""
 
     def __init__(self, manager: str, directory: Path, clock: Clock) -> None:
         self.finding = ""
-        """Empty while writes are fast."""
+        """The message that explains slow writes; empty while writes are fast."""
         self._manager = manager
         self._directory = directory
         self._clock = clock

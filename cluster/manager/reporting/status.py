@@ -34,7 +34,7 @@ from strongroom.cluster.manager.keys.unlocking import KeySource, key_source, pro
 from strongroom.cluster.manager.reporting import object_findings, rights_findings, signing_findings
 from strongroom.cluster.manager.reporting.damage import damage_findings
 from strongroom.cluster.manager.reporting.etcd_findings import version_findings
-from strongroom.cluster.manager.storage.engine_start import StartedEngine, answering
+from strongroom.cluster.manager.storage.engine_start import StartedEngine, find_reachable
 from strongroom.cluster.pki.ca import INTERMEDIATE_RENEWAL
 from strongroom.cluster.protocol.api.managers import Manager
 from strongroom.cluster.protocol.api.status import ClusterSummary, ExpiringVersion, Finding, Status
@@ -50,13 +50,13 @@ from strongroom.cluster.store.view import View
 
 T = TypeVar("T")
 FindingSource = Callable[[View, policy.Principal], Iterable[Finding]]
-"""A generator function."""
+"""A generator function that yields the findings that a caller may see."""
 
 QUOTA_WARNING: Final = 0.75
 UNLOCKING_PAGE: Final = "docs/how-to/managers.md#unlock-without-a-person"
 SECOND_LIFE_PAGE: Final = "docs/how-to/disasters.md#the-lost-cluster-comes-back"
 TWO: Final = 2
-"""Two managers have no quorum if either fails."""
+"""The number of managers that gets its own warning: two lose their quorum if either fails."""
 _CLUSTER: Final = about("cluster")
 _CHECK_MANAGERS: Final = fix("As root, check each manager's machine", "status", "--admin-socket")
 _CHECK_MACHINE: Final = fix(
@@ -91,7 +91,7 @@ class ClusterStatus:
         self.check(principal)
         if self._withholds_records(principal):
             return {**await self.summary(principal), "expiring": [], "advice": []}  # type: ignore[typeddict-item]  # `exposed` is optional
-        expiring = _unless_damaged(lambda: self._expiring(principal)) or []
+        expiring = _unless_damaged(lambda: self._list_expiring(principal)) or []
         summary = await self.summary(principal, list(findings(self.store.view, expiring)))
         advice = _unless_damaged(lambda: advise_on_shared_nodes(self.store.view, principal)) or []
         status: Status = {**summary, "expiring": expiring, "advice": advice}  # type: ignore[typeddict-item]  # `exposed` is optional
@@ -103,13 +103,13 @@ class ClusterStatus:
     async def summary(
         self, principal: policy.Principal = LOCAL_ROOT, more: Iterable[Finding] = ()
     ) -> ClusterSummary:
-        """Return the status without a check of permissions: the caller has made it, or is local
-        root.
+        """Return the cluster's summary, with `more` added to its findings.
 
-        `more`: further findings. A field that depends on a damaged record is None.
+        Checks no permissions: the caller has done that, or is local root. A field that depends on a
+        damaged record is None.
         """
         engine = await self.started.engine.status()
-        holders = await self._holders()
+        holders = await self._fetch_holders()
         alive = upgrade.live_managers(holders)
         etcd_version = await self.started.load_cluster_version()
         more = [*await self._find_outdated_address(), *more]
@@ -123,7 +123,9 @@ class ClusterStatus:
             "manager": self.config.name,
             "lock": "unlocked",
             "leader": engine.leader,
-            "managers": [self._manager(record, engine, alive) for record in self._records()],
+            "managers": [
+                self._describe_manager(record, engine, alive) for record in self._list_managers()
+            ],
             "engine": {
                 "kind": engine.kind,
                 "version": engine.version,
@@ -133,7 +135,7 @@ class ClusterStatus:
             },
             "key_epoch": self.store.key_epoch,
             "format": self.store.view.format,
-            "nodes": _unless_damaged(self._nodes),
+            "nodes": _unless_damaged(self._count_nodes),
             "secrets": _unless_damaged(lambda: len(view.secrets)),
             "services": _unless_damaged(lambda: len(view.services)),
             "sessions_here": self.presence.connected(),
@@ -145,7 +147,7 @@ class ClusterStatus:
         if self.started.member is None or self._has_reached_itself:
             return []
         address = self.started.member.settings.peer_advertise
-        if await answering([address]):
+        if await find_reachable([address]):
             self._has_reached_itself = True
             return []
         problem = f"manager {self.config.name} does not reach itself at {address}"
@@ -153,19 +155,24 @@ class ClusterStatus:
         return [unhealthy(Code.MANAGER_MOVED, problem, _CLUSTER, step=step)]
 
     def _withholds_records(self, principal: policy.Principal) -> bool:
-        """Return whether the caller gets only this manager's own state: they may be removed."""
+        """Return whether to show only this manager's own state.
+
+        Without a majority, the manager cannot know whether the caller has been removed.
+        """
         return self.store.majority.is_lost and principal.role is not policy.Role.LOCAL_ROOT
 
-    def _expiring(self, principal: policy.Principal) -> list[ExpiringVersion]:
+    def _list_expiring(self, principal: policy.Principal) -> list[ExpiringVersion]:
         # Only the secrets that the caller may see are read, so that one team with many secrets does
-        # not slow the status for all others; for who sees all, those that may expire.
+        # not slow the status for all others; an admin or auditor gets those with deadlines.
         view = self.store.view
         stored = (
             view.secrets_with_deadlines()
             if policy.sees_all(principal)
             else view.secrets.by_name(scopes=policy.scopes_of(principal))
         )
-        visible = (one.record for one in stored if policy.in_reach(principal, one.record.labels))
+        visible = (
+            secret.record for secret in stored if policy.in_reach(principal, secret.record.labels)
+        )
         return expiring_shown(expiring_of(visible, self.requests.clock.now_s()))
 
     async def managers(self, principal: policy.Principal) -> list[Manager]:
@@ -173,30 +180,32 @@ class ClusterStatus:
         self.requests.check(principal, policy.Action.MANAGER_LIST, policy.Resource("manager"))
         self.store.view.managers.check()
         engine = await self.started.engine.status()
-        alive = upgrade.live_managers(await self._holders())
-        return [self._manager(record, engine, alive) for record in self._records()]
+        alive = upgrade.live_managers(await self._fetch_holders())
+        return [self._describe_manager(record, engine, alive) for record in self._list_managers()]
 
-    def _records(self) -> list[ManagerRecord]:
+    def _list_managers(self) -> list[ManagerRecord]:
         records = [stored.record for stored in self.store.view.managers.intact()]
         return sorted(
             (r for r in records if r.state is not ManagerState.REMOVED),
             key=lambda record: record.name,
         )
 
-    async def _holders(self) -> Mapping[str, str]:
+    async def _fetch_holders(self) -> Mapping[str, str]:
         try:
             self.store.majority.check()
             holders = await self.started.engine.holders()
         except ClusterError:
             own = self.presence.manager_id
             return {f"{upgrade.ALIVE_PREFIX}{own}": upgrade.liveness_value(own)}
-        active = {record.id for record in self._records() if record.state is ManagerState.ACTIVE}
+        active = {
+            record.id for record in self._list_managers() if record.state is ManagerState.ACTIVE
+        }
         if not upgrade.live_managers(holders) <= active:
             with suppress(ClusterError):  # a manager has just joined, and the view may be behind
                 await self.store.barrier()
         return holders
 
-    def _manager(
+    def _describe_manager(
         self, record: ManagerRecord, engine: EngineStatus, alive: frozenset[str]
     ) -> Manager:
         if record.state is ManagerState.PENDING:
@@ -220,15 +229,14 @@ class ClusterStatus:
         }
 
     def _key_source(self, record: ManagerRecord) -> str:
-        """Return what gives a manager its unlock key; others' is unknown before
-        `strongroom upgrade finish`."""
+        """Return the source of a manager's unlock key; "" for other managers in store format 1."""
         if record.id == self.presence.manager_id:
             return key_source(self.config, lacks_file=self.lacks_key_file()).value
         if self.store.view.format < FORMAT_2:
             return ""
         return record.unlocked_by or KeySource.OPERATOR.value
 
-    def _nodes(self) -> dict[str, int]:
+    def _count_nodes(self) -> dict[str, int]:
         counts = dict.fromkeys((state.value for state in NodeState), 0)
         for stored in self.store.view.nodes.values():
             if stored.record.revoked_at is None:
@@ -259,33 +267,33 @@ class ClusterStatus:
                 f"{MOVED_MAJORITY_ADVICE}",
             )
             with suppress(IntegrityError):
-                yield from self._managers_found(upgrade.live_managers(holders), engine.kind)
-            yield from self._engine_found(engine, etcd_version)
+                yield from self._manager_findings(upgrade.live_managers(holders), engine.kind)
+            yield from self._engine_findings(engine, etcd_version)
             return
         engines = self.presence.engine_states()
         # Each source is a generator, so it reads the view only in the loop below.
         sources: tuple[Iterable[Finding], ...] = (
             damage_findings(view, principal, holders, self.presence.manager_id),
-            self._managers_found(upgrade.live_managers(holders), engine.kind),
+            self._manager_findings(upgrade.live_managers(holders), engine.kind),
             self.clock_findings(),
-            self._backups(),
+            self._backup_findings(),
             due.findings(self.store),
-            self._engine_found(engine, etcd_version),
-            self._unlocked_from_disk(),
+            self._engine_findings(engine, etcd_version),
+            self._unlock_key_findings(),
             rights_findings.managers_that_would_stay_locked(view, principal),
             rights_findings.lost_policies(principal, self.presence.lost),
             rights_findings.rights_that_wait(view, principal),
             rights_findings.leftovers(view, principal, self.requests.clock.now_s()),
             *(find(view, principal) for find in self.feature_findings),
-            self._continued_elsewhere(),
+            self._incarnation_findings(),
             lost.revert_findings(view, principal),
             object_findings.exposed_secrets(view, principal),
             object_findings.revoked_pins(view, principal),
             object_findings.failed_rotations(view, principal),
             reports.findings(view, principal, self.requests.clock.now_s()),
-            self._root_ending(),
-            self._replacing_authority(),
-            self._replacing_root_key(upgrade.live_managers(holders)),
+            self._root_expiry_findings(),
+            self._authority_findings(),
+            self._root_key_findings(upgrade.live_managers(holders)),
             object_findings.nodes_down(view, principal, self.requests.clock.now()),
             unacknowledged.findings(view, self.presence.acks),
             object_findings.failing_services(view, principal),
@@ -297,10 +305,10 @@ class ClusterStatus:
             object_findings.restarts_at_renewal(view, principal),
             lockouts.findings(view, principal),
             object_findings.services_without_room(view, principal),
-            self._nodes_found(),
+            self._node_findings(),
             object_findings.paused_rollouts(view, principal),
-            self._upgrading(holders),
-            self._short(principal),
+            self._upgrade_findings(holders),
+            self._missing_task_findings(principal),
             user_ids.findings(view, principal),
             lost.findings(view, principal, self.presence.lost),
             lost.pause_findings(view),
@@ -313,7 +321,9 @@ class ClusterStatus:
             with suppress(IntegrityError):
                 yield from source
 
-    def _engine_found(self, engine: EngineStatus, etcd_version: Minor | None) -> Iterable[Finding]:
+    def _engine_findings(
+        self, engine: EngineStatus, etcd_version: Minor | None
+    ) -> Iterable[Finding]:
         for alarm in engine.alarms:
             yield unhealthy(
                 Code.ENGINE_ALARM,
@@ -332,9 +342,9 @@ class ClusterStatus:
                 step="run `strongroom store recover-space` as root on one manager after the other",
             )
 
-    def _managers_found(self, alive: frozenset[str], engine_kind: str) -> Iterable[Finding]:
+    def _manager_findings(self, alive: frozenset[str], engine_kind: str) -> Iterable[Finding]:
         self.store.view.managers.check()  # the advice depends on their number
-        active = [r for r in self._records() if r.state is ManagerState.ACTIVE]
+        active = [r for r in self._list_managers() if r.state is ManagerState.ACTIVE]
         for record in active:
             own = self.config.api_address
             if record.id == self.presence.manager_id and record.api_address != own:
@@ -353,7 +363,7 @@ class ClusterStatus:
                     step="start it, then run `strongroom unlock` on it; if it runs and is "
                     "unlocked, check its network",
                 ) | {"fixes": [_CHECK_MACHINE]}
-        for record in self._records():
+        for record in self._list_managers():
             if record.state is ManagerState.REMOVING:
                 yield weak(
                     Code.MANAGER_BEING_REMOVED,
@@ -379,8 +389,8 @@ class ClusterStatus:
                 step=f"start with {first}",
             )
 
-    def _backups(self) -> Iterable[Finding]:
-        for record in self._records():
+    def _backup_findings(self) -> Iterable[Finding]:
+        for record in self._list_managers():
             if record.state is not ManagerState.ACTIVE or record.backup is None:
                 continue
             backup = record.backup
@@ -395,8 +405,8 @@ class ClusterStatus:
                 step = f"check that it runs and is unlocked; until then, {due.CREATE_ONE}"
                 yield unhealthy(Code.BACKUP_OVERDUE, problem, _CLUSTER, step=step)
 
-    def _unlocked_from_disk(self) -> Iterable[Finding]:
-        for record in self._records():
+    def _unlock_key_findings(self) -> Iterable[Finding]:
+        for record in self._list_managers():
             source = self._key_source(record)
             if source == KeySource.FILE:
                 yield weak(
@@ -413,7 +423,7 @@ class ClusterStatus:
                     step=f"a TPM or a command keeps the key elsewhere: see {UNLOCKING_PAGE}",
                 )
 
-    def _continued_elsewhere(self) -> Iterable[Finding]:
+    def _incarnation_findings(self) -> Iterable[Finding]:
         # Nodes say this, and any of them may lie: it is shown, and nothing else depends on it.
         for incarnation, nodes in self.presence.later_incarnations():
             yield unhealthy(
@@ -424,7 +434,7 @@ class ClusterStatus:
                 f"{OLDER_STORE_ADVICE}",
             )
 
-    def _upgrading(self, holders: Mapping[str, str]) -> Iterable[Finding]:
+    def _upgrade_findings(self, holders: Mapping[str, str]) -> Iterable[Finding]:
         if self.store.view.format == NEWEST_FORMAT:
             return
         outdated = upgrade.outdated_managers(self.store.view, holders)
@@ -434,7 +444,7 @@ class ClusterStatus:
         problem = f"an upgrade is not finished, so its new features are off: {then}"
         yield weak(Code.UPGRADE_UNFINISHED, problem, _CLUSTER)
 
-    def _root_ending(self) -> Iterable[Finding]:
+    def _root_expiry_findings(self) -> Iterable[Finding]:
         # The other authorities are renewed at this time, but only an admin replaces the root.
         for role, end in authority_ends(self.store.view):
             if role == "root" and end - self.requests.clock.now() <= INTERMEDIATE_RENEWAL:
@@ -445,7 +455,7 @@ class ClusterStatus:
                     step="replace it before then with `strongroom ca rotate root`",
                 )
 
-    def _replacing_authority(self) -> Iterable[Finding]:
+    def _authority_findings(self) -> Iterable[Finding]:
         for role in (CONTROL, WORKLOAD):
             if find_rotation(self.store.view, role) is not None:
                 yield weak(
@@ -455,29 +465,33 @@ class ClusterStatus:
                     see="ca ls",
                 )
 
-    def _replacing_root_key(self, alive: frozenset[str]) -> Iterable[Finding]:
+    def _root_key_findings(self, alive: frozenset[str]) -> Iterable[Finding]:
         if rotation_of(self.store.view) is not None:
             waiting = managers_without_new_key(self.store.view)
             then = "`strongroom key rotate --root` shows how far it is"
             if waiting:
-                running = {record.name for record in self._records() if record.id in alive}
+                running = {record.name for record in self._list_managers() if record.id in alive}
                 then = f"it waits for {advise_on_root_key(waiting, running)}"
             problem = "the root key is being replaced"
             yield weak(Code.ROOT_KEY_BEING_REPLACED, problem, _CLUSTER, step=then)
 
-    def _short(self, principal: policy.Principal) -> Iterable[Finding]:
+    def _missing_task_findings(self, principal: policy.Principal) -> Iterable[Finding]:
         view = self.store.view
         if principal.role is not policy.Role.LOCAL_ROOT:
             stored = view.services.by_name(scopes=policy.scopes_of(principal))
             visible = (
-                one.record for one in stored if policy.in_reach(principal, one.record.spec.labels)
+                service.record
+                for service in stored
+                if policy.in_reach(principal, service.record.spec.labels)
             )
             yield from shortages(view, visible)
-        elif short := sum(short_of_tasks(view, one.record) for one in view.services.values()):
+        elif short := sum(
+            short_of_tasks(view, service.record) for service in view.services.values()
+        ):
             problem = f"services that lack tasks: {short}"
             yield unhealthy(Code.SERVICE_LACKS_TASKS, problem, about("service"), see="service ls")
 
-    def _nodes_found(self) -> Iterable[Finding]:
+    def _node_findings(self) -> Iterable[Finding]:
         for stored in self.store.view.node_statuses.values():
             node = self.store.view.nodes.get(stored.record.id)
             if node is None or node.record.revoked_at is not None:

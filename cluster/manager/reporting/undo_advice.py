@@ -75,7 +75,7 @@ def _undo_update(view: View, rollout: RolloutRecord) -> Fix | None:
 
 
 def would_hide_failure(view: View, rollout: RolloutRecord) -> bool:
-    """Return whether undoing an update removes a health check or notification, but no file."""
+    """Return whether a rollback would remove a health check or notification, and change no file."""
     stored = view.services.get_intact(rollout.service_id or "")
     if stored is None:
         return False

@@ -21,14 +21,17 @@ from strongroom.cluster.protocol.errors import ClusterError, Compacted
 log = structlog.get_logger(__name__)
 
 HISTORY_S: Final = 3_000.0
-"""Divided by the number of managers: the time in which the test writes of busy managers fill 1,000
-revisions. Clients of `events` may rely on that much history."""
+"""How long a single manager retains history; with several, it is divided by their number.
+
+In that time the test writes of busy managers fill 1,000 revisions. Clients of `events` may rely on
+that much history.
+"""
 LONGEST_PERIOD_S: Final = 300.0
 
 
 @dataclass(slots=True)
 class Compaction:
-    """The compaction by one manager; the others do the same."""
+    """Periodically removes the engine's old history. Every manager runs one."""
 
     engine: Engine
     key: bytes

@@ -1,5 +1,4 @@
-"""Starts the manager's storage engine, SQLite or etcd, and checks that the manager may serve from
-it.
+"""Starts a manager's storage engine, and checks that the manager may serve from it.
 
 etcd cannot read an encrypted key. Its certificate and key are therefore issued at every start into
 a memfd that only etcd inherits, and never written to a disk. They are signed by the engine CA,
@@ -50,8 +49,8 @@ EngineKind = Literal["sqlite", "etcd"]
 SQLITE_FILE: Final = "store.db"
 MEMBER_DIR: Final = "member"
 PROBE_S: Final = 1.0
-ANSWER_S: Final = 30.0
-ANSWER_POLL_S: Final = 0.1
+START_TIMEOUT_S: Final = 30.0
+START_POLL_S: Final = 0.1
 log = structlog.get_logger(__name__)
 
 UNREADABLE_KEYRING: Final = (
@@ -89,7 +88,7 @@ class StartedEngine:
         }
 
     def require_starting(self) -> None:
-        """Raise Unavailable if etcd ends at every start."""
+        """Raise Unavailable if etcd keeps crashing soon after it starts."""
         if self.member is not None and self.member.keeps_failing:
             raise errors.Unavailable(
                 f"etcd ends at every start; correct what {self.member.settings.log_path} names, "
@@ -99,7 +98,7 @@ class StartedEngine:
     async def reachable(self) -> tuple[int, int]:
         """Return the number of voters whose peer listener answers, and the number of voters."""
         voters = await self.voters()
-        return len(await answering(voters)), len(voters)
+        return len(await find_reachable(voters)), len(voters)
 
     async def voters(self) -> tuple[str, ...]:
         """Return host:port of every voter. Raises Unavailable.
@@ -119,7 +118,7 @@ class StartedEngine:
         return await asyncio.to_thread(fetch_view, peer_address, settings.peer_pem, authority)
 
     async def load_cluster_version(self) -> Minor | None:
-        """Return the minor version of etcd that the data are of; None on SQLite or if unknown."""
+        """Return the etcd minor version stored with the data; None on SQLite or if unknown."""
         if self.member is None:
             return None
         return (await asyncio.to_thread(load_stored_cluster, self.member.settings.data_dir)).version
@@ -135,13 +134,13 @@ class StartedEngine:
             os.close(fd)
 
 
-async def answering(peer_addresses: Collection[str]) -> frozenset[str]:
+async def find_reachable(peer_addresses: Collection[str]) -> frozenset[str]:
     """Return the peer addresses (host:port) that accept a TCP connection."""
-    answers = await asyncio.gather(*(_answers(address) for address in peer_addresses))
-    return frozenset(one for one, up in zip(peer_addresses, answers, strict=True) if up)
+    results = await asyncio.gather(*(_accepts_connection(address) for address in peer_addresses))
+    return frozenset(address for address, up in zip(peer_addresses, results, strict=True) if up)
 
 
-async def _answers(peer_address: str) -> bool:
+async def _accepts_connection(peer_address: str) -> bool:
     address = Address.parse(peer_address, 0)
     try:
         async with asyncio.timeout(PROBE_S):
@@ -211,8 +210,8 @@ async def start_engine(
     authority = Authority.from_der(contents.engine_ca_certificate, contents.engine_ca_key)
     hosts = [config.advertise, member_host(config.name)]
     certificate, key = issue_engine_certificate(authority, contents.manager_id, hosts)
-    identity_fd = _in_memory("engine-identity", certificate + key)
-    authority_fd = _in_memory("engine-ca", authority.certificate.public_bytes(Encoding.PEM))
+    identity_fd = _write_memory_file("engine-identity", certificate + key)
+    authority_fd = _write_memory_file("engine-ca", authority.certificate.public_bytes(Encoding.PEM))
     settings = etcd_member.MemberSettings(
         name=config.name,
         program=program.resolve(),
@@ -259,7 +258,7 @@ def _build_relay(
 
 @dataclass(frozen=True, slots=True)
 class Engines:
-    """How `init`, `join` and `unlock` get their engine; a simulation passes its own."""
+    """The functions that start and check an engine; the simulated cluster replaces them."""
 
     start: Callable[..., Awaitable[StartedEngine]] = start_engine
     check_etcd: Callable[[Config], Awaitable[str]] = check_etcd
@@ -312,33 +311,33 @@ async def _connect(
     return await EtcdEngine.connect(member.settings.socket_path, clock, entropy)
 
 
-async def engine_answers(started: StartedEngine, patience_s: float = ANSWER_S) -> None:
-    """Wait until a new engine answers. Raises Unavailable, soon if etcd ends at every start."""
-    answered = asyncio.create_task(_answered(started.engine), name="engine-answers")
+async def wait_for_engine(started: StartedEngine, patience_s: float = START_TIMEOUT_S) -> None:
+    """Wait until a new engine responds. Raises Unavailable on timeout or if etcd keeps crashing."""
+    polling = asyncio.create_task(_poll_until_ready(started.engine), name="engine-answers")
     try:
         async with asyncio.timeout(patience_s):
-            while not answered.done():
+            while not polling.done():
                 started.require_starting()
-                await asyncio.wait([answered], timeout=ANSWER_POLL_S)
-        answered.result()
+                await asyncio.wait([polling], timeout=START_POLL_S)
+        polling.result()
     except TimeoutError:
         raise errors.Unavailable("etcd does not start; see its log in the run directory") from None
     finally:
-        answered.cancel()
-        await asyncio.wait([answered])
+        polling.cancel()
+        await asyncio.wait([polling])
 
 
-async def _answered(engine: Engine) -> None:
+async def _poll_until_ready(engine: Engine) -> None:
     while True:
         try:
             await engine.barrier()
         except errors.ClusterError:
-            await asyncio.sleep(ANSWER_POLL_S)
+            await asyncio.sleep(START_POLL_S)
         else:
             return
 
 
-def _in_memory(name: str, content: bytes) -> int:
+def _write_memory_file(name: str, content: bytes) -> int:
     fd = create_memory_file(name)
     with os.fdopen(os.dup(fd), "wb") as file:
         file.write(content)
@@ -353,7 +352,7 @@ def _path_of(fd: int) -> Path:
 async def wait_for_keyring(
     started: StartedEngine, contents: SealFileContents, report: Callable[[str], None]
 ) -> tuple[Keyring, SealFileContents]:
-    """Wait for a quorum, and return what `open_keyring` does. `report` receives progress messages.
+    """Wait for a quorum, and return the result of `open_keyring`; send progress to `report`.
 
     Raises IntegrityError if the keyring is missing or cannot be opened, and PermissionDenied if the
     cluster was recovered without this manager.
@@ -389,7 +388,7 @@ def open_keyring(contents: SealFileContents, wrapped: bytes) -> tuple[Keyring, S
 
 
 async def _report_waiting(started: StartedEngine, report: Callable[[str], None]) -> None:
-    """Report repeatedly how many managers answer, because a read blocks until there is a quorum."""
+    """Keep reporting how many managers are reachable, while a read waits for the quorum."""
     while True:
         await asyncio.sleep(KEYRING_POLL_S)
         report(await _waiting(started))
@@ -441,9 +440,10 @@ async def require_not_superseded(started: StartedEngine, patience_s: float = OWN
 
 
 async def look_for_successor(started: StartedEngine) -> None:
-    """Raise PermissionDenied as `require_not_superseded` does, for callers that ask repeatedly.
+    """Raise PermissionDenied if the cluster was recovered without this manager.
 
-    Does not wait for this manager's own member: if it does not answer, nothing is checked.
+    Unlike `require_not_superseded`, it checks nothing if this manager's own member does not
+    respond, so call it repeatedly.
     """
     if started.member is None:
         return

@@ -1,4 +1,4 @@
-"""A copied store: its new incarnation, and the checks at each start of what a migration left.
+"""Begins a new incarnation in a copied store, and checks at each start what a migration left.
 
 `NewIncarnation` serves migration, recovery and restore. Revisions start again in a copy, so the
 incarnation is raised: agents and commands follow the higher one and never return to a lower one
@@ -42,7 +42,7 @@ STEPS_PER_WRITE: Final = 40
 
 @dataclass(frozen=True, slots=True)
 class NewIncarnation:
-    """A new incarnation of one manager's store."""
+    """Begins a new incarnation in a store that was migrated, recovered or restored."""
 
     contents: SealFileContents
     peer_address: str
@@ -52,7 +52,10 @@ class NewIncarnation:
     is_complete: bool = True
     """Whether the copy has every write. If not, nodes may have versions that it does not know."""
     pauses_rotations: bool = False
-    """Whether the cluster that was copied may still run; see `control.rules.recovery.restored`."""
+    """Whether to pause rotations, because the original cluster may still be running.
+
+    See `control.rules.recovery.restored`.
+    """
 
     async def begin(
         self, engine: Engine, keyring: Keyring, write: Callable[[View, list[Step]], Write]
@@ -71,13 +74,13 @@ class NewIncarnation:
     async def begin_in(
         self, store: SealedStore, write: Callable[[View, list[Step]], Write]
     ) -> Incarnation:
-        """Do the same in a store that `open` returned; it has this manager's record."""
+        """Like `begin`, in a store from `open`. The store must contain this manager's record."""
         if not self.is_complete:
             resets = self._reset_outdated(store.view)
             while steps := tuple(islice(resets, STEPS_PER_WRITE)):
                 await store.commit(Write(steps))
         skips = not self.is_complete and store.view.format >= FORMAT_2
-        await store.update(lambda view: write(view, self._steps(view, skips=skips)))
+        await store.update(lambda view: write(view, self._build_steps(view, skips=skips)))
         await store.barrier()
         return store.incarnation
 
@@ -101,8 +104,11 @@ class NewIncarnation:
         return store
 
     def _reset_outdated(self, view: View) -> Iterator[Step]:
-        """Yield the steps that forget the nodes' states, and that skip the numbers of lost versions
-        in format 1, whose cluster record cannot do so."""
+        """Yield the steps that reset the nodes' states and, if requested, pause rotations.
+
+        In store format 1 they also make each secret skip the numbers of lost versions, because the
+        cluster record has no field for that.
+        """
         now_s, replaced = self.clock.now_s(), msgspec.structs.replace
         for status in list(view.node_statuses.values()):
             yield Replace(status, replaced(status.record, state=NodeState.UNKNOWN, since=now_s))
@@ -113,7 +119,7 @@ class NewIncarnation:
         if self.pauses_rotations and view.names.get(PAUSE_ID) is None:
             yield Create(NameRecord(id=PAUSE_ID, owner=str(now_s)))
 
-    def _steps(self, view: View, *, skips: bool) -> list[Step]:
+    def _build_steps(self, view: View, *, skips: bool) -> list[Step]:
         now = self.clock.now()
         cluster = view.cluster.rows[CLUSTER_ID]
         manager = view.managers.rows[self.contents.manager_id]
@@ -160,7 +166,7 @@ class Tombstone(msgspec.Struct, frozen=True):
     at: float
 
 
-def settle_import(config: Config) -> None:
+def clean_up_migration(config: Config) -> None:
     """Clean the engine's directory up after the last migration. Blocking.
 
     Raises Conflict if there are data of both engines that no migration left.

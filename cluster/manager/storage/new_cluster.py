@@ -1,4 +1,4 @@
-"""Founding a cluster, for `strongroom init`, and the state of the data directory meanwhile.
+"""Creates a cluster for `strongroom init`, in a way that can be repeated after a crash.
 
 `Founder` creates the root key, the keyring, the authorities, the first manager's identity and the
 first operator's certificate in memory. `create_store` then starts the engine, writes the first
@@ -81,7 +81,7 @@ class DataDirectory:
             self._mark.unlink()
 
     def begin_founding(self) -> None:
-        """Delete the data of an interrupted `init`, and set the mark."""
+        """Delete the data of an interrupted `init`, and create the marker file for a new one."""
         self.remove_unfounded()
         self._mark.touch(mode=0o600)
 
@@ -105,7 +105,7 @@ class Founding:
     contents: unlock.SealFileContents
     records: tuple[Record, ...]
     reply: NewCluster
-    """The answer to the first operator: a certificate and the cluster's addresses."""
+    """The response to the first operator: a certificate and the cluster's addresses."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +133,7 @@ class Founder:
         now = self.clock.now_s()
         authorities = new_authority_records(trust_domain, self.clock, self.entropy)
         root, control, workload = (
-            ca.Authority.from_der(one.certificate, one.private_key) for one in authorities
+            ca.Authority.from_der(record.certificate, record.private_key) for record in authorities
         )
         cluster = msgspec.structs.replace(
             self._cluster_record(trust_domain, unlock_key, now, node_ttl_s),
@@ -301,7 +301,7 @@ async def create_store(
     entropy: Entropy,
     engines: engine_start.Engines,
 ) -> FoundedStore:
-    """Found a cluster in an empty data directory. Raises InvalidRequest and the engine's errors."""
+    """Create a cluster in an empty data directory. Raises InvalidRequest and engine errors."""
     directory = DataDirectory(config)
     founding = Founder(config, clock, entropy).found(
         request.trust_domain,
@@ -316,7 +316,7 @@ async def create_store(
     await asyncio.to_thread(directory.begin_founding)
     started = await engines.start(config, kind, founding.contents, clock, entropy)
     try:
-        await engine_start.engine_answers(started)
+        await engine_start.wait_for_engine(started)
         wrapped = founding.keyring.wrap(founding.contents.root_key, entropy)
         await bootstrap_store(started.engine, founding.keyring, wrapped, founding.records, entropy)
         seal_key = await asyncio.to_thread(

@@ -1,4 +1,4 @@
-"""What work on the engine's data needs of a manager: to stop serving, and to serve again.
+"""The interface that pauses a manager while a migration, recovery or backup uses its engine.
 
 `lifecycle.py` implements this, and starts that work.
 """
@@ -14,7 +14,7 @@ from strongroom.cluster.seal.unlock import SealFileContents, SealKey
 
 
 class PausableManager(Protocol):
-    """A manager that lends its engine. Each `pause` ends with `resume` or `give_up`."""
+    """A manager that can stop serving for a while. Follow each `pause` by `resume` or `give_up`."""
 
     config: Config
     clock: ClusterClock

@@ -18,7 +18,7 @@ ROOM_BYTES: Final = 64 * MIB
 
 class _Need(NamedTuple):
     factor: float
-    """Of the size of the sealed records."""
+    """The disk space needed for each byte of sealed records."""
     fixed_bytes: int
 
 

@@ -35,14 +35,14 @@ from strongroom.cluster.store.view import View
 log = structlog.get_logger(__name__)
 
 TOLERANCE_S: Final = 10.0
-"""Clocks agree if they differ by no more."""
+"""The largest difference at which two clocks count as agreeing."""
 TIMEOUT_S: Final = 2.0
-"""Of a request for the time, and so the largest error of a reading."""
+"""The timeout of a request for another manager's time, which also limits the reading's error."""
 COMPARE_S: Final = 10.0
 RETRY_S: Final = 1.0
 """Replaces `COMPARE_S` while no majority confirms this machine's clock."""
 REMEMBER_S: Final = 900.0
-"""How long a manager that does not respond still counts, so that its restart changes nothing."""
+"""How long the last reading of an unreachable manager's clock counts, to bridge its restart."""
 START_S: Final = 15.0
 """How long the duties wait for a majority of clocks, because managers never start all at once."""
 FEWEST_TO_OUTVOTE: Final = 3
@@ -63,11 +63,11 @@ def find_majority(origins_s: Sequence[float], managers: int) -> float | None:
 
 @dataclass
 class ClusterClock(Clock):
-    """The machine's clocks, with a wall clock that cannot jump away from `origin_s`."""
+    """A clock that uses the managers' agreed time whenever the machine's clock differs from it."""
 
     machine: Clock
     origin_s: float | None = None
-    """Set by `ClockWatch`; None while the machine's clock alone counts."""
+    """The agreed Unix time of this machine's boot; None to use the machine's clock unchanged."""
 
     def now_s(self) -> float:
         """Return the cluster's time in Unix seconds."""
@@ -96,7 +96,7 @@ class ClusterClock(Clock):
 class _Reading(NamedTuple):
     origin_s: float
     at_s: float
-    """Since this machine's boot."""
+    """When the reading was taken, in seconds since this machine's boot."""
 
 
 @dataclass(slots=True)
@@ -109,7 +109,7 @@ class ClockWatch:
     is_outvoted: bool = False
     """Whether a majority agrees on another time than this machine's."""
     _readings: dict[str, _Reading] = field(default_factory=dict)
-    """By manager id, with this manager's own."""
+    """The last reading of each manager's clock, including this manager's, by manager id."""
     _has_majority: bool = False
     _starts_until_s: float = math.inf
     _compared_at_s: float = -math.inf
@@ -156,7 +156,10 @@ class ClockWatch:
         return not self.is_outvoted and self.clock.boottime_s() >= self._starts_until_s
 
     def wrap(self, app: ASGIApp) -> ASGIApp:
-        """Return `app`, which also tells the time, and dates no request by a doubtful clock."""
+        """Return `app` with the machine's time added to the responses of `/healthz`.
+
+        If the clock has jumped or is unconfirmed, other requests first wait for a comparison.
+        """
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
             if scope.get("path") == time_requests.PATH:
@@ -203,7 +206,7 @@ class ClockWatch:
         return _Reading(time_s - at_s, at_s)
 
     async def _read(self, manager: ManagerRecord) -> _Reading | None:
-        """Return a new reading of a manager's clock; failing that, a recent one that was right."""
+        """Read a manager's clock. If that fails, return its last reading if recent and correct."""
         asked_at_s = self.clock.boottime_s()
         with suppress(*time_requests.FAILURES):
             async with asyncio.timeout(TIMEOUT_S):

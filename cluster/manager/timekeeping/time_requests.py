@@ -70,6 +70,6 @@ async def fetch_time_s(view: View, manager: ManagerRecord) -> float:
 
 
 def require_identity(server: SpiffeId, manager: ManagerRecord) -> None:
-    """Raise PermissionDenied for any other server: one key must not vote for several managers."""
+    """Raise PermissionDenied unless `server` is `manager`, so that each key has only one vote."""
     if server.subject != manager.id:
         raise PermissionDenied

@@ -30,7 +30,7 @@ class RequestRecord(Record, frozen=True, kw_only=True):
     value."""
     status: int
     answer: bytes
-    """JSON, without secret values."""
+    """The response body as JSON. It contains no secret value."""
     expires_at: float
 
 
@@ -64,7 +64,7 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One link of a chain: all entries of one engine transaction, stored in an append stream.
+    """The audit entries of one engine transaction, stored as one element of an audit chain.
 
     The next link contains the digest of its encoding. Default values are omitted, so that a field
     added later does not change the encoding of older links.
@@ -74,7 +74,7 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     boot: str
     lane: int
     sequence: int
-    """From 1, without gaps, per (manager, boot, lane)."""
+    """The record's position in its chain, counted from 1 without gaps."""
     previous: bytes
     """SHA-256 of the previous link; 32 zero bytes in the first."""
     entries: tuple[AuditEntry, ...]
@@ -111,20 +111,20 @@ class TrimmedHead(msgspec.Struct, frozen=True):
     digest: bytes
     """SHA-256 of link `sequence`."""
     since: int
-    """Number of the first checkpoint with this chain, which orders the boots of a manager."""
+    """The number of the first checkpoint that lists this chain; it orders a manager's starts."""
     finished: bool = False
-    """No more links will follow, so the registration is removed with the last link."""
+    """Whether the chain has ended, so that its registration is deleted with its last record."""
 
 
 class AuditCheckpointRecord(Record, frozen=True, kw_only=True):
-    """The only checkpoint, up to which all chains are trimmed; id is `CHECKPOINT_ID`.
+    """Marks how far all audit chains are trimmed. There is only one, with id `CHECKPOINT_ID`.
 
     Its summary replaces the trimmed links: it lists all records that existed at `revision`.
     """
 
     kind = Kind.AUDIT_CHECKPOINT
     number: int
-    """From 1."""
+    """How often the audit has been trimmed, including this time."""
     revision: int
     """Engine revision up to which links are exported and trimmed."""
     at: float
@@ -144,7 +144,7 @@ class AuditSummaryRecord(Record, frozen=True, kw_only=True):
     kind = Kind.AUDIT_SUMMARY
     summary: str
     present: tuple[tuple[bytes, int], ...]
-    """(blinded key, generation) of existing records."""
+    """The engine key and generation of records that existed at the checkpoint."""
 
 
 def summary_id(summary: str, piece: int) -> str:

@@ -32,14 +32,14 @@ class Outage(msgspec.Struct, frozen=True):
 
 
 class UnlockKeyEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """An unlock key of the cluster: its name, and what seals to it and recognises it."""
+    """The name, public key and verifier of one of the cluster's unlock keys."""
 
     name: str
-    """The person or place that keeps it."""
+    """The name of the person or place that has the key."""
     public_key: bytes
     """X25519, 32 bytes."""
     verifier: SecretBytes
-    """Checks a key without revealing it; 32 bytes."""
+    """32 bytes by which the cluster recognises the key, and which do not reveal it."""
     created_at: float
     created_by: str
 
@@ -48,11 +48,11 @@ class RootKeyStep(StrEnum):
     """The steps in which a new root key replaces the old one."""
 
     SHARE = "share"
-    """Every manager saves the new one beside the old one."""
+    """Every manager saves the new root key beside the old key."""
     RESEAL = "reseal"
-    """The new one opens the keyring, and every record is sealed again with a new key epoch."""
+    """The new root key opens the keyring, and every record is sealed again under a new epoch."""
     DROP = "drop"
-    """The key epochs of before are destroyed."""
+    """The record keys from before the rotation are destroyed."""
 
 
 class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,11 +66,11 @@ class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
-    """The keys that `backup restore --new-authorities` replaced, and where their history ends."""
+    """The keys that `backup restore --new-authorities` replaced, and the audit's state then."""
 
     replaced_at: float
     as_of: float
-    """The time of the backup. Incarnation, links and checkpoint are also those of the backup."""
+    """When the backup was made. The incarnation and audit fields below describe that backup."""
     incarnation_counter: int
     incarnation_unique: str
     last_links: dict[str, int]
@@ -114,14 +114,18 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The lowest number that a rotation may give a version. A restore raises it, so that the
     numbers of versions that were lost with the old store are not used again."""
     unlock_keys: tuple[UnlockKeyEntry, ...] = ()
-    """Empty until the first manager has recorded its key after `strongroom upgrade finish`."""
+    """The cluster's unlock keys.
+
+    In an upgraded cluster it is empty until a manager has recorded its key after `strongroom
+    upgrade finish`.
+    """
     previous_incarnation: str = ""
-    """The incarnation that this one was copied from: its managers may still run."""
+    """The incarnation from which this store was copied. Its managers may still be running."""
     root_rotation: RootKeyRotation | None = None
     root_key_at: float = 0.0
     """When the last rotation of the root key ended."""
     root_key_since: int = 0
-    """A revision from which on the present root key opens the keyring; 0: from the first."""
+    """A revision since which the current root key has been in use; 0 if it always was."""
     backed_up_keys: dict[str, str] = msgspec.field(default_factory=dict)
     """A digest of each type of key as of the last stored backup (`cluster.backup.due`)."""
     root_key_fresh: bool = False
@@ -149,11 +153,11 @@ class AuthorityStep(StrEnum):
 
     NONE = ""
     TRUST = "trust"
-    """Both are trusted, and the old one signs."""
+    """Both authorities are trusted, and the old authority signs."""
     SIGN = "sign"
-    """Both are trusted, and the new one signs."""
+    """Both authorities are trusted, and the new authority signs."""
     FORGET = "forget"
-    """The old one is removed, and its last trace disappears from the bundles."""
+    """The old authority is deleted, and is removed from the trust bundles."""
 
 
 class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -176,21 +180,24 @@ class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RecoveryKeyRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """The cluster's half of a recovery key, to which backups are sealed; id is derived from it."""
+    """The part of a recovery key that the cluster stores, to encrypt backups for that key.
+
+    The id is derived from the public key.
+    """
 
     kind = Kind.RECOVERY_KEY
     public_key: bytes
     """X25519, 32 bytes."""
     proof_key: SecretBytes
-    """32 bytes that the offline half has too, so that only the cluster can seal a backup to it."""
+    """32 bytes derived from the recovery key, which prove that this cluster sealed a backup."""
     created_at: float
     created_by: str
     waiting: bool = False
-    """Whether it opens no new backup until it is admitted after a restore. Format 3."""
+    """Whether the key awaits admission after a restore, and so opens no new backup. Format 3."""
 
 
 class RootKeyRecord(Record, frozen=True, kw_only=True):
-    """A root key that was replaced; id is derived from it. It opens audit exports of its time."""
+    """A former root key, retained to open older audit exports. The id is derived from the key."""
 
     kind = Kind.ROOT_KEY
     key: SecretBytes
@@ -198,7 +205,7 @@ class RootKeyRecord(Record, frozen=True, kw_only=True):
 
 
 class RootKeyShare(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """How a manager gets the new root key: it asks, is given a copy, and reports that it has it."""
+    """A manager's progress in getting the new root key: requested, sent, or saved."""
 
     public_key: bytes = b""
     """X25519, 32 bytes; the private key is only in the manager's memory."""
@@ -210,7 +217,7 @@ class RootKeyShare(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
 SIGN_ON_ID = "provider"
 WAITING_SIGN_ON_ID = "waiting"
-"""The id of a provider at which nobody signs on until it is admitted after a restore."""
+"""The id under which a provider's settings are stored while a restore has suspended them."""
 
 
 class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -218,31 +225,34 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
     kind = Kind.SIGN_ON
     issuer: str
-    """Its https URL, as in its ID tokens."""
+    """The provider's https URL, as it appears in ID tokens."""
     client_id: str
     name_claim: str
     """The claim of an ID token that names the operator."""
     groups_claim: str
     admin_group: str = ""
-    """People in this group are admins; "": nobody is."""
+    """The group whose members become admins; empty if there is none."""
     ttl_s: float
-    """The life of a certificate."""
+    """The lifetime of the certificate that a person gets by signing on."""
     authorities: str = ""
-    """PEM certificates that prove the provider's server; "": those of each machine's system."""
+    """The CA certificates (PEM) that verify the provider; if empty, the system's are used."""
     device_codes: bool = False
-    """Whether ID tokens that are bound to no key are accepted, as device codes lead to them."""
+    """Whether the device code flow is allowed, whose ID tokens are not bound to a client's key."""
     port: int = 0
-    """The port on loopback to which browsers return; 0: any."""
+    """The loopback port to which the provider redirects the browser; 0 for any port."""
     created_by: str = ""
-    """Who set it. Format 3, like the fields below."""
+    """The operator who configured the provider. Format 3, like the fields below."""
     required_groups: tuple[str, ...] = ()
-    """If set, only people in one of them, or in the admin group, sign on."""
+    """If set, only members of these groups or of the admin group may sign on."""
     required_domains: tuple[str, ...] = ()
-    """If set, only people with a verified email address in one of them sign on. Lower case."""
+    """If set, only people with a verified email address in these lower-case domains may sign on."""
     scopes: tuple[str, ...] = ()
-    """Requested besides `openid`; empty: chosen from those that the provider lists."""
+    """The scopes to request besides `openid`; if empty, chosen from the provider's list."""
     client_secret: SecretText | None = None
-    """If set, managers call the token endpoint in place of people's machines. Never shown."""
+    """The OAuth client secret, which is never shown.
+
+    If it is set, managers call the token endpoint instead of the users' machines.
+    """
     directory: Directory | None = None
     """Set if people sign on at an LDAP directory, and not at an OpenID Connect provider."""
     client_secret_in_form: bool = False
@@ -250,7 +260,7 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def place(self) -> str:
-        """Where people sign on, for an admin who decides whether to trust it."""
+        """The provider's or directory's URLs, shown to an admin who decides whether to trust it."""
         return ", ".join(self.directory.urls) if self.directory else self.issuer
 
     def __repr__(self) -> str:
@@ -264,12 +274,12 @@ class ManagerState(StrEnum):
     PENDING = "pending"
     ACTIVE = "active"
     REMOVING = "removing"
-    """It is no longer trusted, but its engine member is not removed yet."""
+    """The manager is no longer trusted, but its etcd member has not been removed yet."""
     REMOVED = "removed"
 
 
 class PendingJoin(msgspec.Struct, frozen=True):
-    """An admitted join. If its reply was lost, a repetition gets it again, until it expires."""
+    """An accepted join and its reply, stored so that a repeated request gets the same reply."""
 
     token_id: TokenId
     public_key_digest: str
@@ -283,12 +293,12 @@ class BackupStatus(msgspec.Struct, frozen=True, omit_defaults=True):
 
     every_s: float
     good_at: float = 0.0
-    """The time whose state the last good backup has; 0 if there is none yet."""
+    """When the last successful backup was taken; 0 if there is none yet."""
     error: str = ""
     """Why the last attempt failed; empty if it did not."""
 
     def is_overdue(self, now_s: float) -> bool:
-        """Return whether the last good backup is too old: one at least was missed."""
+        """Return whether at least one scheduled backup was missed."""
         return now_s - self.good_at > 2 * self.every_s if self.good_at else bool(self.error)
 
 
@@ -309,16 +319,16 @@ class ManagerRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Serial numbers, in hex, of its newest certificate and the previous one."""
     pending: PendingJoin | None = None
     renewed_in: str = ""
-    """The step of an authority's rotation in which its newest certificate was issued."""
+    """The step of a CA rotation during which the manager's newest certificate was issued."""
     backup: BackupStatus | None = None
-    """None if its configuration has no schedule for backups."""
+    """The result of the manager's scheduled backups; None if it has no schedule."""
     unlocked_by: str = ""
-    """What gives it the unlock key, as `manager.keys.unlocking` names it; empty: an operator."""
+    """The source of the manager's unlock key (a `KeySource`); empty if an operator enters it."""
     unlock_keys: dict[str, str] = msgspec.field(default_factory=dict)
     """The unlock keys that open its seal file, id -> name; empty if it has not reported them."""
     root_key_share: RootKeyShare | None = None
-    """None without a rotation of the root key."""
+    """The manager's progress in getting a new root key; None unless that key is being rotated."""
     source_key_id: str = ""
-    """If it unlocks itself: the id of the unlock key that its source gives. Format 3."""
+    """The id of the unlock key with which the manager unlocks itself, if it does. Format 3."""
     created_by: str = ""
     """Who created its join token. Format 3."""

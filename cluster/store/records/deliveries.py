@@ -1,5 +1,4 @@
-"""Records about deliveries: receipts per version and node, or of many nodes in one record, and
-rollouts with their targets."""
+"""Records of deliveries: receipts, which say what a node was sent, and rollouts."""
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -32,7 +31,7 @@ _REPEATED: Final = (
 
 
 def _intern(struct: msgspec.Struct, fields: Iterable[str]) -> None:
-    """Share the strings in some fields with all other records that have them.
+    """Intern the strings in these fields, so that equal strings are in memory only once.
 
     There is a receipt per node and version. Copies would take a third of a manager's memory.
     """
@@ -61,18 +60,18 @@ class ReceiptRecord(Record, frozen=True, kw_only=True, gc=False):
     error: str = ""
     """The agent's last error, for `service ps`."""
     first_issued_at: float | None = None
-    """When it was first issued, if it was removed and issued again."""
+    """When the version was first sent to the node, if it was removed and sent again since."""
     secret_name: str = ""
     node_name: str = ""
     service_name: str = ""
-    """The names are copied, so that receipts of a removed node still show its name."""
+    """The service's name. Receipts copy all three names, to show them after a removal too."""
     orphaned_at: float | None = None
     """When its secret was found to be removed; the receipt itself expires some time after."""
     config: bool = False
     """Whether it is for a config, not a secret."""
 
     def __post_init__(self) -> None:
-        """Share repeated strings as `_intern` does; this runs too often for another call."""
+        """Intern repeated strings. This inlines `_intern`, because it runs very often."""
         for name in _REPEATED:
             msgspec.structs.force_setattr(self, name, sys.intern(getattr(self, name)))
 
@@ -90,7 +89,7 @@ def receipt_id(
 
 
 RECEIPTS_TOGETHER: Final = 64
-"""The most receipts in a `DeliveryRecord`, which is written again as its nodes report."""
+"""The most receipts in one `DeliveryRecord`; the whole record is rewritten when nodes report."""
 
 
 class DeliveredVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -129,7 +128,7 @@ class DeliveryState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """The receipts that were issued together: of the same versions of a service, on many nodes.
+    """The receipts for the same versions of one service on many nodes, stored as one record.
 
     Id is random. A version that is issued again has a receipt in another record.
     """
@@ -142,7 +141,7 @@ class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=F
     versions: tuple[DeliveredVersion, ...]
     nodes: tuple[DeliveredNode, ...]
     states: tuple[DeliveryState, ...]
-    """For each node, one for each version."""
+    """One state for each pair of node and version, ordered by node and then by version."""
 
     def __post_init__(self) -> None:
         """Refuse a record whose parts do not belong together, and share repeated strings."""
@@ -180,25 +179,30 @@ class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=F
             states[place] = _state(receipt)
         return msgspec.structs.replace(self, states=tuple(states))
 
-    def with_versions(self, kept: Mapping[int, DeliveredVersion]) -> "DeliveryRecord | None":
-        """Return the record with these versions only, by index of `versions`; None without any."""
-        if not kept:
+    def with_versions(self, retained: Mapping[int, DeliveredVersion]) -> "DeliveryRecord | None":
+        """Return a copy with only the `retained` versions (by index), or None if there are none."""
+        if not retained:
             return None
         count = len(self.versions)
-        states = (state for at, state in enumerate(self.states) if at % count in kept)
-        return msgspec.structs.replace(self, versions=(*kept.values(),), states=(*states,))
+        states = (state for at, state in enumerate(self.states) if at % count in retained)
+        return msgspec.structs.replace(self, versions=(*retained.values(),), states=(*states,))
 
 
 def delivery_records(
     issued: Iterable[tuple[ReceiptRecord, ...]], ids: Callable[[], str]
 ) -> Iterator[DeliveryRecord]:
-    """Yield records for the new receipts of many tasks, each with its receipts in one order."""
+    """Group the new receipts of many tasks into `DeliveryRecord`s.
+
+    Tasks share a record if they have the same service, and the same versions in the same order.
+    """
     alike: dict[tuple[ServiceId, tuple[DeliveredVersion, ...]], list[tuple[ReceiptRecord, ...]]]
     alike = {}
     for receipts in issued:
         versions = tuple(
-            DeliveredVersion(one.secret_id, one.version, one.secret_name, one.config)
-            for one in receipts
+            DeliveredVersion(
+                receipt.secret_id, receipt.version, receipt.secret_name, receipt.config
+            )
+            for receipt in receipts
         )
         alike.setdefault((receipts[0].service_id, versions), []).append(receipts)
     for (service_id, versions), tasks in alike.items():
@@ -213,8 +217,10 @@ def delivery_records(
                 issued_at=first.issued_at,
                 issued_by=first.issued_by,
                 versions=versions,
-                nodes=tuple(DeliveredNode(one[0].node_id, one[0].node_name) for one in part),
-                states=tuple(_state(receipt) for one in part for receipt in one),
+                nodes=tuple(
+                    DeliveredNode(of_task[0].node_id, of_task[0].node_name) for of_task in part
+                ),
+                states=tuple(_state(receipt) for of_task in part for receipt in of_task),
             )
 
 
@@ -239,7 +245,7 @@ class RolloutState(StrEnum):
     """No more tasks are released until an operator resumes it or rolls it back."""
     FINISHED = "finished"
     FAILED = "failed"
-    """It has ended, and `reason` says what was not done."""
+    """The rollout has ended incomplete, and `reason` says what was not done."""
     ROLLING_BACK = "rolling_back"
     ROLLED_BACK = "rolled_back"
     SUPERSEDED = "superseded"
@@ -249,15 +255,15 @@ class TargetState(StrEnum):
     """The states of a task in a rollout."""
 
     PENDING = "pending"
-    """It still has the previous version or spec."""
+    """The task still has the previous version or spec."""
     RELEASED = "released"
-    """It gets the change, which is not confirmed to work yet."""
+    """The task gets the change, which is not yet confirmed to work."""
     DONE = "done"
     FAILED = "failed"
     UNREACHABLE = "unreachable"
-    """Its node was down when its turn came."""
+    """The task's node was down when the rollout reached it."""
     BACK = "back"
-    """It has the previous version or spec again."""
+    """The task was rolled back to the previous version or spec."""
     GONE = "gone"
     """The task was removed meanwhile, or is no longer affected."""
 
@@ -271,16 +277,19 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     at: float = 0.0
     error: str = ""
     released_at: float | None = None
-    """When it was released to get the change; None: it is kept at `before`."""
+    """When the task was allowed to get the change; None while it stays on `before`."""
     before: int | None = None
-    """The version or spec number that it keeps until it is released; None: as in the rollout."""
+    """The task's version or spec number until it is released; None for the rollout's default."""
     healthy_since: float | None = None
-    """Since when it has the change and is healthy; without a policy, since when it has the files,
-    if its programs had yet to take them up."""
+    """Since when the task has been healthy with the change.
+
+    In a rollout without a policy: since when the task has had the files, if its programs had not
+    loaded them yet.
+    """
 
 
 class EarlierSpec(msgspec.Struct, frozen=True):
-    """A spec that tasks keep until they are released."""
+    """A previous spec of a service, which tasks use until the rollout reaches them."""
 
     number: int
     spec: ServiceSpec
@@ -309,7 +318,7 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     reason: str = ""
     """Why it is paused, was rolled back, or is incomplete."""
     policy: UpdatePolicy | None = None
-    """None: all tasks get the change at once, and no health check counts."""
+    """The update policy. If None, all tasks get the change at once, and health is ignored."""
     before_version: VersionNumber | None = None
     """For a new secret version: the last good version before it."""
     before_spec_number: int | None = None
@@ -317,13 +326,13 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     held_specs: tuple[EarlierSpec, ...] = ()
     canary_passed: bool = False
     rested_since: float | None = None
-    """Since when no released task is still in progress."""
+    """When the last group of tasks finished; the delay before the next group counts from then."""
     back_spec_number: int | None = None
     """The new number of the previous spec after a rollback."""
     steps: int = 0
-    """The number of the last `RolloutStepRecord` that it includes."""
+    """The number of the last `RolloutStepRecord` that has been applied to this record."""
     patience_s: float | None = None
-    """Without a policy: replaces the patience of each service. Format 5."""
+    """Overrides each service's timeout for applying the change, if `policy` is None. Format 5."""
 
 
 class RolloutStepRecord(Record, frozen=True, kw_only=True):

@@ -16,16 +16,16 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     group_base: str
     name_attribute: str
     reader: str
-    """The name of the account as which managers search."""
+    """The account with which managers search the directory."""
     reader_password: SecretBytes
     max_failures: int
-    """Wrong passwords for one entry that are passed on to the directory in a period."""
+    """How many wrong passwords for one person are forwarded to the directory in one period."""
     full_schema: bool = False
-    """Whether POSIX and 389 people, `memberUid` and primary groups count. Format 4."""
+    """Whether POSIX and 389 DS accounts, `memberUid` and primary groups are used too. Format 4."""
     person_filter: str = ""
-    """Empty: the preset's classes. Format 4."""
+    """The LDAP filter that selects people; if empty, the preset's object classes do. Format 4."""
     id_attribute: str = ""
-    """Empty: the preset's. Format 4."""
+    """The attribute with a person's permanent id; if empty, the preset's is used. Format 4."""
     failure: str = ""
     """Why the last periodic check could not use the directory."""
     doubts: tuple[str, ...] = ()
@@ -33,7 +33,7 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def settings(self) -> "Directory":
-        """What an admin has set, without the results of the check."""
+        """A copy with only the admin's settings, without the results of the periodic check."""
         return msgspec.structs.replace(self, failure="", doubts=())
 
 

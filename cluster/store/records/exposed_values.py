@@ -1,4 +1,4 @@
-"""The record by which a value that an evicted node had is recognised after it was destroyed."""
+"""The digest of a value that an evicted node had, to recognise that value if it is reused."""
 
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records.kinds import Kind, Record
@@ -11,13 +11,13 @@ class ExposedValueRecord(Record, frozen=True, kw_only=True):
     secret_id: SecretId
     version: VersionNumber
     digest: bytes
-    """`Keyring.value_digest`; no response contains it."""
+    """The value's keyed digest (`Keyring.value_digest`). The API never returns it."""
     labels: dict[str, str]
-    """Of the secret. With `has_hook`, they decide who may compare values after its removal."""
+    """The secret's labels. With `has_hook`, they decide who may compare values once it is gone."""
     has_hook: bool
     exposed_at: float
     exposed_by: str
-    """Name of the node."""
+    """The name of the evicted node that had the value."""
     inherited: bool
     """Whether the version was stored after the eviction, with the value of an exposed one."""
 

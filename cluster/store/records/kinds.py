@@ -10,7 +10,7 @@ from typing import ClassVar, Self
 import msgspec
 
 FORMAT = 1
-"""Stored in the cluster record. The format that upgrades raise is another: `Keyring.format`."""
+"""The value of `ClusterRecord.format`. Upgrades do not raise it: they raise `Keyring.format`."""
 _REUSES_IDS = True
 
 
@@ -22,7 +22,7 @@ class Kind(StrEnum):
     record that reappears can only be an old copy that somebody put back (`store.history`)."""
 
     def __new__(cls, name: str, reuses_ids: bool = False) -> Self:
-        """Create a kind from its row."""
+        """Create an enum member from its stored name and its `reuses_ids` flag."""
         kind = str.__new__(cls, name)
         kind._value_ = name
         kind.reuses_ids = reuses_ids

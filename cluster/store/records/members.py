@@ -38,7 +38,7 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     labels: dict[str, str] = msgspec.field(default_factory=dict)
     availability: Availability = Availability.ACTIVE
     availability_by: str = ""
-    """Who set it last; recorded as the reason for moved tasks."""
+    """The operator who last set `availability`; named in the reason when tasks move."""
     revoked_at: float | None = None
     """Set by `node rm`; afterwards the node gets no session or renewal, and cannot return."""
     created_at: float
@@ -50,15 +50,15 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     not_after: float = 0.0
     join: PendingJoin | None = None
     renewed_in: str = ""
-    """The step of an authority's rotation in which its newest certificate was issued."""
+    """The step of a CA rotation during which the node's newest certificate was issued."""
     created_by: str = ""
     """Who created its join token. Format 3."""
     reserved_for: tuple[str, ...] = ()
-    """Labels as `KEY=VALUE`; if set, it takes only services with one of them. Format 3."""
+    """If set, the node takes only services with one of these labels (`KEY=VALUE`). Format 3."""
 
     @property
     def waits(self) -> bool:
-        """Whether it has to be admitted after a restore."""
+        """Whether the node waits for admission after a restore."""
         return self.revoked_at is None and not self.serials
 
 
@@ -78,21 +78,21 @@ class LostVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str
     """The secret's name, by the node's report; empty from an agent of 0.1.0."""
     services: tuple[str, ...] = ()
-    """Names of some services that have it. Format 3, as are the next two."""
+    """The names of some services that have the version. Format 3, like the next two fields."""
     config: bool = False
     is_dropped: bool = False
-    """Whether the node no longer has it; a third party may still accept it."""
+    """Whether the node has removed the version. A third party may still accept its value."""
 
 
 class BlockedStart(msgspec.Struct, frozen=True):
-    """A container that does not run because a volume was refused, by its node's report."""
+    """A container that, as its node reports, cannot start because its volume was refused."""
 
     container: str
-    """Its name; empty if the agent cannot ask the engine."""
+    """The container's name; empty if the agent cannot query the container engine."""
     volume: str
-    """Empty for a program that does run, without its files; `container` then describes it."""
+    """The refused volume. If empty, `container` describes a program that runs without its files."""
     service: str
-    """The name in the volume's options; no such service need exist."""
+    """The service that the volume's options name, which may not exist."""
     reason: str
 
 
@@ -116,21 +116,21 @@ class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     address: str = ""
     agent_version: str = ""
     mounts: str = ""
-    """"kernel" or "given"."""
+    """Who mounts the node's tmpfs: the agent ("kernel") or the container engine ("given")."""
     strength: str = ""
     """"secure" or "weak": the protection of its mounts, as tested by the agent."""
     boot_id: str = ""
     agent: str = ""
     """A digest that differs for each agent process; empty before `strongroom upgrade finish`."""
     serial: str = ""
-    """Of the certificate that opened the session; empty before `strongroom upgrade finish`."""
+    """The serial of the session's certificate; empty before `strongroom upgrade finish`."""
     rival: str = ""
     """`<manager id>/<session id>` of another running agent with the same identity, as after cloning
     a machine."""
     rival_address: str = ""
     lost: tuple[LostVersion, ...] = ()
     unacknowledged_since: float | None = None
-    """Since when the node has acknowledged nothing, once that is overdue. Format 3."""
+    """Since when an acknowledgement has been missing; set only once it is overdue. Format 3."""
     engine: EngineState | None = None
     """What the agent last reported of its container engine in this session. Format 3."""
     checks_images: bool | None = None
@@ -144,23 +144,23 @@ class OperatorRole(StrEnum):
     DEPLOYER = "deployer"
     AUDITOR = "auditor"
     BACKUP = "backup"
-    """Written only in a store of format 2, as is MEMBER: release 0.1.0 cannot read them."""
+    """The role for taking backups. Like MEMBER, it needs format 2: 0.1.0 cannot read it."""
     MEMBER = "member"
-    """Reaches nothing but what their teams grant."""
+    """An operator who has only the rights that their teams grant."""
 
 
 class Person(msgspec.Struct, frozen=True):
-    """Who signs on. The provider never gives a subject to somebody else; names may change."""
+    """A person's identity at the sign-on provider. Unlike a name, a subject is never reassigned."""
 
     issuer: str
     subject: str
 
 
 class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What an operator's name is made from; it recognises them when their subject changes."""
+    """The claim that an operator's name comes from; it identifies them if their subject changes."""
 
     value: str
-    """Exactly as the provider stated it."""
+    """The claim's value, exactly as the provider sent it."""
     verified: bool = False
     """Whether it is an email address that the provider vouches for."""
     client_id: str = ""
@@ -168,18 +168,18 @@ class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     account: str = ""
     """The provider's id of the person for all clients, where subjects differ by client."""
     entry: str = ""
-    """At a directory: the normalised DN at which the person was last seen."""
+    """For LDAP: the normalised DN at which the person was last found."""
     why_ended: str = ""
-    """At a directory: why the periodic check ended their access."""
+    """For LDAP: why the periodic check ended the person's access."""
 
 
 class TakenIdToken(msgspec.Struct, frozen=True):
     """An ID token that cannot be used again."""
 
     digest: str
-    """Hex SHA-256 of what its signature covers."""
+    """The SHA-256 of the token's signed part, in hex."""
     until: float
-    """When it is too old anyway."""
+    """When the token becomes too old to be accepted, so that this entry can be dropped."""
 
 
 NOT_ADMITTED = 0.0
@@ -200,38 +200,41 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     enrolment: PendingJoin | None = None
     removed_at: float | None = None
     renewed_in: str = ""
-    """The step of an authority's rotation in which their newest certificate was issued."""
+    """The step of a CA rotation during which the operator's newest certificate was issued."""
     groups: tuple[str, ...] = ()
     """The groups that the sign-on provider named last."""
     person: Person | None = None
-    """Set if they sign on at the provider; then their certificate is not renewed."""
+    """The operator's identity at the sign-on provider. If set, their certificate is not renewed."""
     taken: tuple[TakenIdToken, ...] = ()
-    """The ID tokens that gave them a certificate and are still valid."""
+    """The unexpired ID tokens that the operator has already exchanged for a certificate."""
     created_by: str = ""
-    """Who added them, or set the provider at which they first signed on. Format 3."""
+    """Who added the operator, or configured the provider of their first sign-on. Format 3."""
     claim: NameClaim | None = None
-    """What the provider said of them at their last sign-on. Format 3."""
+    """The name claim from the operator's last sign-on. Format 3."""
 
     @property
     def waits(self) -> bool:
-        """Whether they have to be added or admitted again after a restore."""
+        """Whether the operator has to be added or admitted again after a restore."""
         return self.removed_at == NOT_ADMITTED
 
 
 class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """The removal of an operator who left something behind that gives access; id is the name.
+    """Records that a removed operator had created something that still gives access.
 
-    It outlives the operator's record, which is replaced when the name is used again.
+    The id is the operator's name. This record outlives the operator's record, which is replaced
+    when the name is used again.
     """
 
     kind = Kind.DEPARTURE
     removed_at: float
     accepted: tuple[str, ...]
-    """Ids of what an admin has decided to retain, as `control.rules.rights.leftovers` forms
-    them."""
+    """The ids of the leftovers that an admin chose to retain (`control.rules.rights.leftovers`)."""
     name_reused_at: float | None = None
-    """When the next operator of this name was added. Set once their own record, which says so too,
-    is replaced after a restore. Format 5."""
+    """When a new operator with the same name was added. Format 5.
+
+    The new operator's record normally has this time. It is copied here when a restore leads to the
+    replacement of that record.
+    """
 
 
 class TokenRole(StrEnum):
@@ -257,19 +260,19 @@ class JoinTokenRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     drained: bool = False
     """Whether admitted nodes get no tasks until an operator activates them."""
     reserved_for: tuple[str, ...] = ()
-    """The reservation of admitted nodes. Format 3."""
+    """The labels for which nodes that join with this token are reserved. Format 3."""
     created_at: float
     created_by: str
 
 
-class KeptName(msgspec.Struct, frozen=True):
+class ReservedName(msgspec.Struct, frozen=True):
     """Reserves the name of a removed service for those who had access to it."""
 
     labels: dict[str, str]
     """Labels of the removed service; operators with access to them may reuse the name."""
     since: float
     uid: int = 0
-    """Its uid, as files of its program may remain on the nodes. 0: unknown."""
+    """The removed service's uid, which may still own files on the nodes; 0 if unknown."""
     gid: int = 0
 
 
@@ -287,8 +290,8 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     taken_by: str = ""
     """The operator whose limit a service's name counts towards; empty for names from older
     releases."""
-    kept: KeptName | None = None
-    """Set once the service is removed."""
+    kept: ReservedName | None = None
+    """The reservation of the name after its service was removed; None while the service exists."""
     former_labels: tuple[str, ...] = ()
     """Labels, as `KEY=VALUE`, that an operator with a grant for them removed from the object.
     Format 3."""
@@ -312,12 +315,12 @@ class Level(IntEnum):
     """What a team may do with the objects that carry a label; each level includes those below."""
 
     NONE = 0
-    """Nothing, not even learn that they exist. Never stored: it is the default."""
+    """No access: the team cannot even see the objects. This is the default, and is never stored."""
     VIEW = 1
     USE = 2
-    """Services of the team may refer to its secrets and configs."""
+    """The team's services may refer to the secrets and configs with the label."""
     CONTROL = 3
-    """What a deployer may do with such objects."""
+    """The team may manage the objects with the label, as a deployer may."""
 
     def __str__(self) -> str:
         return self.name.lower()
@@ -330,7 +333,7 @@ class TeamRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     members: dict[str, Level]
     """Names of operators, each with the highest level that the team's grants give them."""
     groups: dict[str, Level]
-    """Groups of the sign-on provider whose people belong to the team, likewise."""
+    """The sign-on groups whose people belong to the team, each with its highest level."""
     grants: dict[str, Level]
     """The level that the team has on the objects with each label, which is written `KEY=VALUE`."""
     created_at: float
@@ -340,20 +343,20 @@ class TeamRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ProjectRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """Limits what carries a label; id is its name.
+    """Quotas for all objects with one label; id is the project's name.
 
-    Each write that adds to it writes this record too, so that two managers together cannot pass a
-    limit.
+    Each write that uses more quota also writes this record, so that concurrent writes on two
+    managers cannot exceed a limit.
     """
 
     kind = Kind.PROJECT
     label: str
-    """As `KEY=VALUE`; no two projects have the same."""
+    """The label of the project's objects, as `KEY=VALUE`. No two projects have the same label."""
     max_secrets: int | None = None
     """The most secrets and configs together. None: no limit."""
     max_bytes: int | None = None
-    """The limit for the size of all their stored versions."""
+    """The limit for the total size of all stored versions of the project's secrets and configs."""
     max_services: int | None = None
     created_at: float
     closed: bool = False
-    """Whether only admins and those to whom the label gives rights may set it. Format 3."""
+    """Whether only admins and operators with rights for the label may apply it. Format 3."""

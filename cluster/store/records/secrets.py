@@ -31,11 +31,11 @@ class VersionState(StrEnum):
 
 
 class HookCheck(msgspec.Struct, frozen=True):
-    """Whether a manager saw the result of a hook's call, by a login at the third party."""
+    """Whether a manager verified a hook's result by trying to log in at the third party."""
 
     checked: bool
     reason: str = ""
-    """Why it did not."""
+    """Why the result was not verified."""
 
 
 class Revoked(msgspec.Struct, frozen=True):
@@ -48,12 +48,12 @@ class Revoked(msgspec.Struct, frozen=True):
 
 
 class OwedRevocation(msgspec.Struct, frozen=True):
-    """A version that is not primary, and that the third party may still accept."""
+    """A pending revocation: the version is not primary, but the third party may still accept it."""
 
     version: VersionNumber
     hook: str
     operation: str
-    """Passed to the hook, the same in every attempt."""
+    """The operation id that is passed to the hook; it is the same in every attempt."""
     successor: VersionNumber | None = None
     """The version that the third party accepts instead; None: the hook has confirmed none yet."""
     is_rollback: bool = False
@@ -63,7 +63,7 @@ class OwedRevocation(msgspec.Struct, frozen=True):
     error: str = ""
     """Why the last attempt failed."""
     is_by_hand: bool = False
-    """Whether no rotation has taken it on, as after a value by hand or a rollback."""
+    """Whether no rotation handles this revocation, as after a manual value or a rollback."""
 
 
 class QueuedRotation(msgspec.Struct, frozen=True):
@@ -80,7 +80,7 @@ class QueuedRotation(msgspec.Struct, frozen=True):
 
 
 class ValueMark(msgspec.Struct, frozen=True):
-    """A digest by which the operator who imported a value recognises it; no response has it."""
+    """A digest by which an operator recognises a value that they imported; never returned."""
 
     digest: bytes
     mismatches: int = 0
@@ -108,14 +108,17 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     destroyed: bool = False
     """Whether the value was deleted, so that a rollback to it is impossible."""
     left_turn: int = 0
-    """Orders the versions by when they stopped being primary, from 1; after a rollback, their
-    numbers do not. 0: it is primary or never was."""
+    """The position, from 1, in the order in which versions stopped being primary.
+
+    It is 0 for a version that is primary or never was. Version numbers do not give this order after
+    a rollback.
+    """
     taken_back: bool = False
-    """Whether it was rolled back from, so that it is not the default target of a rollback."""
+    """Whether a rollback replaced this version; later rollbacks then skip it by default."""
     exposed_at: float | None = None
     """When a node that had it was evicted as compromised; a live version must then be rotated."""
     exposed_by: str = ""
-    """Name of that node, or `FORMER_MANAGER` for the time when all keys were replaced."""
+    """The name of the evicted node, or `FORMER_MANAGER` after a restore with new authorities."""
     request_id: str = ""
     """Id of the request that created it or made it primary again; empty if a manager did so itself,
     or if it is no longer issued."""
@@ -123,14 +126,17 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     public_key: str = ""
     """The public half of a private key that a manager generated."""
     mark: ValueMark | None = None
-    """Set only while the version is primary, so that it never outlives the value. Format 3."""
+    """The digest by which an import recognises the value. Format 3.
+
+    It is set only while the version is primary, so that it never outlives the value.
+    """
 
 
 class RotationSchedule(msgspec.Struct, frozen=True):
     """How new versions of a secret are generated automatically."""
 
     every_s: float
-    """0: only on request."""
+    """The time between two rotations; 0 if the secret is rotated only on request."""
     generator: str
     """"password", "hex", "rsa" or "ed25519"."""
     length: int = 0
@@ -190,11 +196,14 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
     """The versions that a hook has yet to revoke. Their values are retained, whatever `keep`
     says."""
     other_passwords: tuple[str, ...] = ()
-    """Descriptions of what else the account accepted at the last revocation; never a value."""
+    """Descriptions, never values, of the account's other passwords at the last revocation."""
     confined_to: tuple[str, ...] = ()
     """Constraints that a node must satisfy to get any version. Format 3."""
     owner_decides: bool = False
-    """Whether foreign services only follow its rotations; see `control.rules.secrets.ownership`."""
+    """Whether other teams' services have no say in this secret's rotations.
+
+    See `control.rules.secrets.ownership`.
+    """
 
 
 class ConfigRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=True):
@@ -202,10 +211,9 @@ class ConfigRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
 
     kind = Kind.CONFIG
     template: tuple[str, ...] | None = None
-    """The secrets that nodes insert into its content, by the names in it; None: it is not a
-    template."""
+    """The names of the secrets that this template inserts; None if the config is no template."""
     template_configs: tuple[str, ...] = ()
-    """The configs that nodes insert into a template, by the names in it."""
+    """The names of the configs that this template inserts."""
 
 
 class SecretValueRecord(Record, frozen=True, kw_only=True):
@@ -254,7 +262,7 @@ class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     length: int = 0
     hook: str = ""
     previous: VersionNumber
-    """The primary version when it began."""
+    """The version that was primary when the rotation began."""
     version: VersionNumber | None = None
     """The new version, once its value is stored."""
     size: int = 0
@@ -263,21 +271,21 @@ class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """How often the hook was called in this step."""
     next_try_at: float = 0.0
     error: str = ""
-    """Why it or the last attempt failed; never the output of a hook."""
+    """Why the rotation or its last attempt failed. It never contains a hook's output."""
     rollout: RolloutId | None = None
     """The rollout that delivers the new version."""
     started_at: float
     started_by: str
     finished_at: float | None = None
     request_id: str = ""
-    """Id of the request that started it, or its own id; also in the audit."""
+    """The id for audit entries: that of the starting request, or else the rotation's own id."""
     overlap_s: float | None = None
     """How long the previous version stays active; None: the secret's own overlap."""
     on_failure: FailureAction | None = None
-    """Overrides the services' policy for its rollout."""
+    """What the rollout does when a task fails; overrides the services' update policies."""
     login: HookCheck | None = None
-    """Whether the new version was seen to log in; None: the hook has not succeeded yet."""
+    """Whether a login with the new version was verified; None until the hook has succeeded."""
     public_key: str = ""
-    """As in `SecretVersion`, for the new version."""
+    """The public key of the new version, if that is a generated private key."""
     exposed_at: float | None = None
     """When all keys of the cluster were replaced, if the new value was stored before that."""

@@ -33,7 +33,7 @@ class OnChange(msgspec.Struct, frozen=True):
     signal: str = ""
     """"HUP", "USR1", ...; sent to the process `exec` started."""
     command: tuple[str, ...] = ()
-    """Runs with the service's uid and gid."""
+    """The command to run, with the service's uid and gid."""
     timeout_s: float = 10.0
 
 
@@ -42,14 +42,14 @@ class SecretReference(msgspec.Struct, frozen=True):
 
     secret_id: SecretId
     source: str
-    """Its name when the reference was made."""
+    """The name that the secret or config had when the reference was made."""
     target: str
     """The name of the file."""
     uid: int | None = None
     gid: int | None = None
     mode: int = 0o440
     version: VersionNumber | None = None
-    """None: the primary version."""
+    """The pinned version, or None to follow the primary version."""
     on_lease_loss: LeaseLoss = LeaseLoss.KEEP
     lease_s: float | None = None
     """How long a file with `on_lease_loss` "wipe" outlives the last renewal; None: the node's
@@ -68,9 +68,7 @@ class SecretReference(msgspec.Struct, frozen=True):
 def inserted_reference(
     references: Iterable[SecretReference], name: str, *, config: bool = False
 ) -> SecretReference | None:
-    """Return the service's secret, or config, that a template means by `name`: its target, or else
-    its name.
-    """
+    """Return the reference that `name` means in a template: by file name, or else by source."""
     candidates = [reference for reference in references if reference.config is config]
     by_target = [reference for reference in candidates if reference.target == name]
     return next(
@@ -128,7 +126,7 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     placement_prefs: tuple[str, ...] = ()
     """`spread=node.labels.KEY`, ...: spreads new tasks evenly over a label's values."""
     replicas: int | None = 1
-    """None: global, one task on every node that meets the constraints."""
+    """The number of tasks, or None for one task on every node that meets the constraints."""
     uid: int = 65534
     gid: int = 65534
     labels: dict[str, str] = {}
@@ -178,7 +176,7 @@ class TaskRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     reason: str = ""
     """Why it was placed on this node, for `service ps`."""
     renewed_in: str = ""
-    """The last step of an authority's rotation in which its certificate was issued."""
+    """The last step of a CA rotation during which the task's certificate was issued."""
 
 
 def task_id(service_id: ServiceId, node_id: NodeId) -> TaskId:
@@ -211,14 +209,16 @@ class TaskVolume(msgspec.Struct, frozen=True, omit_defaults=True):
 
     name: str
     containers: tuple[str, ...] = ()
-    """The running containers that see it."""
+    """The running containers that mount the volume."""
     error: str = ""
-    """Why it lacks files, or why a container was not notified of them."""
+    """Why the volume lacks files, or why a container was not notified of new files."""
     images: dict[str, tuple[str, ...]] = {}
     """The digests of each container's image, as far as the node reported them. Format 3."""
     is_fixed: bool | None = None
-    """Whether a wrapper reads it only at its start, and nothing restarts it; None: not known.
-    Format 5."""
+    """Whether a wrapper reads the files only when the container starts, and nothing restarts it.
+
+    None if that is not known. Format 5.
+    """
     restarts_at_renewal: bool = False
     """Whether each renewal of the service's certificate restarts running containers. Format 6."""
 
@@ -231,7 +231,7 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
     kind = Kind.TASK_STATUS
     spec_number: int
-    """Number of the last spec it applied."""
+    """The number of the last spec that the agent applied."""
     mounted: tuple[MountedVersion, ...] = ()
     error: str = ""
     """Why files are not in place. Like every text of an agent, it may name the service's secrets,
@@ -247,17 +247,19 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     warning: str = ""
     """Why the next versions will fail, although the mounted ones are in place."""
     fixed_programs: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
-    """The programs that have the files as variables, and that nothing restarts; each with the
-    targets that it lacks. Format 5."""
+    """The programs that got the values as environment variables and are never restarted.
+
+    Each maps to the files whose current values it lacks. Format 5.
+    """
 
 
 class EndedState(StrEnum):
     """How a task ended."""
 
     SHUTDOWN = "shutdown"
-    """Its node was connected, and removes its files."""
+    """The task's node was connected, and removes the task's files."""
     ORPHANED = "orphaned"
-    """Its node was not connected: files may remain until it returns or their lease ends."""
+    """The node was disconnected, so the files may remain until it returns or their lease ends."""
 
 
 class FormerTaskState(StrEnum):
@@ -295,7 +297,7 @@ class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     ended_at: float
     reason: str
     unwell: bool = False
-    """Whether it ended because its health check kept failing on the node."""
+    """Whether the task ended because its health check failed for too long on the node."""
 
     @property
     def files_state(self) -> FormerTaskState | None:

@@ -8,19 +8,25 @@ from strongroom.cluster.store.records.kinds import Kind, Record
 
 
 class SigningKeyRecord(Record, frozen=True, kw_only=True):
-    """A public key; id is derived from its fingerprint, so that it has one owner."""
+    """An operator's public key for signing images.
+
+    The id is derived from the fingerprint, so two operators cannot register the same key.
+    """
 
     kind = Kind.SIGNING_KEY
     operator: str
     public_key: str
-    """As a line of OpenSSH."""
+    """The key in OpenSSH's one-line format."""
     fingerprint: str
     algorithm: str
     created_at: float
     removed_at: float | None = None
-    """A removed key stays while signatures refer to it, so that nobody else submits them."""
+    """When the key was removed.
+
+    The record stays while signatures refer to it, so that nobody else can submit them.
+    """
     waiting: bool = False
-    """Whether a restore removed it, so that an admin may admit it again."""
+    """Whether a restore has suspended the key, so that an admin may admit it again."""
 
 
 class ImageSignatureRecord(Record, frozen=True, kw_only=True):
@@ -30,20 +36,20 @@ class ImageSignatureRecord(Record, frozen=True, kw_only=True):
     format: str
     digests: tuple[str, ...]
     names: tuple[str, ...]
-    """The repositories that the signer wrote beside the digests; they decide nothing."""
+    """The repository names that the signer wrote beside the digests; for display only."""
     signer: str
     fingerprint: str
     teams: tuple[str, ...]
-    """The signer's teams when it was accepted. It counts for them until it is withdrawn."""
+    """The signer's teams at the time of signing, for which the signature counts until withdrawn."""
     signed_at: float
     withdrawn_at: float | None = None
     withdrawn_by: str = ""
     waiting: bool = False
-    """Whether it approves nothing until it is admitted after a restore."""
+    """Whether a restore has suspended the signature until an admin admits it."""
 
     @property
     def counts(self) -> bool:
-        """Whether it approves its digests."""
+        """Whether the signature is in force: neither withdrawn nor suspended."""
         return self.withdrawn_at is None and not self.waiting
 
 
@@ -53,8 +59,10 @@ class SigningPolicyRecord(Record, frozen=True, kw_only=True):
     kind = Kind.SIGNING_POLICY
     name: str
     teams: dict[str, int]
-    """Each with the cluster's `first_version` when it was designated, which differs after a restore
-    that may have lost signatures."""
+    """The teams that must sign, each with the cluster's `first_version` when it was added.
+
+    A restore raises `first_version`, so a different number means that signatures may be lost.
+    """
 
     @property
     def subject_kind(self) -> Kind:

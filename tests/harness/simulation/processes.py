@@ -17,7 +17,7 @@ from typing import Any
 from unittest import mock
 
 from strongroom.cluster.cli.main import main
-from strongroom.cluster.manager.process import _admin
+from strongroom.cluster.manager.process import _create_admin_listener
 from tests.harness.clusters.command_line import CommandLine, Done
 from tests.harness.clusters.running import AgentProcess, ManagerProcess, RunningCluster
 from tests.harness.simulation.blocking import SimulatedWaits
@@ -65,7 +65,7 @@ class _Manager(_Member, ManagerProcess):
 
     def start(self) -> None:
         with acting_as(self.name):
-            self._listener, bound = _admin(self._members.new_manager(self._config))
+            self._listener, bound = _create_admin_listener(self._members.new_manager(self._config))
             self._serving = self._members.loop.create_task(self._listener.serve(sockets=[bound]))
         self.running = True
         self._complete(asyncio.sleep(0.1))
