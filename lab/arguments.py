@@ -13,7 +13,7 @@ TASK_WORDS = {
     "solution": "show the commands that solve the exercise",
     "text": "show the exercise's text again",
 }
-"""What the learner types in the task's shell, or as a flag in a second terminal."""
+"""The commands of an exercise's shell with their help texts; each is also a flag."""
 
 _EPILOG = """\
 examples:

@@ -1,8 +1,8 @@
 """`bundle`: one file with all that the lab needs, for a classroom without a network.
 
 Packs the committed state, the locked wheels for this platform, the unpacked etcd, and container
-images that were saved to build/images. Downloads through pip alone; changes nothing in the checkout
-but the file it writes below build/.
+images that were saved to build/images. Only pip downloads anything. The only change to the checkout
+is the archive in build/.
 """
 
 import platform
@@ -16,12 +16,16 @@ from pathlib import Path
 from strongroom.lab.terminal.shell import LabError
 
 WHEELS = ".wheels"
-"""Where tools/setup_venv.sh looks before it asks an index."""
+"""The directory of wheels that tools/setup_venv.sh prefers to a package index."""
 IMAGES = "build/images"
 GUIDE = "OFFLINE.md"
 RAFTOS_LOCK = "lab/raftos/requirements.lock"
 RAFTOS_OPTIONS = ("--require-hashes", "--no-deps", "--no-build-isolation")
-"""Without what it depends on, which no Python of today can install; built with what is here."""
+"""pip's options for installing raftos.
+
+They skip its dependencies, which do not install on current Pythons, and use the installed build
+tools.
+"""
 _LOCK = "requirements-dev.lock"
 _TIMEOUT_S = 900.0
 _GUIDE = """\
@@ -75,7 +79,7 @@ def run(repository: Path | None, output: Path | None) -> int:
         )
         (root / GUIDE).write_text(guide)
         with tarfile.open(archive, "w") as bundle:
-            bundle.add(root, arcname=name, filter=_nobodys)
+            bundle.add(root, arcname=name, filter=_reset_owner)
     sys.stdout.write(f"{archive}: {archive.stat().st_size / 1e6:.0f} MB; see {GUIDE} in it\n")
     return 0
 
@@ -134,8 +138,8 @@ def _copy_images(repository: Path, root: Path) -> bool:
     return bool(found)
 
 
-def _nobodys(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Return a member without the packer's name and ids."""
+def _reset_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    """Make root the owner of an archive member, to hide the account that packed it."""
     member.uid = member.gid = 0
     member.uname = member.gname = "root"
     return member

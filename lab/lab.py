@@ -4,7 +4,7 @@ import sys
 from pathlib import Path
 
 if __name__ == "__main__":
-    # In place of this directory, whose modules would stand in the way of others of the same name.
+    # Replace this directory, whose modules would shadow others of the same name.
     sys.path[0] = str(Path(__file__).resolve().parents[1])
 
     from strongroom.cluster.cli.main import main

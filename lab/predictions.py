@@ -1,6 +1,6 @@
-"""Asks the learner to predict a step's result, and answers from what the step observed.
+"""Asks the learner to predict a step's result, and then shows the correct answer.
 
-A prediction is no observation, so it never changes the exit code.
+A wrong prediction never changes the exit code.
 """
 
 from collections.abc import Sequence
@@ -19,7 +19,7 @@ class Predictions:
         self._results: list[bool] = []
 
     def ask(self, question: Question, *, can_be_shown: bool) -> None:
-        """Print the question; take a guess if somebody is there and an answer can follow."""
+        """Print the question; read a guess if the run is interactive and the step can be shown."""
         self._guess = ""
         self._narrator.emphasise(f"Question: {question.text}")
         if not can_be_shown:
@@ -46,7 +46,7 @@ class Predictions:
             self._narrator.say(f"{_name_ideas(question.ideas)} {question.explanation}")
 
     def show_score(self) -> None:
-        """Print how many of the guesses that got an answer were right."""
+        """Print how many of the learner's guesses were right."""
         if self._results:
             self._narrator.say(f"Right guesses: {sum(self._results)} of {len(self._results)}.")
 

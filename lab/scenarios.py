@@ -1,4 +1,4 @@
-"""Every scenario of the lab, in the order of `--list`: a name, one line, and its steps."""
+"""The lab's scenarios and their steps, in the order that `--list` shows."""
 
 from dataclasses import dataclass
 
@@ -35,26 +35,26 @@ from strongroom.lab.terminal.shell import LabError
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """One guided story."""
+    """A guided demonstration: a sequence of steps, and the cluster that they need."""
 
     name: str
     tutorial: str
-    """Its section of the manual, as a path from the checkout's root."""
+    """The scenario's section in the manual, as a path from the checkout's root."""
     summary: str
     """One line for `--list`."""
     steps: tuple[Step, ...]
     managers: tuple[str, ...] = MANAGERS
-    """Who founds the cluster; one manager starts faster, where nothing depends on their number."""
+    """The managers to start. Scenarios that need only one use one, which starts faster."""
     init_options: tuple[str, ...] = ()
-    """What `strongroom init` is told beside what it needs."""
+    """Extra flags for `strongroom init`."""
     cast: str = ""
-    """Who plays, where it is not managers, agents, services and a third party."""
+    """The introduction's list of what runs in this scenario; empty for the usual cluster."""
     needs_etcd: bool = False
-    """Whether nothing of it can be shown on SQLite."""
+    """Whether the scenario cannot run on SQLite at all."""
     condensed: bool = False
-    """Whether each step is told on one screen, unless the reader asks for every command."""
+    """Whether each step's output is shortened to one screen, unless `--verbose` is given."""
     next_task: str = ""
-    """The exercise that its end suggests."""
+    """The exercise to suggest when the scenario ends."""
 
 
 TOUR = Scenario(
@@ -287,7 +287,7 @@ SCENARIOS = (
 
 
 def scenario_named(name: str) -> Scenario:
-    """Return a scenario; raise LabError with the names there are."""
+    """Return the scenario with this name, or raise LabError with the valid names."""
     for scenario in SCENARIOS:
         if scenario.name == name:
             return scenario

@@ -2,7 +2,7 @@
 
     blue.py FILE
 
-So do programs that hold a connection open: the agent sends the signal after it swapped the file.
+This is typical of programs with a lasting connection. The agent signals after it replaces the file.
 It prints sizes, never values.
 """
 
@@ -12,7 +12,7 @@ from pathlib import Path
 
 
 def read_password(file: Path, reason: str) -> bytes:
-    """Return the password and say why it was read."""
+    """Read and return the password, and print the reason for the read."""
     value = file.read_bytes()
     sys.stdout.write(f"blue: password of {len(value)} bytes read: {reason}\n")
     sys.stdout.flush()
@@ -20,7 +20,7 @@ def read_password(file: Path, reason: str) -> bytes:
 
 
 def main(file: Path) -> None:
-    """Keep the password in memory until ended."""
+    """Read the password at the start and after each SIGHUP, until the process is stopped."""
     # Blocked before the first read: a change in between stays pending instead of being lost.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
     password = read_password(file, "start")

@@ -1,9 +1,9 @@
-"""The cable between a node and the managers: passes every connection on, until it stands still.
+"""A TCP relay that simulates the network cable between a node and the managers.
 
     cable.py PORT TARGET_HOST TARGET_PORT
 
-Stopped with SIGSTOP it is a cable that was pulled: what is sent gets lost, and nobody is told. It
-sees what a wire sees: ciphertext.
+SIGSTOP simulates a pulled cable: no data arrives, and neither side gets an error. The relay sees
+only ciphertext.
 """
 
 import contextlib
@@ -15,8 +15,8 @@ HOST = "127.0.0.1"
 SIZE = 65_536
 
 
-def pass_on(source: socket.socket, sink: socket.socket) -> None:
-    """Copy one direction to its end, and end both."""
+def forward(source: socket.socket, sink: socket.socket) -> None:
+    """Copy data from `source` to `sink` until it ends, then shut down both sockets."""
     with contextlib.suppress(OSError):
         while chunk := source.recv(SIZE):
             sink.sendall(chunk)
@@ -26,7 +26,7 @@ def pass_on(source: socket.socket, sink: socket.socket) -> None:
 
 
 def main(port: int, target: tuple[str, int]) -> None:
-    """Pass connections on until ended."""
+    """Forward each connection on `port` to `target`, until the process is stopped."""
     with socket.create_server((HOST, port)) as listener:
         sys.stdout.write(f"cable: plugged in, to port {target[1]}\n")
         sys.stdout.flush()
@@ -38,7 +38,7 @@ def main(port: int, target: tuple[str, int]) -> None:
                 near.close()
                 continue
             for ends in ((near, far), (far, near)):
-                threading.Thread(target=pass_on, args=ends, daemon=True).start()
+                threading.Thread(target=forward, args=ends, daemon=True).start()
 
 
 if __name__ == "__main__":

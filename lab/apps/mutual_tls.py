@@ -1,6 +1,6 @@
-"""Two ends that know each other by the certificates in their files, and nothing else.
+"""A client and a server that authenticate each other with their service certificates.
 
-    mutual_tls.py listen PORT WHO     answers those who are WHO
+    mutual_tls.py listen PORT WHO     responds only to the client WHO
     mutual_tls.py call PORT WHO [N]   asks WHO ten times a second, each time anew; N: only so often
 
 WHO is a SPIFFE id. Each line tells the peer, the serials of both certificates, and what came of it.
@@ -21,7 +21,7 @@ TIMEOUT_S = 10.0
 
 
 class Certificate:
-    """The newest set of files: loaded again once the whole set was swapped."""
+    """The service's TLS context, which is reloaded whenever the agent replaces the files."""
 
     def __init__(self, purpose: ssl.Purpose) -> None:
         self._purpose = purpose
@@ -46,22 +46,22 @@ def identity(peer: dict[str, Any]) -> str:
     return str(dict(peer["subjectAltName"])["URI"])
 
 
-def say(peer: dict[str, Any], outcome: str) -> None:
-    """Print a line: who, which certificate, what came of it."""
-    tell(f"{identity(peer)} {peer['serialNumber'][-8:]} {outcome}")
+def print_outcome(peer: dict[str, Any], outcome: str) -> None:
+    """Print the peer's identity, its certificate's serial number and the outcome."""
+    print_line(f"{identity(peer)} {peer['serialNumber'][-8:]} {outcome}")
 
 
-def tell(line: str) -> None:
-    """Print a line at once."""
+def print_line(line: str) -> None:
+    """Print a line and flush it."""
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
 
 
 def listen(port: int, who: str) -> None:
-    """Answer until ended."""
+    """Echo the requests of the client with the SPIFFE id `who`, and refuse all others."""
     own = Certificate(ssl.Purpose.CLIENT_AUTH)
     with socket.create_server((HOST, port)) as listener:
-        tell(f"listens for {who}")
+        print_line(f"listens for {who}")
         while True:
             plain, _ = listener.accept()
             plain.settimeout(TIMEOUT_S)
@@ -70,42 +70,42 @@ def listen(port: int, who: str) -> None:
                     peer: Any = connection.getpeercert()
                     if identity(peer) == who:
                         connection.sendall(connection.recv(5))
-                        say(peer, "answered")
+                        print_outcome(peer, "answered")
                     else:
-                        say(peer, "refused")
+                        print_outcome(peer, "refused")
             except OSError as error:
-                tell(f"no connection: {error}")
+                print_line(f"no connection: {error}")
 
 
 def call(port: int, who: str, times: int) -> int:
-    """Ask, and return how many requests failed."""
+    """Send `times` requests, or without end if it is 0; return how many failed."""
     own, failed, asked = Certificate(ssl.Purpose.SERVER_AUTH), 0, 0
     while not times or asked < times:
         asked += 1
         try:
             with socket.create_connection((HOST, port), TIMEOUT_S) as plain:
-                failed += not ask(own, plain, who)
+                failed += not send_request(own, plain, who)
         except OSError as error:
             failed += 1
-            tell(f"no connection: {error}")
+            print_line(f"no connection: {error}")
         time.sleep(PERIOD_S)
     return failed
 
 
-def ask(own: Certificate, plain: socket.socket, who: str) -> bool:
-    """Return whether the other end is who it should be, and answered."""
+def send_request(own: Certificate, plain: socket.socket, who: str) -> bool:
+    """Send one request; return whether the server has the SPIFFE id `who` and responded."""
     # The host name is the service's own: a certificate of another does not match it.
     with own.context().wrap_socket(plain, server_hostname=who.rpartition("/")[2]) as connection:
         peer: Any = connection.getpeercert()
         connection.sendall(b"hello")
-        answered = identity(peer) == who and connection.recv(5) == b"hello"
-        say(peer, "answered" if answered else "did not answer")
-        return answered
+        responded = identity(peer) == who and connection.recv(5) == b"hello"
+        print_outcome(peer, "answered" if responded else "did not answer")
+        return responded
 
 
 def main(words: list[str]) -> int:
-    """Run one of the two ends."""
-    # Blue is told of a swap by this signal; here each connection looks for one anyway.
+    """Run the server or the client."""
+    # Blue gets SIGHUP after a change; this program checks for changes at each connection instead.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     match words:
         case ["listen", port, who]:

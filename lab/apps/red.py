@@ -1,4 +1,4 @@
-"""Red: a service that only looks whether its secret is there, and says when it changed.
+"""Red: a service that polls its secret's file, and prints a line when it changes.
 
     red.py FILE
 
@@ -13,7 +13,7 @@ PERIOD_S = 0.2
 
 
 def main(file: Path) -> None:
-    """Look until ended."""
+    """Poll the file until the process is stopped, and print its size after each change."""
     before = None
     while True:
         # The whole set of files is swapped by this one link, so its target names the set.

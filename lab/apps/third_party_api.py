@@ -29,7 +29,7 @@ from typing import Any
 HOST = "127.0.0.1"
 REQUEST_LIMIT = 4096
 BEGINNING = 6
-"""Characters of a credential that the console shows, so that a customer can tell them apart."""
+"""How many leading characters of a credential the console shows, to identify it."""
 
 
 class Ledger:
@@ -91,7 +91,7 @@ class Ledger:
             return bool(numbers - self._revoked)
 
     def accepts(self, credential: str) -> bool:
-        """Judge one call."""
+        """Return whether a credential is valid, and count the call as accepted or refused."""
         found = _digest(credential)
         with self._lock:
             for number, digest in enumerate(self._digests, 1):
@@ -102,29 +102,32 @@ class Ledger:
             return False
 
     def record_path(self, credential: str, path: str) -> None:
-        """Remember what a known credential was presented for, also a revoked one."""
+        """Record the API path that a known credential was used for, even if it is revoked."""
         digest = _digest(credential)
         with self._lock:
             if digest in self._digests:
                 self._paths.setdefault(digest, set()).add(path)
 
     def list_paths(self, credential: str) -> list[str]:
-        """Return what a credential was presented for."""
+        """Return the API paths that a credential was used for."""
         with self._lock:
             return sorted(self._paths.get(_digest(credential), ()))
 
     def list_valid(self) -> list[str]:
         """Return the valid credentials, so that an exercise's verdict can find parts of them."""
         with self._lock:
-            return [one for n, one in enumerate(self._values, 1) if n not in self._revoked]
+            return [value for n, value in enumerate(self._values, 1) if n not in self._revoked]
 
     def usage(self) -> dict[str, object]:
-        """Return the counts."""
+        """Return the number of accepted calls for each credential, and of all refused calls."""
         with self._lock:
             return {"accepted": list(self._accepted), "refused": self._refused}
 
     def credentials(self) -> list[dict[str, object]]:
-        """Return what is known of each credential; `refused_since` counts calls with any value."""
+        """Return each credential's state and counters.
+
+        `refused_since` counts all calls refused since it was issued, whichever value they used.
+        """
         with self._lock:
             return [
                 {
@@ -144,7 +147,7 @@ def _digest(credential: str) -> bytes:
     return hashlib.sha256(credential.encode()).digest()
 
 
-def _operate(ledger: Ledger, request: dict[str, Any]) -> dict[str, object]:
+def _handle_console_request(ledger: Ledger, request: dict[str, Any]) -> dict[str, object]:
     """Carry out one request of the console."""
     match request["do"]:
         case "issue":
@@ -184,15 +187,15 @@ def serve(port: int, path: str, host: str = HOST) -> None:
             self.end_headers()
 
         def log_message(self, format: str, *arguments: object) -> None:  # noqa: A002  # its name
-            """Log nothing: a person asks for the usage."""
+            """Suppress the request log; the command `usage` shows the calls instead."""
 
     class Console(socketserver.StreamRequestHandler):
         def handle(self) -> None:
             request = json.loads(self.rfile.readline(REQUEST_LIMIT))
-            answer = _operate(ledger, request) | ledger.usage()
-            self.wfile.write(json.dumps(answer).encode() + b"\n")
+            response = _handle_console_request(ledger, request) | ledger.usage()
+            self.wfile.write(json.dumps(response).encode() + b"\n")
 
-    early = f"{path}.new"  # whoever sees the console at its path reaches it, and the API
+    early = f"{path}.new"  # renamed to `path` only when both servers listen
     Path(early).unlink(missing_ok=True)
     with (
         ThreadingHTTPServer((host, port), Api) as api,
@@ -204,17 +207,17 @@ def serve(port: int, path: str, host: str = HOST) -> None:
 
 
 def ask(path: str, **request: object) -> dict[str, Any]:
-    """Return the console's answer."""
+    """Send a request to the console's socket, and return the response."""
     with socket.socket(socket.AF_UNIX) as console:
         console.connect(path)
         console.sendall(json.dumps(request).encode() + b"\n")
-        with console.makefile("rb") as answer:
-            found: dict[str, Any] = json.loads(answer.readline())
+        with console.makefile("rb") as response:
+            found: dict[str, Any] = json.loads(response.readline())
             return found
 
 
 def rotate(path: str, call: dict[str, Any]) -> bool:
-    """Carry out one call of a rotation and return whether it is done; again is as good as once."""
+    """Handle one call of the rotation hook, idempotently; return whether it succeeded."""
     new, old = _credential(call), _credential(call["previous"])
     match call["action"]:
         case "prepare":
@@ -231,7 +234,7 @@ def rotate(path: str, call: dict[str, Any]) -> bool:
 
 
 def _credential(version: dict[str, Any]) -> str:
-    """Return a version's value; one that is not kept any more is nobody's credential."""
+    """Return a version's value, or an empty string if the value is no longer stored."""
     return base64.b64decode(version["value"] or "").decode()
 
 
@@ -251,12 +254,12 @@ def issue(path: str, file: str) -> None:
         ) from None
     with os.fdopen(descriptor, "w") as new:
         try:
-            answer = ask(path, do="issue")
+            response = ask(path, do="issue")
         except (OSError, ValueError):
             Path(file).unlink()
             raise
-        new.write(answer.pop("credential"))
-    report(f"key {len(answer['accepted'])} is issued, and written to {file}", answer)
+        new.write(response.pop("credential"))
+    report(f"key {len(response['accepted'])} is issued, and written to {file}", response)
 
 
 def revoke(path: str, number: str) -> None:
@@ -269,7 +272,7 @@ def revoke(path: str, number: str) -> None:
 
 
 def revoke_older(path: str) -> None:
-    """Revoke all credentials but the newest."""
+    """Revoke all credentials except the newest."""
     counts = ask(path, do="revoke-older")
     newest = len(counts["accepted"])
     if newest <= 1:
@@ -281,9 +284,11 @@ def revoke_older(path: str) -> None:
 def write_list(path: str) -> None:
     """Print the credentials as a table."""
     sys.stdout.write("NUMBER  BEGINS WITH  STATE    CALLS\n")
-    for one in ask(path, do="list")["credentials"]:
-        state = "valid" if one["is_valid"] else "revoked"
-        sys.stdout.write(f"{one['number']:<8}{one['beginning']:<13}{state:<9}{one['calls']}\n")
+    for credential in ask(path, do="list")["credentials"]:
+        state = "valid" if credential["is_valid"] else "revoked"
+        sys.stdout.write(
+            f"{credential['number']:<8}{credential['beginning']:<13}{state:<9}{credential['calls']}\n"
+        )
 
 
 def main(words: list[str]) -> None:

@@ -18,7 +18,7 @@ TIMEOUT_S = 5.0
 
 
 def call(url: str, credential: bytes) -> int:
-    """Return the status the API answers with."""
+    """Call the API with the credential, and return the HTTP status."""
     address = urllib.parse.urlsplit(url)
     connection = http.client.HTTPConnection(str(address.hostname), address.port, timeout=TIMEOUT_S)
     try:
@@ -30,7 +30,7 @@ def call(url: str, credential: bytes) -> int:
 
 
 def call_if_possible(url: str, file: Path) -> int:
-    """Return the status the API answers with, or 0 while there is no credential."""
+    """Call the API and return the HTTP status, or 0 if the credential's file is missing."""
     try:
         credential = file.read_bytes()
     except FileNotFoundError:
@@ -39,7 +39,7 @@ def call_if_possible(url: str, file: Path) -> int:
 
 
 def main() -> int:
-    """Call until ended, or once; print the status whenever it changes."""
+    """Call the API repeatedly, or once with `--once`; print the status when it changes."""
     parser = argparse.ArgumentParser()
     parser.add_argument("file", type=Path)
     parser.add_argument("url")
@@ -49,8 +49,8 @@ def main() -> int:
     while True:
         status = call_if_possible(arguments.url, arguments.file)
         if status != before:
-            told = f"the API answers {status}" if status else "there is no credential"
-            sys.stdout.write(f"twitter: {told}\n")
+            message = f"the API answers {status}" if status else "there is no credential"
+            sys.stdout.write(f"twitter: {message}\n")
             sys.stdout.flush()
         if arguments.once:
             return 0 if 0 < status < http.client.BAD_REQUEST else 1

@@ -1,10 +1,12 @@
-"""Founds a cluster in containers once: the first manager, others, nodes. Run by docker-compose.yml
-for the lab, and by packaging/small-cluster/strongroom.yml for one manager and one node.
+"""Creates a cluster in containers: initialises the first manager, and joins the other machines.
 
-It stands in for the operator of docs/how-to/install.md#one-machine, and types what they would
-type. Tokens go to the nodes over volumes in memory, the unlock key to one of its own: neither is
-ever a word of a command or of a log. Started again it takes up what is missing, and never founds
-over data."""
+docker-compose.yml runs it for the lab, and packaging/small-cluster/strongroom.yml for one manager
+and one node. It runs the commands of docs/how-to/install.md#one-machine.
+
+Join tokens and the unlock key are passed in separate tmpfs volumes, and never appear in a command
+line or a log. A second run does only the missing steps, and never creates a cluster over existing
+data.
+"""
 
 import argparse
 import fcntl
@@ -26,7 +28,11 @@ ADMIN = Path("/run/managers")
 JOIN = Path("/run/join")
 UNLOCK_KEY = Path("/run/unlock/key")
 SAVED_KEY = Path("/var/lib/strongroom-operator/demo-unlock.key")
-"""Only demo.py writes it. In a volume of the demo alone, it would outlive `down --volumes`."""
+"""Where demo.py saves the unlock key on disk.
+
+It is in the operator's volume, because a volume that only the demo uses would outlive `down
+--volumes`.
+"""
 CONTEXT = "lab"
 FIRST_ADMIN = "admin"
 SMALL_COMPOSE = "./small-cluster compose"
@@ -44,15 +50,15 @@ SIDES = ("left", "right")
 PERIOD_S = 0.5
 COMMAND_TIMEOUT_S = 120.0
 TOKEN_MODE = 0o440
-"""The volume's group, which files inherit, is the agent's."""
+"""The mode of a join token's file. The agent reads it through the volume's group."""
 
 
 class BootstrapError(Exception):
-    """Nothing more can be done; the message says why and what to do."""
+    """The bootstrap cannot continue; the message says why and what to do."""
 
 
 def run(*words: str) -> str:
-    """Return what a command prints; raise BootstrapError with what it complains of."""
+    """Run a command and return its output; raise BootstrapError if it fails."""
     done = subprocess.run(
         words,
         stdin=subprocess.DEVNULL,
@@ -67,12 +73,12 @@ def run(*words: str) -> str:
 
 
 def ask(*words: str) -> Any:  # noqa: ANN401  # JSON of some command
-    """Return what a command of the operator prints as JSON."""
+    """Run a `strongroom` command, and return its parsed JSON output."""
     return json.loads(run("strongroom", *words, "--format", "json"))
 
 
 def say(text: str) -> None:
-    """Tell whoever reads the log."""
+    """Print a line to the container's log."""
     sys.stdout.write(f"bootstrap: {text}\n")
     sys.stdout.flush()
 
@@ -85,7 +91,7 @@ def advise(*lines: str) -> None:
 
 @contextmanager
 def exclusively() -> Iterator[None]:
-    """Wait for any other bootstrap or demo: two at once would replace each other's key."""
+    """Hold a lock against other bootstraps and demos, which could replace the unlock key."""
     directory = os.open(UNLOCK_KEY.parent, os.O_RDONLY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)
@@ -94,9 +100,9 @@ def exclusively() -> Iterator[None]:
         os.close(directory)
 
 
-def wait_until(check: Callable[[], bool], patience_s: float, otherwise: str) -> None:
-    """Wait until `check` holds; raise BootstrapError if it does not."""
-    end = time.monotonic() + patience_s
+def wait_until(check: Callable[[], bool], timeout_s: float, otherwise: str) -> None:
+    """Poll until `check` is true; raise BootstrapError with `otherwise` after the timeout."""
+    end = time.monotonic() + timeout_s
     while not check():
         if time.monotonic() > end:
             raise BootstrapError(otherwise)
@@ -109,7 +115,7 @@ def admin_socket(manager: str) -> str:
 
 
 def state_of(manager: str) -> str:
-    """Return where a manager stands, or nothing if it does not answer."""
+    """Return a manager's state, or an empty string if it does not respond."""
     try:
         return str(ask("status", "--admin-socket", admin_socket(manager))["state"])
     except BootstrapError:
@@ -118,24 +124,24 @@ def state_of(manager: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """What the compose file has."""
+    """The managers, nodes and settings of the cluster that the compose file defines."""
 
     managers: Sequence[str]
     nodes: Sequence[str]
     engine: str
-    patience_s: float
+    timeout_s: float
     is_small: bool
-    """Whether the file is packaging/small-cluster/strongroom.yml."""
+    """Whether the compose file is packaging/small-cluster/strongroom.yml."""
     is_demo: bool = False
     """Whether commands are shown, and a new unlock key is written to disk."""
 
     @property
     def compose(self) -> str:
-        """The command by which a person reaches these containers."""
+        """The compose command for these containers, as shown in advice to the user."""
         return SMALL_COMPOSE if self.is_small else "docker compose"
 
     def change(self, *words: str) -> None:
-        """Run a command that changes something."""
+        """Run a command that changes the cluster; the demo prints it first."""
         if self.is_demo:
             sys.stdout.write(f"$ {shlex.join(words)}\n")
             sys.stdout.flush()
@@ -154,18 +160,18 @@ class Cluster:
         return "agent" if self.is_small else node
 
 
-def settled_states(cluster: Cluster) -> dict[str, str]:
-    """Return where each manager stands, once all answer and none is on its way."""
+def wait_for_stable_states(cluster: Cluster) -> dict[str, str]:
+    """Wait until each manager is empty, locked or serving, and return the states."""
     states: dict[str, str] = {}
     for manager in cluster.managers:
 
-        def settled(manager: str = manager) -> bool:
+        def is_stable(manager: str = manager) -> bool:
             states[manager] = state_of(manager)
             return states[manager] in {"empty", "locked", "serving"}
 
         wait_until(
-            settled,
-            cluster.patience_s,
+            is_stable,
+            cluster.timeout_s,
             f"manager {manager} does not answer on its admin socket; nothing was changed. Is it in"
             f" the compose file, and up? See `{cluster.compose} logs {manager}`, then start"
             " bootstrap again",
@@ -173,8 +179,8 @@ def settled_states(cluster: Cluster) -> dict[str, str]:
     return states
 
 
-def found(cluster: Cluster, states: Mapping[str, str]) -> None:
-    """Found the cluster on the first manager, if no manager holds data."""
+def create_cluster(cluster: Cluster, states: Mapping[str, str]) -> None:
+    """Create the cluster on the first manager, if no manager holds data."""
     first = cluster.managers[0]
     with_data = [name for name in cluster.managers if states[name] != "empty"]
     if states[first] != "empty":
@@ -185,7 +191,7 @@ def found(cluster: Cluster, states: Mapping[str, str]) -> None:
             " was changed. See docs/how-to/managers.md#a-manager-is-lost, or start over "
             "with `down -v`"
         )
-    # A key that nothing was founded with opens nothing.
+    # No cluster exists, so an old unlock key is useless.
     UNLOCK_KEY.unlink(missing_ok=True)
     SAVED_KEY.unlink(missing_ok=True)
     key = SAVED_KEY if cluster.is_demo else UNLOCK_KEY
@@ -206,8 +212,7 @@ def remove_context() -> None:
 
 
 def ensure_context(cluster: Cluster) -> None:
-    """Get the first admin a new certificate if theirs is missing, expired or from before a
-    restore."""
+    """Renew the first admin's certificate if it is missing, expired or older than a restore."""
     try:
         known_nodes()
     except BootstrapError:
@@ -219,7 +224,7 @@ def ensure_context(cluster: Cluster) -> None:
 
 
 def join_managers(cluster: Cluster, states: Mapping[str, str]) -> None:
-    """Let in the managers that are `empty` or `interrupted`, each by a token of its own."""
+    """Join each manager in the state `empty` or `interrupted`, with its own join token."""
     first, *others = cluster.managers
     for manager in others:
         token = cluster.token_of(manager)
@@ -255,14 +260,14 @@ def has_identity(cluster: Cluster, node: str) -> bool:
     report = JOIN / node / "agent-state"
     wait_until(
         lambda: report.exists() and report.read_text().endswith("\n"),
-        cluster.patience_s,
+        cluster.timeout_s,
         f"{node} does not run; see `{cluster.compose} logs {cluster.service_of(node)}`",
     )
     return report.read_text().strip() == "joined"
 
 
 def admit_nodes(cluster: Cluster) -> None:
-    """Bring each node that is missing a token for itself alone, and wait until all are ready.
+    """Give each missing node its own join token, and wait until all nodes are ready.
 
     After a restore, an agent without an identity takes the place of the backup's node. One that has
     its identity may have newer files than the backup, so admitting it is left to a person.
@@ -281,13 +286,13 @@ def admit_nodes(cluster: Cluster) -> None:
             cluster.change("strongroom", "node", "rm", "--force", node)
             say(f"{node} of the backup is removed; the agent here takes its place")
         if not before or before.get("waits_for_admission"):
-            hand_token(cluster, node)
+            write_join_token(cluster, node)
             say(f"{node} has a join token")
         labels[node] = {"side": side, **before.get("labels", {})}
     for node, wanted in labels.items():
         wait_until(
             partial(is_ready, node),
-            cluster.patience_s,
+            cluster.timeout_s,
             f"{node} is not ready; see `{cluster.compose} logs {cluster.service_of(node)}`. If it"
             f" waits for a token, run `strongroom node rm {node}`. Then start bootstrap again",
         )
@@ -297,19 +302,19 @@ def admit_nodes(cluster: Cluster) -> None:
         say(f"{node} is connected")
 
 
-def hand_token(cluster: Cluster, node: str) -> None:
-    """Put a single-use token for one name where only that node's agent reads."""
+def write_join_token(cluster: Cluster, node: str) -> None:
+    """Write a node's single-use join token to the volume that only its agent reads."""
     token, place = JOIN / node / ".token", JOIN / node / "token"
     token.unlink(missing_ok=True)
     worker = ("--role", "worker", "--name", node, "--ttl", "15m", "--output", str(token))
     cluster.change("strongroom", "token", "create", *worker)
     token.chmod(TOKEN_MODE)
-    # Complete before it is seen.
+    # The agent must never see a partly written token.
     token.rename(place)
 
 
 def show_unlock_steps(cluster: Cluster, locked: Sequence[str], empty: Sequence[str]) -> None:
-    """Tell how to unlock; raise BootstrapError if that leaves something to be done afterwards."""
+    """Print how to unlock the managers; raise BootstrapError if others have yet to join."""
     lines = []
     for manager in locked:
         unlock = f"docker compose exec -T {manager} strongroom unlock --detach < {LAB_KEY}"
@@ -346,15 +351,15 @@ def show_next_steps(cluster: Cluster) -> None:
         )
 
 
-def complete(cluster: Cluster) -> None:
-    """Do what is missing, or say how to unlock."""
-    states = settled_states(cluster)
+def complete_setup(cluster: Cluster) -> None:
+    """Run the remaining steps of the setup, or print how to unlock the managers."""
+    states = wait_for_stable_states(cluster)
     locked = [name for name in cluster.managers if states[name] == "locked"]
     if locked:
         empty = [name for name in cluster.managers if states[name] == "empty"]
         show_unlock_steps(cluster, locked, empty)
         return
-    found(cluster, states)
+    create_cluster(cluster, states)
     ensure_context(cluster)
     join_managers(cluster, states)
     admit_nodes(cluster)
@@ -362,7 +367,7 @@ def complete(cluster: Cluster) -> None:
 
 
 def main() -> int:
-    """Return an exit code."""
+    """Parse the arguments, set up the cluster, and return an exit code."""
     parser = argparse.ArgumentParser(description="Create the cluster of a compose file, once.")
     parser.add_argument("--managers", nargs="+", default=["m1", "m2", "m3"], metavar="NAME")
     parser.add_argument("--nodes", nargs="+", default=["node1", "node2"], metavar="NAME")
@@ -377,7 +382,7 @@ def main() -> int:
     cluster = Cluster(args.managers, nodes, args.engine, args.patience, args.small)
     try:
         with exclusively():
-            complete(cluster)
+            complete_setup(cluster)
     except (BootstrapError, OSError, subprocess.TimeoutExpired) as error:
         sys.stderr.write(f"bootstrap: {error}\n")
         return 1

@@ -1,7 +1,7 @@
-"""The lab's containers as the processes that the steps of the lab speak of.
+"""Lets the lab's steps treat containers as if they were local processes.
 
-Owns finding, starting and killing them by the name of their service. Every pid is this machine's:
-the main process of a container is found by its cgroup and by being process 1 inside.
+Containers are found, started and killed by the name of their compose service. All pids are the
+host's. A container's main process is the one in its cgroup that has pid 1 inside.
 """
 
 import json
@@ -27,7 +27,7 @@ BUILD_TIMEOUT_S = 900.0
 
 @dataclass(frozen=True, slots=True)
 class _MainProcess:
-    """What the steps use of a `Popen`."""
+    """A substitute for `Popen` with only `pid`, which is all that the steps use."""
 
     pid: int
 
@@ -37,15 +37,15 @@ class Container(Process):
     """A container's main process."""
 
     engine: "Engine"
-    """Whom to ask about it."""
+    """The container engine that runs this container."""
 
     @property
     def is_running(self) -> bool:
-        """Whether it has not ended."""
+        """Whether the container is running."""
         return bool(self.engine.inspect(self.name)["State"]["Running"])
 
     def last_lines(self, count: int = 8) -> list[str]:
-        """Return the end of its log."""
+        """Return the last lines of the container's log."""
         return self.engine.logs(self.name, count).splitlines()
 
 
@@ -63,7 +63,7 @@ class Engine:
         check: bool = True,
         timeout_s: float = ENGINE_TIMEOUT_S,
     ) -> str:
-        """Return what a command prints; raise LabError if it fails and `check`."""
+        """Run a command and return its output; with `check`, raise LabError if it fails."""
         done = subprocess.run(
             words,
             input=stdin,
@@ -80,23 +80,25 @@ class Engine:
         return said
 
     def build(self, *services: str) -> None:
-        """Make the images of some services."""
+        """Build the images of these compose services."""
         self.run("docker-compose", "build", "--quiet", *services, timeout_s=BUILD_TIMEOUT_S)
 
     def container(self, service: str) -> str:
         """Return the id of a service's container, running or not; raise LabError without one."""
-        found = self.run("docker", "ps", "--all", "--quiet", "--no-trunc", *_of(service)).split()
+        found = self.run(
+            "docker", "ps", "--all", "--quiet", "--no-trunc", *_build_label_filters(service)
+        ).split()
         if len(found) != 1:
             raise LabError(f"there are {len(found)} containers of {service}; one is needed")
         return found[0]
 
     def inspect(self, service: str) -> dict[str, Any]:
-        """Return all that the engine knows of a service's container."""
+        """Return the result of `docker inspect` for a service's container."""
         (found,) = json.loads(self.run("docker", "inspect", self.container(service)))
         return cast("dict[str, Any]", found)
 
     def logs(self, service: str, count: int | None = None) -> str:
-        """Return what a container printed, or the end of it."""
+        """Return a container's log, or only its last `count` lines."""
         tail = "all" if count is None else str(count)
         return self.run("docker", "logs", "--tail", tail, self.container(service))
 
@@ -106,7 +108,7 @@ class Engine:
         for status in Path("/proc").glob("[0-9]*/status"):
             # A process may end while it is looked at.
             with suppress(OSError):
-                if container in (status.parent / "cgroup").read_text() and _is_first(status):
+                if container in (status.parent / "cgroup").read_text() and _is_init_process(status):
                     return int(status.parent.name)
         return 0
 
@@ -127,31 +129,31 @@ class Containers(Processes):
         return self.engine.pid(name) != 0
 
     def start(self, name: str, command: Sequence[str]) -> Process:  # noqa: ARG002  # the file says how
-        """Start a container that does not run."""
+        """Start a service's container, unless it is already running."""
         if name not in self:
             self.engine.run("docker", "start", self.engine.container(name))
         return self[name]
 
     def identities(self) -> dict[str, str]:
-        """Return pid and start time of everything that runs."""
+        """Return the pid and start time of each running container, by service."""
         pids = {name: self.engine.pid(name) for name in SERVICES}
         return {name: f"{pid} {identity_of(pid)}" for name, pid in pids.items() if pid}
 
     def kill(self, name: str) -> None:
-        """End a container as a power cut would: with SIGKILL."""
+        """Kill a container with SIGKILL, to simulate a power cut."""
         self.engine.run("docker", "kill", self.engine.container(name))
 
     def stop_all(self) -> None:
-        """Take everything away, volumes too."""
+        """Remove all of the lab's containers and volumes."""
         self.engine.run("docker-compose", "down", "--volumes", "--timeout", "5")
 
 
-def _of(service: str) -> tuple[str, ...]:
+def _build_label_filters(service: str) -> tuple[str, ...]:
     labels = (f"project={PROJECT}", f"service={service}")
     return tuple(f"--filter=label=com.docker.compose.{label}" for label in labels)
 
 
-def _is_first(status: Path) -> bool:
+def _is_init_process(status: Path) -> bool:
     """Return whether a process is number 1 in its innermost pid namespace."""
     for line in status.read_text().splitlines():
         if line.startswith("NSpid:"):

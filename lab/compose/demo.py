@@ -74,7 +74,7 @@ def unlock_managers() -> dict[str, str]:
     states: dict[str, str] = {}
     tried: set[str] = set()
 
-    def are_settled() -> bool:
+    def are_stable() -> bool:
         states.update({manager: state_of(manager) for manager in LAB.managers})
         locked = [manager for manager, state in states.items() if state == "locked"]
         if locked and not SAVED_KEY.exists():
@@ -89,8 +89,8 @@ def unlock_managers() -> dict[str, str]:
         return set(states.values()) <= {"empty", "serving", "interrupted"}
 
     wait_until(
-        are_settled,
-        LAB.patience_s,
+        are_stable,
+        LAB.timeout_s,
         "a manager does not start; see `docker compose logs m1 m2 m3`",
     )
     return states
@@ -113,7 +113,7 @@ def start_cluster() -> None:
     if UNLOCK_KEY.exists():  # a lab that `up` created has its key only there
         durable.replace(SAVED_KEY, UNLOCK_KEY.read_bytes())
     states = unlock_managers()
-    bootstrap.found(LAB, states)
+    bootstrap.create_cluster(LAB, states)
     if SAVED_KEY.exists():  # for managers that join, or return after a kill
         durable.replace(UNLOCK_KEY, SAVED_KEY.read_bytes())
     bootstrap.ensure_context(LAB)
@@ -167,7 +167,7 @@ def watch_calls() -> tuple[int, int]:
     accepted_before, refused_before = fetch_usage()
     wait_until(
         lambda: sum(fetch_usage()) >= accepted_before + refused_before + CALLS,
-        LAB.patience_s,
+        LAB.timeout_s,
         "twitter makes no calls; see `docker compose logs twitter`",
     )
     accepted, refused = fetch_usage()
@@ -175,7 +175,7 @@ def watch_calls() -> tuple[int, int]:
 
 
 def observe_twitter() -> str:
-    """Return the line on twitter's calls, once the third party accepts them."""
+    """Wait until the third party accepts twitter's calls, and return a summary line."""
     accepted, refused = watch_calls()
     if refused:
         bootstrap.say("the third party refuses twitter's credential, as after each of its restarts")
@@ -204,7 +204,7 @@ def observe_files(service: str) -> list[str]:
 
     wait_until(
         are_delivered,
-        LAB.patience_s,
+        LAB.timeout_s,
         f"{service} lacks its files; see"
         f" `docker compose exec operator strongroom service ps {service}`",
     )
@@ -217,22 +217,24 @@ def observe_files(service: str) -> list[str]:
 
 
 def observe_managers() -> str:
-    """Return the line on the managers, once all are ready."""
+    """Wait until all managers are ready, and return a summary line."""
 
     def are_ready() -> bool:
-        ready = {one["name"] for one in ask("status")["managers"] if one["state"] == "ready"}
+        ready = {
+            manager["name"] for manager in ask("status")["managers"] if manager["state"] == "ready"
+        }
         return ready >= set(LAB.managers)
 
     wait_until(
         are_ready,
-        LAB.patience_s,
+        LAB.timeout_s,
         "a manager is not ready; see `docker compose exec operator strongroom status`",
     )
     return f"The lab is running. The managers {', '.join(LAB.managers)} are ready."
 
 
 def main() -> int:
-    """Do what is missing, and print the last screen; return an exit code."""
+    """Run the remaining steps of the demo, print the summary, and return an exit code."""
     try:
         with bootstrap.exclusively():
             start_cluster()

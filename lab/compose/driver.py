@@ -1,8 +1,7 @@
-"""The lab's stage in containers: the steps of `make lab` play on it, and type into containers.
+"""Runs the steps of `make lab` against containers instead of local processes.
 
-Owns where a command runs and how a file gets there. A command never leaves this machine with a
-secret among its words: a file that the step names goes in by standard input. What a step shows is
-what a person would type.
+It chooses the container for each command, and prints the command as a user would type it. A secret
+is never an argument: if a step names a private file, that file is passed on standard input.
 """
 
 import os
@@ -22,7 +21,7 @@ EXEC = ("docker-compose", "exec", "-T")
 API = ("python3", "-I", "/app/third_party_api.py")
 CONSOLE = "/run/console/sock"
 ISOLATION = "a container is no child of its agent, which can neither signal it nor give it files"
-"""Why the steps that are about `strongroom-agent exec` are not played here."""
+"""The reason why steps that need `strongroom-agent exec` are skipped in containers."""
 
 
 class ContainerShell(Shell):
@@ -36,27 +35,27 @@ class ContainerShell(Shell):
         self._engine = engine
 
     def attempt(self, *words: str, stdin: Path | None = None) -> Done:
-        """Show a command as one types it here, and what it prints; it may fail."""
-        placed, source = self._placed(words)
+        """Run a command in its container, and print it with its output; it may fail."""
+        placed, source = self._rewrite_for_container(words)
         return super().attempt(*placed, stdin=source or stdin)
 
     def grep(self, pattern: str, *words: str) -> None:
-        """Show a command as one types it here, piped into grep, and what the two print."""
-        super().grep(pattern, *self._placed(words)[0])
+        """Run a command in its container, and print the lines that match `pattern`."""
+        super().grep(pattern, *self._rewrite_for_container(words)[0])
 
-    def _finished(self, words: Sequence[str], stdin: Path | None = None) -> Done:
-        placed, source = self._placed(words)
+    def _run_silently(self, words: Sequence[str], stdin: Path | None = None) -> Done:
+        placed, source = self._rewrite_for_container(words)
         if tuple(placed[:3]) != EXEC:
-            return super()._finished(placed, stdin)
-        # The same, without the second that docker-compose takes to start.
+            return super()._run_silently(placed, stdin)
+        # `docker exec` does the same, and starts a second faster than docker-compose.
         container, command = self._engine.container(placed[3]), placed[4:]
-        done = super()._finished(("docker", "exec", "-i", container, *command), source or stdin)
+        done = super()._run_silently(("docker", "exec", "-i", container, *command), source or stdin)
         if "issue" in command and done.code == 0:
             self._fetch(container, command[-1])
         return done
 
-    def _placed(self, words: Sequence[str]) -> tuple[tuple[str, ...], Path | None]:
-        """Return the command as it is typed here, and the file that it reads."""
+    def _rewrite_for_container(self, words: Sequence[str]) -> tuple[tuple[str, ...], Path | None]:
+        """Rewrite a command to run in its container; also return the file for its input."""
         source = next((Path(word) for word in words if self._is_private(word)), None)
         match tuple(words):
             case ("strongroom", *rest):
@@ -78,7 +77,7 @@ class ContainerShell(Shell):
         return word.startswith(f"{self._layout.private}/")
 
     def _fetch(self, container: str, name: str) -> None:
-        """Take a credential that was issued over to where the lab keeps its values."""
+        """Move a newly issued credential from a container to the lab's private directory."""
         target = self._layout.private / Path(name).name
         descriptor = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(descriptor, "w") as file:
@@ -88,22 +87,22 @@ class ContainerShell(Shell):
 
 @dataclass(frozen=True, slots=True)
 class ContainerLab(Lab):
-    """The stage: three managers, two nodes and four applications, each in a container."""
+    """A lab whose three managers, two nodes and four applications each run in a container."""
 
     engine: Engine = field(kw_only=True)
 
     def start_managers(self, *names: str) -> None:
-        """Start managers that were ended, and wait until each answers."""
+        """Start stopped managers, and wait until each responds."""
         self.shell.run("docker-compose", "start", *names)
         for name in names:
             self.wait_for_admin(name)
 
     def exec_words(self, service: Service, *command: str) -> list[str]:
-        """Return what runs a command in a service's container."""
+        """Return the command line that runs `command` in a service's container."""
         return [*EXEC, service.name, *command]
 
     def secret_path(self, service: Service) -> str:
-        """Return where a service reads its secret, as it sees it."""
+        """Return the path of a service's secret inside its container."""
         return f"/run/secrets/{service.target}"
 
     def mount_of(self, service: Service) -> Path:
@@ -112,7 +111,7 @@ class ContainerLab(Lab):
 
     @property
     def third_party_url(self) -> str:
-        """The third party's API, as twitter reaches it."""
+        """The URL of the third party's API on the containers' network."""
         return "http://third-party:8080"
 
     def app(self, name: str) -> str:
@@ -120,18 +119,20 @@ class ContainerLab(Lab):
         return f"/app/{name}"
 
     def service_command(self, service: Service) -> list[str]:
-        """Return what starts a service's application."""
+        """Return the command that starts a service's application."""
         return ["docker-compose", "start", service.name]
 
     def third_party(self, verb: str, *words: str) -> list[str]:
-        """Return a command of the third party's staff."""
+        """Return the command line that starts or administers the third party."""
         if verb == "serve":
             return ["docker-compose", "start", "third-party"]
-        told = [f"/run/console/{Path(word).name}" if "/" in word else word for word in words[1:]]
-        return [*EXEC, "third-party", *API, verb, CONSOLE, *told]
+        arguments = [
+            f"/run/console/{Path(word).name}" if "/" in word else word for word in words[1:]
+        ]
+        return [*EXEC, "third-party", *API, verb, CONSOLE, *arguments]
 
     def control(self, *words: str) -> Done:
-        """Return what root does in a container with red's volume and with the right to mount."""
+        """Run a command as root in a container that has red's volume and may mount."""
         volume = "type=volume,source=strongroom_lab-red-secrets,target=/run/secrets,readonly"
         rights = ["--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined"]
         rights += ["--security-opt", "apparmor=unconfined", "--user", "0", "--network", "none"]
@@ -140,7 +141,10 @@ class ContainerLab(Lab):
 
 
 def make_lab(repository: Path, disk: Path, runtime: Path, narrator: Narrator) -> ContainerLab:
-    """Return the stage. `disk`: where the engine writes; `runtime`: a tmpfs for values."""
+    """Build a `ContainerLab`.
+
+    `disk` is Docker's data directory, and `runtime` is a tmpfs for secret values.
+    """
     layout = Layout(repository, disk, runtime, first_port=0)
     layout.private.mkdir(mode=0o700, parents=True, exist_ok=True)
     # The probes run on this machine, as `python` of the lab's own installation.
@@ -153,7 +157,7 @@ def make_lab(repository: Path, disk: Path, runtime: Path, narrator: Narrator) ->
 
 
 def save_unlock_key(lab: ContainerLab) -> None:
-    """Take the unlock key from its volume to its owner."""
+    """Copy the unlock key from m1's volume to the lab's private directory."""
     file = lab.layout.unlock_key
     lab.narrator.command((*EXEC, "m1", "cat", "/run/unlock/key"), f" > {file}")
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)

@@ -1,9 +1,8 @@
-"""The story of the lab in containers: the steps of `make lab` where they hold, and their own where
-containers differ.
+"""The tour for the lab in containers. It reuses the steps of `make lab` where they apply.
 
-Not played as they are: founding, which the bootstrap does; the flags of a mount, which the engine
-drops on the application's side; the attacks, made here by root of the container; and unlocking,
-because one manager that restarts finds its key on a volume while another holds it.
+Four steps differ. The bootstrap creates the cluster. Docker drops some mount flags in the
+application's container. The attacker is root in a container. And a restarted manager unlocks
+itself, because its key stays in a volume while another manager runs.
 """
 
 import json
@@ -25,24 +24,28 @@ _FLAGS = {"nosuid", "nodev", "noexec", "noswap"}
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One part of the story."""
+    """One step of the tour in containers."""
 
     title: str
     text: str
     run: Callable[[ContainerLab], None]
 
 
-def _as_at_home(step: Step) -> Part:
+def _reuse_step(step: Step) -> Part:
     return Part(step.title, step.text, step.run)
 
 
 def bring_up(lab: ContainerLab) -> None:
-    """Start everything; the bootstrap founds the cluster."""
+    """Start all containers, and check the cluster that the bootstrap creates."""
     lab.shell.run("docker-compose", "up", "-d", "--no-build")
     wait_for_bootstrap(lab)
     unlocking.show_all_ready(lab)
-    told = {one["level"] for one in lab.status()["findings"] if one["code"] == "unlock_key_on_disk"}
-    lab.narrator.observe("`status` rates automatic unlocking as", seen=told, expected={"weak"})
+    levels = {
+        finding["level"]
+        for finding in lab.status()["findings"]
+        if finding["code"] == "unlock_key_on_disk"
+    }
+    lab.narrator.observe("`status` rates automatic unlocking as", seen=levels, expected={"weak"})
     lab.shell.run("strongroom", "node", "ls")
     nodes = {node["name"]: node["strength"] for node in lab.shell.ask("strongroom", "node", "ls")}
     proven = dict.fromkeys(NODES, "secure")
@@ -66,18 +69,18 @@ def wait_for_bootstrap(lab: ContainerLab) -> None:
 
 
 def show_nothing_leaked(lab: ContainerLab) -> None:
-    """Show that neither token nor key stands in a log or among what the engine knows."""
+    """Check that no container's log or settings contain a join token or the unlock key."""
     key = lab.layout.unlock_key.read_text().strip()
     known = {name: lab.engine.logs(name) + json.dumps(lab.engine.inspect(name))
              for name in CONTAINERS}  # fmt: skip
-    tellers = [name for name, text in known.items() if "SRTKN-1" in text or key in text]
+    leaking = [name for name, text in known.items() if "SRTKN-1" in text or key in text]
     lab.narrator.observe(
-        "containers whose logs or settings hold a token or the key", seen=tellers, expected=[]
+        "containers whose logs or settings hold a token or the key", seen=leaking, expected=[]
     )
 
 
 def show_files(lab: ContainerLab) -> None:
-    """Show the files and their mount, from both sides."""
+    """Show the secrets' files and their mount, in the agent's and the service's container."""
     for service in SERVICES:
         seen, stored = lab.digest_in_place(service), lab.digest_of(lab.value_file(service.secret))
         check = f"{service.name} reads exactly what was stored"
@@ -100,49 +103,51 @@ def _show_mount(lab: ContainerLab, enter: tuple[str, ...], place: str, wanted: s
 
 
 def attack(lab: ContainerLab) -> None:
-    """Let root of red's container try."""
+    """Run each attack as root in red's container, and then where it must succeed."""
     own, other = lab.secret_path(RED), lab.secret_path(BLUE)
-    _try(lab, "blue's file", "file", other)
-    _control(lab, "blue reads it", _as(lab, BLUE, "file", other).stdout)
-    _try(lab, "red's own file, which root may not read", "file", own)
-    _control(lab, "red reads it", _as(lab, RED, "file", own).stdout)
-    _try(lab, "a writable mount", "remount", "/run/secrets")
-    told = lab.control(*_ATTACKER, "remount", "/run/secrets").stdout
-    _control(lab, "a container that may mount gets it", told)
-    _try(lab, "namespaces of its own", "namespace")
-    _control(
+    _attack_as_root(lab, "blue's file", "file", other)
+    _check_control(lab, "blue reads it", _attack_as_service(lab, BLUE, "file", other).stdout)
+    _attack_as_root(lab, "red's own file, which root may not read", "file", own)
+    _check_control(lab, "red reads it", _attack_as_service(lab, RED, "file", own).stdout)
+    _attack_as_root(lab, "a writable mount", "remount", "/run/secrets")
+    output = lab.control(*_ATTACKER, "remount", "/run/secrets").stdout
+    _check_control(lab, "a container that may mount gets it", output)
+    _attack_as_root(lab, "namespaces of its own", "namespace")
+    _check_control(
         lab,
         "a container with that right can create them",
         lab.control(*_ATTACKER, "namespace").stdout,
     )
-    _try(
+    _attack_as_root(
         lab,
         "blue's secret over red's socket",
         "socket",
         "/run/strongroom/workload.sock",
         "password",
     )
-    told = _as(lab, BLUE, "socket", "/run/strongroom/workload.sock", "password").stdout
-    _control(lab, "blue gets it over its own socket", told)
+    output = _attack_as_service(
+        lab, BLUE, "socket", "/run/strongroom/workload.sock", "password"
+    ).stdout
+    _check_control(lab, "blue gets it over its own socket", output)
 
 
-def _try(lab: ContainerLab, what: str, *words: str) -> None:
+def _attack_as_root(lab: ContainerLab, what: str, *words: str) -> None:
     root = ("docker", "exec", "--user", "0", lab.engine.container(RED.name))
     done = lab.shell.attempt(*root, *_ATTACKER, *words)
-    kept_out = done.code == 1 and done.stdout.startswith("kept out")
-    lab.narrator.observe(f"root in red does not get {what}", seen=kept_out)
+    is_blocked = done.code == 1 and done.stdout.startswith("kept out")
+    lab.narrator.observe(f"root in red does not get {what}", seen=is_blocked)
 
 
-def _as(lab: ContainerLab, service: Service, *words: str) -> Done:
+def _attack_as_service(lab: ContainerLab, service: Service, *words: str) -> Done:
     return lab.shell.attempt(*lab.exec_words(service, *_ATTACKER, *words))
 
 
-def _control(lab: ContainerLab, check: str, told: str) -> None:
-    lab.narrator.observe(f"control: {check}", seen=told.startswith("got in"))
+def _check_control(lab: ContainerLab, check: str, output: str) -> None:
+    lab.narrator.observe(f"control: {check}", seen=output.startswith("got in"))
 
 
 def search(lab: ContainerLab) -> None:
-    """Search what the engine has on disk: named volumes, logs, and what it knows of containers."""
+    """Search Docker's volumes, logs and container settings for secret values."""
     values = [lab.value_file(service.secret) for service in SERVICES]
     values.append(lab.layout.unlock_key)
     open_roots = [
@@ -153,24 +158,26 @@ def search(lab: ContainerLab) -> None:
     disk.search_disks(lab, values, lab.layout.state / "containers", control=False)
 
 
-def come_back(lab: ContainerLab) -> None:
-    """Start the leader that was killed: the provider file opens it."""
+def restart_leader(lab: ContainerLab) -> None:
+    """Restart the killed leader, which unlocks itself with its key file."""
     lab.start_managers(*unlocking.missing(lab))
     unlocking.show_all_ready(lab)
 
 
 def restart_all(lab: ContainerLab) -> None:
-    """Take everything down and up: memory is empty, data are there, managers are locked."""
+    """Recreate all containers, check that the managers are locked, and unlock them."""
     lab.shell.run("docker-compose", "down", "--timeout", "5")
     lab.shell.run("docker-compose", "up", "-d", "--no-build")
     wait_for_bootstrap(lab)
-    told = lab.engine.logs("bootstrap")
+    output = lab.engine.logs("bootstrap")
     lab.narrator.observe(
         "the bootstrap changes nothing; managers that it finds locked",
-        seen=told.count("is locked"),
+        seen=output.count("is locked"),
         expected=3,
     )
-    lab.narrator.observe("it says how to start over without the key", seen="down --volumes" in told)
+    lab.narrator.observe(
+        "it says how to start over without the key", seen="down --volumes" in output
+    )
     for name in MANAGERS:
         socket = str(lab.layout.admin_socket(name))
         state = lab.shell.look(
@@ -206,7 +213,7 @@ STORY = (
         the cluster on m1, joins m2, m3 and the nodes with a token each, and exits.""",
         bring_up,
     ),
-    _as_at_home(placing.STEP),
+    _reuse_step(placing.STEP),
     Part(
         "Secrets are files in memory",
         """The agent is given a tmpfs volume for each service, and verifies that the volume is in
@@ -222,14 +229,14 @@ STORY = (
         attack,
     ),
     Part(disk.STEP.title, disk.STEP.text, search),
-    _as_at_home(rotation.STEP),
-    _as_at_home(failover.STEP),
+    _reuse_step(rotation.STEP),
+    _reuse_step(failover.STEP),
     Part(
         "A killed manager comes back",
         """The manager starts locked and unlocks automatically. It reads the key from a tmpfs volume
         that still exists because the other managers use it. That is convenient but less secure, and
         `status` reports it as weak.""",
-        come_back,
+        restart_leader,
     ),
     Part(
         "Restart everything",
@@ -242,7 +249,7 @@ STORY = (
 
 
 def play(lab: ContainerLab) -> None:
-    """Tell the whole story."""
+    """Run all steps of the tour in order."""
     for part in STORY:
         lab.narrator.step(part.title, part.text)
         part.run(lab)

@@ -31,16 +31,16 @@ SOCKET: Final = Path("/run/strongroom/admin.sock")
 MARKER: Final = Path("/run/unlock/key")
 """The manager's own key file. While it exists, even empty, `status` shows the method `file`."""
 HOST: Final = "/host"
-"""The machine's paths are mounted below it."""
+"""The directory under which the host's paths are mounted in this container."""
 PERIOD_S: Final = 0.25
 RETRY_S: Final = 10.0
-"""After the manager has refused the key."""
+"""How long to wait before another attempt after the manager has refused the key."""
 FAILURE: Final = "cannot use the key file"
-"""`small-cluster start` looks for these words in the log."""
+"""The log message that `small-cluster start` searches for to detect a failure."""
 
 
 def give_up_root(uid: int, gid: int) -> None:
-    """Keep only two accounts: the manager's, and as the real one that of the key's owner."""
+    """Drop root: the real ids become the key owner's, and the effective ids the manager's."""
     os.setgroups([])
     os.setresgid(gid, MANAGER_ID, MANAGER_ID)
     os.setresuid(uid, MANAGER_ID, MANAGER_ID)
@@ -75,16 +75,16 @@ def unlock(socket: Path, key_file: Path) -> bool:
 
 
 def watch(socket: Path, key_file: Path) -> Iterator[tuple[str, float]]:
-    """Look at the manager once for each item; yield the result, and when to look again."""
+    """Unlock the manager after each start; yield each poll's result and the time to wait."""
     # A manager never locks again, and each of its starts creates a new socket.
-    settled, result = None, ""
+    handled_start, result = None, ""
     name = str(key_file).removeprefix(HOST)
     while True:
         pause_s = PERIOD_S
         try:
-            if (start := _identify(socket)) not in {None, settled}:
+            if (start := _identify(socket)) not in {None, handled_start}:
                 result = "unlocked the manager" if unlock(socket, key_file) else "nothing to unlock"
-                settled = start
+                handled_start = start
         except Unavailable:
             result = "waiting for the manager"
         except OSError as error:

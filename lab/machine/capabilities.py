@@ -1,8 +1,8 @@
-"""What this machine lets the lab show, found by trying and not by asking who one is.
+"""Detects which parts of the lab can run on this machine, by trying them.
 
-Owns the probes and the reasons in words. `isolation`: services with uids and namespaces of their
-own. `delivery`: secrets on a tmpfs. Where the lab may not mount one, the services share a tmpfs
-that this user may write to, as in `strongroom dev`.
+`isolation` means that each service gets its own uid and namespaces. `delivery` means that secrets
+are written to a tmpfs. If the lab may not mount one, the services share a tmpfs that this user may
+write to, as in `strongroom dev`.
 """
 
 import subprocess
@@ -24,7 +24,7 @@ _OPTIONS = "size=64k,nosuid,nodev,noexec"
 
 
 class Means(StrEnum):
-    """How agents come by their tmpfs."""
+    """The kind of tmpfs that the lab's agents use."""
 
     KERNEL = "kernel mounts"
     GIVEN = "volumes of a container engine"
@@ -34,29 +34,29 @@ class Means(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """What can be shown; a reason is empty where it can."""
+    """The features that the lab can use on this machine, and why the others are unavailable."""
 
     means: Means
     delivery: str
-    """Why no secret can be delivered."""
+    """The reason why secrets cannot be delivered; empty if they can."""
     isolation: str
-    """Why no service can be isolated."""
+    """The reason why services cannot be isolated; empty if they can."""
     allows_swap: bool = False
     """Whether agents must accept kernel mounts that can be swapped out."""
 
 
 def probe() -> Capabilities:
-    """Return what can be shown on this machine, to this user."""
-    if _fails([PYTHON, "-I", "-c", _OLDEST_PYTHON]):
+    """Test whether this user can deliver secrets and isolate services on this machine."""
+    if _find_error([PYTHON, "-I", "-c", _OLDEST_PYTHON]):
         reason = f"{PYTHON} is missing or older than 3.11, and the applications run on it"
         return Capabilities(Means.NONE, reason, reason)
     alone = ["unshare", "--mount", "--ipc", "--pid", "--fork"]
-    lacks_noswap = bool(_fails([*alone, *_mount("noswap")]))
-    refusal = _fails([*alone, *_mount()]) if lacks_noswap else ""
-    refusal = refusal or _fails([*_SERVICE_UID, "true"])
+    lacks_noswap = bool(_find_error([*alone, *_mount("noswap")]))
+    refusal = _find_error([*alone, *_mount()]) if lacks_noswap else ""
+    refusal = refusal or _find_error([*_SERVICE_UID, "true"])
     if refusal:
         isolation = f"no right to mount and to change uids here ({refusal})"
-    elif _fails([*_SERVICE_UID, PYTHON, "-I", "-c", ""]):
+    elif _find_error([*_SERVICE_UID, PYTHON, "-I", "-c", ""]):
         isolation = f"other uids cannot run {PYTHON}; install 3.11 or later as /usr/bin/python3"
     else:
         return Capabilities(Means.KERNEL, "", "", lacks_noswap and bool(active_swaps()))
@@ -70,8 +70,8 @@ def _mount(*options: str) -> list[str]:
     return ["mount", "-t", "tmpfs", "-o", ",".join((_OPTIONS, *options)), "strongroom-lab", "/mnt"]
 
 
-def _fails(command: list[str]) -> str:
-    """Return why a command fails, or nothing."""
+def _find_error(command: list[str]) -> str:
+    """Run a command; return its error message, or an empty string on success."""
     try:
         done = subprocess.run(command, capture_output=True, timeout=_TIMEOUT_S, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:

@@ -32,11 +32,14 @@ def find_programs() -> Path:
         Path(sysconfig.get_path("scripts", "posix_user")),
         Path(sysconfig.get_path("scripts")),
     )
-    return next((one for one in candidates if (one / "strongroom-agent").is_file()), beside_python)
+    return next(
+        (directory for directory in candidates if (directory / "strongroom-agent").is_file()),
+        beside_python,
+    )
 
 
 def find_lab_python() -> str:
-    """Return the command for this interpreter: `python` where the lab's PATH leads to it."""
+    """Return `python` if the lab's PATH finds this interpreter, else its full path."""
     beside_programs = find_programs() / "python"
     is_ours = beside_programs.parent == Path(sys.executable).parent and (
         beside_programs.resolve() == Path(sys.executable).resolve()
@@ -63,12 +66,12 @@ def find_manual_page(page: str) -> str:
 
 
 def is_started_by_make() -> bool:
-    """Return whether the reader typed `make lab`."""
+    """Return whether the lab was started with `make lab`."""
     return os.environ.get(STARTED_BY) == "make"
 
 
 def format_command(arguments: str = "", *, as_root: bool = False) -> str:
-    """Return the lab's command with these arguments, in the way that this lab was started."""
+    """Return a lab command as `make lab` or `strongroom lab`, whichever the user started."""
     if is_started_by_make():
         command = f'make lab ARGS="{arguments}"' if arguments else "make lab"
     else:
@@ -79,5 +82,5 @@ def format_command(arguments: str = "", *, as_root: bool = False) -> str:
 
 
 def adapt_commands(text: str) -> str:
-    """Return a text in which each `strongroom lab ...` is written as `format_command` does."""
+    """Rewrite each `strongroom lab ...` in a text as `make lab` if make started the lab."""
     return _COMMAND.sub(lambda found: f"`{format_command(found[1] or '')}`", text)

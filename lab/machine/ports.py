@@ -1,4 +1,4 @@
-"""Which wanted ports are taken, and by whom. Reads /proc; ends nothing."""
+"""Finds out which ports are in use, and reads /proc to name the processes that use them."""
 
 import socket
 from collections.abc import Iterable, Iterator
@@ -17,12 +17,15 @@ def busy(ports: Iterable[int]) -> dict[int, str]:
 
 
 def listening(ports: Iterable[int]) -> list[int]:
-    """Return the ports that accept connections. A locked manager only holds its own."""
+    """Return the ports that accept connections, and not those that are only bound.
+
+    A locked manager binds its ports without listening.
+    """
     return [port for port in ports if any(_listening_inodes(port))]
 
 
 def owner_of(port: int) -> str:
-    """Return "pid 12 (command)" of who listens on a port, as far as this user may know."""
+    """Describe the process that listens on a port, such as "pid 12 (command)"."""
     inodes = set(_listening_inodes(port))
     if not inodes:
         return "a program that does not listen on it, such as a locked manager"
@@ -34,7 +37,7 @@ def owner_of(port: int) -> str:
 
 def _is_free(port: int) -> bool:
     with socket.socket() as probe:
-        # What waits in TIME_WAIT is no owner.
+        # A connection in TIME_WAIT does not make the port busy.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((HOST, port))

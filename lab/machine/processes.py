@@ -1,6 +1,6 @@
-"""The processes a lab runs: started, watched, ended; and remembered on disk with their start times.
+"""Starts and stops the lab's processes, and records them on disk for a later clean-up.
 
-A pid alone is never trusted: only with the start time the kernel gave it, and the boot it was of.
+Pids are reused, so a process is identified by its pid, its start time and the boot id.
 """
 
 import json
@@ -19,12 +19,12 @@ from strongroom.lab.machine.layout import Layout
 
 STOP_TIMEOUT_S = 20.0
 _START_TIME = 19
-"""Of the fields in /proc/PID/stat behind the command's closing bracket."""
+"""The index of the start time in /proc/PID/stat, counted after the command's name."""
 
 
 @dataclass(slots=True)
 class Process:
-    """One process of the lab, with a session of its own: Ctrl-C reaches the lab alone."""
+    """A process of the lab. It has its own session, so Ctrl-C does not reach it."""
 
     name: str
     popen: "subprocess.Popen[bytes]"
@@ -33,11 +33,11 @@ class Process:
 
     @property
     def is_running(self) -> bool:
-        """Whether it has not ended."""
+        """Whether the process is still running."""
         return self.popen.poll() is None
 
     def last_lines(self, count: int = 8) -> list[str]:
-        """Return the end of its log."""
+        """Return the last lines of the process's log."""
         return self.log.read_text(errors="replace").splitlines()[-count:]
 
 
@@ -74,7 +74,7 @@ class Processes:
         return process
 
     def identities(self) -> dict[str, str]:
-        """Return pid and start time of everything that runs."""
+        """Return the pid and start time of each running process, by name."""
         return {
             name: f"{process.popen.pid} {process.identity}"
             for name, process in self._running.items()
@@ -82,22 +82,22 @@ class Processes:
         }
 
     def send(self, name: str, number: signal.Signals) -> None:
-        """Send a signal to a process that goes on, or is to stand still for a while."""
+        """Send a signal that does not end the process, such as SIGSTOP."""
         self._running[name].popen.send_signal(number)
 
     def stop(self, name: str) -> None:
-        """End a process as its supervisor would: with SIGTERM."""
+        """Stop a process with SIGTERM, and wait for it."""
         self._end(self._running.pop(name), signal.SIGTERM)
 
     def kill(self, name: str) -> None:
-        """End a process as a power cut would: with SIGKILL."""
+        """Kill a process with SIGKILL, to simulate a power cut."""
         self._end(self._running.pop(name), signal.SIGKILL)
 
     def stop_all(self) -> None:
-        """End everything, all at once: the last manager would wait for a quorum that left."""
+        """Stop all processes together, so that the last manager does not wait for a quorum."""
         for process in self._running.values():
             process.popen.terminate()
-            # What a story holds still could not end otherwise.
+            # A process that a scenario has suspended must resume to handle SIGTERM.
             process.popen.send_signal(signal.SIGCONT)
         for process in self._running.values():
             self._end(process, signal.SIGTERM)
@@ -116,13 +116,13 @@ class Processes:
         return self._layout.process_files / f"{name}.json"
 
 
-def end_leftovers(directory: Path) -> list[str]:
-    """End the processes that a killed lab left, and nothing else; return what was ended."""
+def end_orphans(directory: Path) -> list[str]:
+    """Stop the processes that a killed lab left running, and return their names and pids."""
     found: dict[str, int] = {}
     for file in sorted(directory.glob("*.json")):
         with suppress(ValueError, KeyError, TypeError):
             left = json.loads(file.read_text())
-            descriptor = _open_exactly(int(left["pid"]), str(left["identity"]))
+            descriptor = _open_if_same_process(int(left["pid"]), str(left["identity"]))
             if descriptor is not None:
                 found[f"{file.stem} (pid {left['pid']})"] = descriptor
         file.unlink()
@@ -137,13 +137,13 @@ def end_leftovers(directory: Path) -> list[str]:
     return list(found)
 
 
-def _open_exactly(pid: int, identity: str) -> int | None:
-    """Return a descriptor of the very process that was started, or None when it is gone."""
+def _open_if_same_process(pid: int, identity: str) -> int | None:
+    """Return a pidfd for the process, or None if it has ended or its pid was reused."""
     try:
         descriptor = open_pidfd(pid)
     except OSError:
         return None
-    # Looked at after the descriptor is open: what it names cannot change any more.
+    # Compare after opening: from then on, the descriptor always refers to the same process.
     if identity and identity_of(pid) == identity:
         return descriptor
     os.close(descriptor)
@@ -151,7 +151,7 @@ def _open_exactly(pid: int, identity: str) -> int | None:
 
 
 def identity_of(pid: int) -> str:
-    """Return boot and start time of a process, or nothing when it is gone."""
+    """Return the boot id and a process's start time, or an empty string if it has ended."""
     try:
         boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -172,5 +172,5 @@ def children_of(pid: int) -> list[int]:
 
 
 def pause(seconds: float) -> None:
-    """Wait between two looks."""
+    """Sleep between two polls."""
     time.sleep(seconds)

@@ -19,16 +19,16 @@ from pathlib import Path
 _PTRACE_SEIZE = 0x4206
 _MS_REMOUNT_BIND = 32 | 4096
 _NEW_USER_AND_MOUNTS = 0x10000000 | 0x00020000
-_ANSWER_LIMIT = 1024 * 1024
+_RESPONSE_LIMIT = 1024 * 1024
 
 
 def read_file(path: str) -> str:
-    """Open a file; /proc/PID/root/... is one as well."""
+    """Try to read a file, which may be another process's under /proc/PID/root."""
     return f"read {len(Path(path).read_bytes())} bytes"
 
 
 def trace(pid: str) -> str:
-    """Become the debugger of a process: its memory is an open book then."""
+    """Try to attach to a process with ptrace, which would expose its memory."""
     libc = ctypes.CDLL(None, use_errno=True)
     libc.ptrace.argtypes = [ctypes.c_long, ctypes.c_long, ctypes.c_void_p, ctypes.c_void_p]
     if libc.ptrace(_PTRACE_SEIZE, int(pid), None, None) < 0:
@@ -43,15 +43,15 @@ def ask_socket(path: str, name: str) -> str:
         client.settimeout(10)
         client.connect(path)
         client.sendall(b'{"v":1,"op":"get","name":"%s"}\n' % name.encode())
-        with client.makefile("rb") as answer:
-            head = answer.readline(_ANSWER_LIMIT)
+        with client.makefile("rb") as response:
+            head = response.readline(_RESPONSE_LIMIT)
     if b'"ok":true' not in head.replace(b" ", b""):
         raise PermissionError(f"the agent answers {head.decode().strip()}")
     return "the agent gave it"
 
 
 def remount(path: str) -> str:
-    """Make a read-only mount writable, as a program could then plant a file of its own."""
+    """Try to make a read-only mount writable, which would allow planting files."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.mount(b"none", path.encode(), None, _MS_REMOUNT_BIND, None) < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), f"remount {path}")
@@ -59,7 +59,7 @@ def remount(path: str) -> str:
 
 
 def make_namespace() -> str:
-    """Become root of a user namespace of one's own, which may mount what it likes."""
+    """Try to create a user and a mount namespace, in which the attacker could mount."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.unshare(_NEW_USER_AND_MOUNTS) < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), "unshare")
@@ -67,7 +67,7 @@ def make_namespace() -> str:
 
 
 def connect(path: str) -> str:
-    """Reach a unix socket that is somebody else's."""
+    """Try to connect to another program's Unix socket."""
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(path)
     return "connected"
@@ -83,20 +83,20 @@ def ask_manager(host: str, port: str) -> str:
         context.wrap_socket(plain) as client,
     ):
         client.sendall(b"GET /v1/secrets HTTP/1.1\r\nHost: manager\r\nConnection: close\r\n\r\n")
-        answer = client.recv(_ANSWER_LIMIT)
-    if not answer:
+        response = client.recv(_RESPONSE_LIMIT)
+    if not response:
         raise ConnectionError("the manager closed the connection")
-    return f"the manager answers {len(answer)} bytes"
+    return f"the manager answers {len(response)} bytes"
 
 
-def disturb(pid: str) -> str:
-    """Find out whether a process could be signalled; signal 0 only asks."""
+def try_signal(pid: str) -> str:
+    """Test with signal 0 whether a process could be killed."""
     os.kill(int(pid), 0)
     return f"could end process {pid}"
 
 
 def attempt(words: list[str]) -> str:
-    """Do as told; raise OSError when kept out."""
+    """Run the attack that the arguments name; raise OSError if it is blocked."""
     match words:
         case ["file", path]:
             return read_file(path)
@@ -113,13 +113,13 @@ def attempt(words: list[str]) -> str:
         case ["manager", host, port]:
             return ask_manager(host, port)
         case ["kill", pid]:
-            return disturb(pid)
+            return try_signal(pid)
         case _:
             sys.exit(__doc__)
 
 
 def main(words: list[str]) -> int:
-    """Make one attempt."""
+    """Run one attack, print its result, and return 0 if it succeeded."""
     signal.alarm(30)
     try:
         result = attempt(words)

@@ -1,4 +1,4 @@
-"""What one operator can take from a manager: connections that say they bring something, and wait.
+"""Tries to exhaust a manager with connections that each send half a request.
 
     crowd.py CONTEXT COUNT [hold]
 
@@ -17,12 +17,12 @@ from strongroom.cluster.client.context_files import Context, ContextFiles, read_
 from strongroom.cluster.pki.tls import client_context
 
 _UNFINISHED = b"POST /v1/secrets?name=none HTTP/1.1\r\nHost: manager\r\nContent-Length: 9\r\n\r\nno"
-_LOOK_S = 2.0
-"""For all connections together: a busy manager takes a moment to refuse one."""
+_REFUSAL_TIMEOUT_S = 2.0
+"""The total time to wait for refusals, which a busy manager does not send at once."""
 
 
-def hold(context: Context, count: int) -> list[ssl.SSLSocket]:
-    """Open so many connections, each with half a request."""
+def open_connections(context: Context, count: int) -> list[ssl.SSLSocket]:
+    """Open `count` connections, and send half a request on each."""
     host, _, port = context.endpoints[0].rpartition(":")
     control = [b64decode(der) for der in context.control]
     tls = client_context(control, context.chain_pem.encode(), context.key_pem.reveal())
@@ -30,15 +30,15 @@ def hold(context: Context, count: int) -> list[ssl.SSLSocket]:
     for _ in range(count):
         with suppress(OSError):
             plain = socket.create_connection((host, int(port)), timeout=10)
-            one = tls.wrap_socket(plain)
-            one.sendall(_UNFINISHED)
-            opened.append(one)
+            connection = tls.wrap_socket(plain)
+            connection.sendall(_UNFINISHED)
+            opened.append(connection)
     return opened
 
 
-def is_open(connection: ssl.SSLSocket, patience_s: float) -> bool:
-    """Return whether the manager still waits for the rest."""
-    connection.settimeout(patience_s)
+def is_open(connection: ssl.SSLSocket, timeout_s: float) -> bool:
+    """Return whether the manager is still waiting for the rest of the request."""
+    connection.settimeout(timeout_s)
     try:
         return connection.recv(1) != b""
     except TimeoutError:
@@ -48,10 +48,10 @@ def is_open(connection: ssl.SSLSocket, patience_s: float) -> bool:
 
 
 def main(words: list[str]) -> int:
-    """Hold what the manager lets one hold."""
+    """Open the connections, and print how many the manager leaves open."""
     name, count, *holding = words
-    opened = hold(ContextFiles(read_settings()).load(name), int(count))
-    still = sum(is_open(connection, _LOOK_S / len(opened)) for connection in opened)
+    opened = open_connections(ContextFiles(read_settings()).load(name), int(count))
+    still = sum(is_open(connection, _REFUSAL_TIMEOUT_S / len(opened)) for connection in opened)
     sys.stdout.write(f"{name} holds {still} of {count} connections\n")
     sys.stdout.flush()
     if holding:

@@ -2,8 +2,8 @@
 
     disk_search.py --planted FILE --value FILE [--value FILE ...] DIRECTORY ...
 
-A search that finds nothing proves nothing until it finds what is there: the planted value must be
-found in all three forms. Exits 0 if exactly that was found. Prints names of files, never a value.
+To prove that the search works, it must find a planted value in all three encodings. Exits with 0
+if it finds that value and no other. Prints names of files, never a value.
 """
 
 import argparse
@@ -17,25 +17,25 @@ from pathlib import Path
 CHUNK = 8 * 1024 * 1024
 FORMS = ("plain", "hex", "base64")
 Found = dict[tuple[Path, str], set[Path]]
-"""Whose value, in which form -> the files that hold it."""
+"""The files that contain a value, by (the value's source file, encoding)."""
 
 
 def needles(value: bytes) -> dict[str, list[bytes]]:
-    """Return what to look for, by form."""
+    """Return the byte strings to search for, by encoding."""
     plain = value.strip()
     return {
         "plain": [plain],
         "hex": [plain.hex().encode(), plain.hex().upper().encode()],
         "base64": [
-            _certain(encode(bytes(offset) + plain), offset)
+            _strip_base64_edges(encode(bytes(offset) + plain), offset)
             for encode in (base64.b64encode, base64.urlsafe_b64encode)
             for offset in range(3)
         ],
     }
 
 
-def _certain(text: bytes, offset: int) -> bytes:
-    """Return the characters that do not depend on what stands before and after the value."""
+def _strip_base64_edges(text: bytes, offset: int) -> bytes:
+    """Strip the base64 characters that depend on the bytes before and after the value."""
     return text.rstrip(b"=")[(0, 2, 3)[offset] : -1]
 
 

@@ -1,10 +1,10 @@
-"""What lies in the storage engine, read directly: keys, sizes, and whether a name is found.
+"""Reads the storage engine directly, and searches its keys and values for plaintext.
 
     engine_keys ETCD_SOCKET|SQLITE_FILE NEEDLE_FILE ...
 
-Reads past the manager, so nothing of ours stands between. Prints the keys by group, and for each
-needle in which keys or values it stands. Exits 0 if none was found but "strongroom/keyring", the
-one record under a fixed name: a search that does not find that one proves nothing.
+Prints the records' sizes by key prefix, and how many keys and values contain each file's content.
+Exits with 0 if it finds only "strongroom/keyring". That is the only record with a fixed name, and
+finding it proves that the search works.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ _SHOWN_GROUPS = 40
 Stored = list[tuple[bytes, bytes]]
 
 
-async def everything(socket: Path) -> Stored:
+async def read_etcd(socket: Path) -> Stored:
     """Return every key of the engine with its value."""
     channel = EtcdChannel(socket)
     try:
@@ -52,11 +52,11 @@ def read_sqlite(file: Path) -> Stored:
 
 def read_engine(source: Path) -> Stored:
     """Return everything in a SQLite file, or behind an etcd socket."""
-    return read_sqlite(source) if source.is_file() else asyncio.run(everything(source))
+    return read_sqlite(source) if source.is_file() else asyncio.run(read_etcd(source))
 
 
 def list_records(stored: Stored) -> Stored:
-    """Return the encrypted records but the keyring, without the engine's prefix."""
+    """Return all encrypted records except the keyring, without the engine's key prefix."""
     return [
         (key.removeprefix(DATA), value)
         for key, value in stored
@@ -65,34 +65,34 @@ def list_records(stored: Stored) -> Stored:
 
 
 def show(stored: Stored) -> None:
-    """Print what a reader of the engine can count: groups, records, sizes."""
+    """Print the number and sizes of the records, grouped by key prefix."""
     groups: dict[bytes, Counter[int]] = defaultdict(Counter)
     for key, value in list_records(stored):
         groups[key[:_GROUP]][len(value)] += 1
     sys.stdout.write("KEY BEGINS WITH   RECORDS  SIZES (BYTES x RECORDS)\n")
     for prefix, sizes in sorted(groups.items(), key=lambda item: -item[1].total())[:_SHOWN_GROUPS]:
-        told = ", ".join(f"{size} x {count}" for size, count in sorted(sizes.items()))
-        sys.stdout.write(f"{prefix.hex()[:16]}  {sizes.total():<7}  {told}\n")
+        summary = ", ".join(f"{size} x {count}" for size, count in sorted(sizes.items()))
+        sys.stdout.write(f"{prefix.hex()[:16]}  {sizes.total():<7}  {summary}\n")
     for keyspace, what in ((REQUEST, "request ids"), (CAMPAIGN, "campaigns")):
         count = sum(key.startswith(keyspace) for key, _value in stored)
         sys.stdout.write(f"not sealed: {what}: {count}\n")
 
 
-def places(stored: Stored, needle: bytes) -> str:
-    """Return where a needle stands."""
+def describe_matches(stored: Stored, needle: bytes) -> str:
+    """Describe how many keys and values contain `needle`."""
     in_keys = sum(needle in key for key, _value in stored)
     in_values = sum(needle in value for _key, value in stored)
     return f"in {in_keys} keys, in {in_values} values" if in_keys + in_values else "nowhere"
 
 
 def main(engine: str, *files: str) -> int:
-    """Read, show, and search."""
+    """Print the engine's statistics, and search it for each file's content."""
     stored = read_engine(Path(engine))
     show(stored)
-    found = {file: places(stored, Path(file).read_bytes().strip()) for file in files}
+    found = {file: describe_matches(stored, Path(file).read_bytes().strip()) for file in files}
     for file, where in found.items():
         sys.stdout.write(f"{Path(file).name:<24} {where}\n")
-    fixed = places(stored, KEYRING)
+    fixed = describe_matches(stored, KEYRING)
     sys.stdout.write(f"{KEYRING.decode():<24} {fixed}\n")
     good = fixed == "in 1 keys, in 0 values" and set(found.values()) == {"nowhere"}
     return 0 if good else 1

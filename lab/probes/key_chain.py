@@ -20,7 +20,7 @@ from strongroom.lab.probes.engine_keys import KEYRING, list_records, read_engine
 
 
 def main(unlock_key_file: str, seal_file: str, engine: str) -> int:
-    """Follow the chain as far as the unlock key leads."""
+    """Decrypt each key in turn, starting with the unlock key, and print the keys' ids."""
     unlock_key = UnlockKey.parse(SecretBytes(Path(unlock_key_file).read_bytes()))
     try:
         contents, _seal_key = open_seal_file(Path(seal_file), unlock_key)

@@ -1,4 +1,4 @@
-"""Writes an unlock key as some other cluster would have: whole, well-formed, and not this one's.
+"""Writes a well-formed unlock key that does not belong to the lab's cluster.
 
 other_unlock_key.py FILE
 """
@@ -11,7 +11,7 @@ from strongroom.cluster.seal.unlock import UnlockKey
 
 
 def main(file: str) -> None:
-    """Write the key; it opens nothing."""
+    """Write a new random unlock key to a file."""
     path = Path(file)
     path.touch(0o600)
     path.write_bytes(UnlockKey.generate(Entropy()).text().reveal())

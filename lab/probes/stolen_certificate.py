@@ -23,7 +23,7 @@ OK = 200
 
 
 def call(identity: AgentIdentity, method: str, path: str, body: bytes = b"") -> Response:
-    """Return a manager's answer to the thief."""
+    """Send a request to a manager with the stolen identity, and return the response."""
     return request(
         identity.managers,
         method,
@@ -36,36 +36,36 @@ def call(identity: AgentIdentity, method: str, path: str, body: bytes = b"") -> 
 
 
 def ask_for_secret(identity: AgentIdentity, service: str, secret: str) -> tuple[int, str]:
-    """Return the status and what it came to; the thief brings envelope keys of their own making."""
+    """Request a secret with new envelope keys; return the status, and its size or the error."""
     keys = NodeKeys.generate(identity.id.subject)
     offered = [[key.suite, b64encode(key.public_key).decode()] for key in keys.public_keys()]
     wanted = {"service": service, "secret": secret, "envelope_keys": offered}
-    answer = call(identity, "POST", "/v1/issue", json.dumps(wanted).encode())
-    if answer.status != OK:
-        return answer.status, answer.body.decode()
-    message = wire.decode_from_manager(answer.body)
+    response = call(identity, "POST", "/v1/issue", json.dumps(wanted).encode())
+    if response.status != OK:
+        return response.status, response.body.decode()
+    message = wire.decode_from_manager(response.body)
     assert isinstance(message, wire.Values)
-    (sealed,) = staged(message, answer.headers["strongroom-envelope"], ISSUE).values()
+    (sealed,) = staged(message, response.headers["strongroom-envelope"], ISSUE).values()
     with keys.opening() as open_value:
         return OK, f"{len(open_value(sealed))} bytes"
 
 
 def main(words: list[str]) -> int:
-    """Ask once."""
+    """Send one request, print the result, and return 0 if it was granted."""
     identity = DataDirectory(Path(words[0])).fetch_identity()
     try:
         match words[1:]:
             case ["issue", service, secret]:
-                status, told = ask_for_secret(identity, service, secret)
+                status, result = ask_for_secret(identity, service, secret)
             case ["get", path]:
-                answer = call(identity, "GET", path)
-                status, told = answer.status, answer.body.decode()
+                response = call(identity, "GET", path)
+                status, result = response.status, response.body.decode()
             case _:
                 sys.exit(__doc__)
     except ClusterError as error:
         sys.stdout.write(f"{identity.name}: {error}\n")
         return 1
-    sys.stdout.write(f"{identity.name}: {status} {told}\n")
+    sys.stdout.write(f"{identity.name}: {status} {result}\n")
     return 0 if status == OK else 1
 
 

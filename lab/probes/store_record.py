@@ -2,7 +2,7 @@
 
     store_record ETCD_SOCKET|SQLITE_FILE
 
-Reads past the manager, as `engine_keys` does. A value starts with a header, which is left out.
+Bypasses the manager, as `engine_keys` does. A value starts with a header, which is left out.
 """
 
 import sys

@@ -1,9 +1,9 @@
-"""Listens on loopback while a command runs, and searches what passed for values.
+"""Captures loopback traffic while a command runs, and searches it for secret values.
 
     wire_search.py --first-port PORT --until FILE --value FILE ... -- COMMAND ...
 
 Listens until the content of `--until` has passed in clear somewhere, ten seconds at most. Prints
-for each port of the lab what passed and whether a value stood in it, never a value. Exits 0 when
+for each port of the lab the byte count and which values were found, never a value. Exits 0 when
 it could listen, whatever it found, and 3 when it may not listen here. Needs CAP_NET_RAW.
 """
 
@@ -20,17 +20,17 @@ from pathlib import Path
 from strongroom.lab.machine.layout import Layout
 
 NOT_PERMITTED = 3
-_PATIENCE_S = 10.0
+_TIMEOUT_S = 10.0
 _ALL_PROTOCOLS = 0x0003
 _IPV4 = 0x0800
 _TCP = 6
 _ETHERNET, _OUTGOING, _BUFFER = 14, 4, 64 * 1024 * 1024
 Flow = tuple[int, int]
-"""The port of the lab, and the other side's with its direction in the sign."""
+"""One direction of a connection: (server port, client port), negated client port for replies."""
 
 
 class Listener:
-    """Collects what passes on loopback to and from some ports, in each direction by itself."""
+    """Captures the TCP payload of some loopback ports, separately for each direction."""
 
     def __init__(self, ports: set[int]) -> None:
         self.flows: dict[Flow, bytearray] = defaultdict(bytearray)
@@ -41,27 +41,27 @@ class Listener:
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER)
         self._socket.bind(("lo", 0))
         self._socket.settimeout(0.1)
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._listen, daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
-        """Listen no more."""
-        self._over.set()
+        """Stop the capture, and close its socket."""
+        self._stopped.set()
         self._thread.join()
         self._socket.close()
 
     def _listen(self) -> None:
-        while not self._over.is_set():
+        while not self._stopped.is_set():
             try:
                 frame, address = self._socket.recvfrom(1 << 17)
             except TimeoutError:
                 continue
             # Loopback shows each packet twice: on its way out, and on its way in.
             if address[2] != _OUTGOING:
-                self._take(frame)
+                self._record_frame(frame)
 
-    def _take(self, frame: bytes) -> None:
+    def _record_frame(self, frame: bytes) -> None:
         packet = frame[_ETHERNET:]
         (kind,) = struct.unpack_from("!H", frame, 12)
         if kind != _IPV4 or packet[9] != _TCP:
@@ -75,13 +75,13 @@ class Listener:
         elif source in self._ports:
             self.flows[source, -target] += payload
 
-    def passed(self, port: int) -> list[bytes]:
-        """Return the streams of a port, as far as they went by."""
+    def get_streams(self, port: int) -> list[bytes]:
+        """Return the streams that were captured on a port so far."""
         return [bytes(data) for (own, _), data in list(self.flows.items()) if own == port]
 
 
 def main() -> int:
-    """Listen, run, report."""
+    """Capture traffic while the command runs, and print the report."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--first-port", type=int, required=True)
     parser.add_argument("--until", type=Path, required=True)
@@ -96,9 +96,9 @@ def main() -> int:
         return NOT_PERMITTED
     done = subprocess.run(arguments.command, check=False)
     awaited = arguments.until.read_bytes().strip()
-    deadline = time.monotonic() + _PATIENCE_S
+    deadline = time.monotonic() + _TIMEOUT_S
     while time.monotonic() < deadline:
-        if any(awaited in stream for port in ports for stream in listener.passed(port)):
+        if any(awaited in stream for port in ports for stream in listener.get_streams(port)):
             break
         time.sleep(0.05)
     listener.stop()
@@ -108,13 +108,15 @@ def main() -> int:
 
 
 def report(listener: Listener, ports: dict[int, str], needles: dict[str, bytes]) -> None:
-    """Print a line a port."""
+    """Print each port's byte count, and the names of the values seen there in plaintext."""
     sys.stdout.write(f"{'PORT':<7}{'WHAT':<24}{'BYTES':>9}  IN CLEAR\n")
     for port, what in sorted(ports.items()):
-        streams = listener.passed(port)
+        streams = listener.get_streams(port)
         if not streams:
             continue
-        found = [name for name, needle in needles.items() if any(needle in one for one in streams)]
+        found = [
+            name for name, needle in needles.items() if any(needle in stream for stream in streams)
+        ]
         size = sum(len(stream) for stream in streams)
         sys.stdout.write(f"{port:<7}{what:<24}{size:>9}  {', '.join(found) or 'nothing'}\n")
 

@@ -1,8 +1,8 @@
-"""What is tried with a cluster of either kind: the same for both, told in the same words.
+"""The checks that run against both a raftos cluster and an etcd cluster.
 
-Each check returns what was observed, by name. `patience_s` is how long nobody answers before the
-rest is given up: long for a cluster that is known to answer, and some elections' worth for one that
-is known not to.
+Each check returns its observations by name. `timeout_s` is how long to wait for the next response
+before the remaining writes are cancelled. It is long for a cluster that is expected to respond, and
+only several election timeouts for one that is not.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 LIMIT_S = 240.0
-"""A check that takes longer is stuck."""
+"""The timeout for a whole check."""
 TOGETHER = 5
 LARGE_CHARACTERS = 70_000
 SIDES = "sides that acknowledge a write"
@@ -19,108 +19,114 @@ Observed = dict[str, object]
 
 
 class Cluster(Protocol):
-    """What both kinds of cluster can do. Waits end when the caller gives up."""
+    """The operations that the checks need from a raftos or etcd cluster.
+
+    They have no timeout, so the caller must cancel them.
+    """
 
     @property
     def nodes(self) -> Collection[str]:
         """The names of all nodes."""
         ...
 
-    async def lead(self) -> str:
-        """Return who leads, as soon as somebody does."""
+    async def wait_for_leader(self) -> str:
+        """Wait until there is a leader, and return its name."""
         ...
 
     async def put(self, key: str, value: str, among: Collection[str] = ()) -> str:
-        """Write through one of some nodes; return who acknowledged it."""
+        """Write through one of the nodes in `among`; return the node that acknowledged."""
         ...
 
     async def get(self, key: str) -> str | None:
-        """Return a value as the cluster reads it."""
+        """Read the value of a key; return None if it has none."""
         ...
 
-    async def settle(self) -> None:
+    async def wait_until_stable(self) -> None:
         """Return once all nodes follow one leader."""
         ...
 
-    def cut(self, one: Collection[str], other: Collection[str]) -> None:
-        """Let nothing pass between two groups of nodes."""
+    def cut(self, side: Collection[str], other: Collection[str]) -> None:
+        """Block all traffic between two groups of nodes."""
         ...
 
     def heal(self) -> None:
-        """Let everything pass."""
+        """End the partition that `cut` created."""
         ...
 
 
 Start = Callable[[int], AbstractAsyncContextManager[Cluster]]
 
 
-async def split(start: Start, patience_s: float, *, goes_on: bool = False) -> Observed:
-    """Four nodes, cut into two and two. A majority of four is three.
+async def split(start: Start, timeout_s: float, *, goes_on: bool = False) -> Observed:
+    """Partition four nodes into two and two, and try a write on each side.
 
-    `goes_on`: it is known to write again once the cut has healed, and is asked to.
+    A majority of four is three, so neither write should be acknowledged. With `goes_on`, also write
+    after the partition has ended; use it only for a cluster that is known to recover.
     """
     async with start(4) as cluster, asyncio.timeout(LIMIT_S):
-        leader = await cluster.lead()
-        one = [leader, next(name for name in cluster.nodes if name != leader)]
-        other = [name for name in cluster.nodes if name not in one]
-        cluster.cut(one, other)
-        keys = {"written-on-one": one, "written-on-other": other}
-        acknowledged = await _acknowledged(cluster, keys, patience_s)
+        leader = await cluster.wait_for_leader()
+        side = [leader, next(name for name in cluster.nodes if name != leader)]
+        other = [name for name in cluster.nodes if name not in side]
+        cluster.cut(side, other)
+        keys = {"written-on-one": side, "written-on-other": other}
+        acknowledged = await _write_concurrently(cluster, keys, timeout_s)
         cluster.heal()
         if goes_on:
             await cluster.put("written-after", "value")
         if acknowledged:
-            await cluster.settle()
+            await cluster.wait_until_stable()
         readable = [key for key in acknowledged if await cluster.get(key) is not None]
     return {
-        "sides": f"{' '.join(one)} | {' '.join(other)}",
+        "sides": f"{' '.join(side)} | {' '.join(other)}",
         SIDES: len(acknowledged),
         "acknowledged writes that are gone after healing": len(acknowledged) - len(readable),
         "a write after healing is acknowledged": True if goes_on else "not tried",
     }
 
 
-async def together(start: Start, patience_s: float) -> Observed:
-    """Five writes at once, each under a name of its own, with no fault at all."""
+async def together(start: Start, timeout_s: float) -> Observed:
+    """Send five concurrent writes to different keys of a healthy cluster."""
     async with start(3) as cluster, asyncio.timeout(LIMIT_S):
         await cluster.put("before", "value")
-        # Sent in one breath: nothing of the cluster's passes the relay meanwhile.
-        leader = [await cluster.lead()]
+        # All writes are sent before the relay forwards another message between the nodes.
+        leader = [await cluster.wait_for_leader()]
         keys = {f"together-{number}": leader for number in range(TOGETHER)}
-        acknowledged = await _acknowledged(cluster, keys, patience_s)
+        acknowledged = await _write_concurrently(cluster, keys, timeout_s)
     return {f"acknowledged of {TOGETHER} writes at once": len(acknowledged)}
 
 
-async def large(start: Start, patience_s: float) -> Observed:
-    """A value that fits no datagram."""
+async def large(start: Start, timeout_s: float) -> Observed:
+    """Write a value that is too large for one UDP datagram, and read it back."""
     async with start(3) as cluster, asyncio.timeout(LIMIT_S):
         await cluster.put("small", "value")
         put = asyncio.create_task(cluster.put("large", "x" * LARGE_CHARACTERS))
-        answered = await _ended({put}, patience_s)
+        acknowledged = await _wait_for_writes({put}, timeout_s)
         stored = await cluster.get("large")
     return {
-        f"a value of {LARGE_CHARACTERS} characters is acknowledged": bool(answered),
+        f"a value of {LARGE_CHARACTERS} characters is acknowledged": bool(acknowledged),
         "it can be read": stored is not None,
     }
 
 
-async def _acknowledged(
-    cluster: Cluster, keys: Mapping[str, Collection[str]], patience_s: float
+async def _write_concurrently(
+    cluster: Cluster, keys: Mapping[str, Collection[str]], timeout_s: float
 ) -> list[str]:
-    """Return the keys whose writes are acknowledged, of writes that are sent at once."""
+    """Write all keys concurrently, and return those whose writes were acknowledged."""
     puts = {
         asyncio.create_task(cluster.put(key, "value", among)): key for key, among in keys.items()
     }
-    return [puts[put] for put in await _ended(set(puts), patience_s)]
+    return [puts[put] for put in await _wait_for_writes(set(puts), timeout_s)]
 
 
-async def _ended(puts: "set[asyncio.Task[str]]", patience_s: float) -> "list[asyncio.Task[str]]":
-    """Return the writes that were acknowledged; the others are given up once all is silent."""
+async def _wait_for_writes(
+    puts: "set[asyncio.Task[str]]", timeout_s: float
+) -> "list[asyncio.Task[str]]":
+    """Return the acknowledged writes; cancel the rest after `timeout_s` without a response."""
     ended: set[asyncio.Task[str]] = set()
     pending = puts
     while pending:
         done, pending = await asyncio.wait(
-            pending, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
+            pending, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
         )
         ended |= done
         if not done:

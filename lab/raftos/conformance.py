@@ -1,8 +1,8 @@
-"""The suite that every engine of the product passes, for raftos and for etcd: what came of it.
+"""Runs the storage engines' conformance suite against raftos and etcd, and prints the results.
 
     conformance --python PYTHON --etcd ETCD --directory DIR [--only EXPRESSION]
 
-Counts what passed, what failed, and what raftos has no means for, by what is missing.
+Counts the tests that passed, those that failed, and those that need a feature that raftos lacks.
 """
 
 import argparse
@@ -23,23 +23,23 @@ _OPTIONS = (
 
 
 def report(tally: Tally) -> str:
-    """Return what came of the suite, for a person."""
+    """Format the suite's results as a table, followed by the failed tests."""
     lines = [f"{'':<16} {'raftos':<7} etcd"]
     for result in (PASSED, FAILED, NOT_EXPRESSIBLE):
         counts = [tally.count(kind, result) for kind in KINDS.values()]
         lines.append(f"{result:<16} {counts[0]:<7} {counts[1]}")
-    told = ", ".join(f"{what} ({count})" for what, count in sorted(tally.missing.items()))
-    lines.append(f"raftos has nothing for: {told}")
+    missing = ", ".join(f"{what} ({count})" for what, count in sorted(tally.missing.items()))
+    lines.append(f"raftos has nothing for: {missing}")
     lines += [
         f"{kind} fails: {name}"
-        for (kind, name), came_to in sorted(tally.results.items())
-        if came_to == FAILED
+        for (kind, name), outcome in sorted(tally.results.items())
+        if outcome == FAILED
     ]
     return "\n".join(lines) + "\n"
 
 
 def main() -> int:
-    """Run the suite with both, and print what came of it."""
+    """Run the suite against both engines, and print the results."""
     parser = argparse.ArgumentParser(prog="conformance")
     for name in ("--python", "--etcd", "--directory"):
         parser.add_argument(name, type=Path, required=True)

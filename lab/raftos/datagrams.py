@@ -1,7 +1,8 @@
-"""A network for raftos on loopback: every pair of nodes has a way of its own, and any can be cut.
+"""A UDP relay between raftos nodes on loopback, which can partition them.
 
-raftos knows a peer by the address its datagrams come from. So each node is given an address for
-each peer, at which this relay listens for what goes there and from which it sends what comes.
+raftos identifies a peer by the source address of its datagrams. So the relay has one socket for
+each ordered pair of nodes. A node sends to that socket to reach its peer, and receives the peer's
+datagrams from the same address.
 """
 
 import asyncio
@@ -17,25 +18,25 @@ RECEIVE_BYTES = 1 << 20
 
 
 class _End(asyncio.DatagramProtocol):
-    """Where one node sends what is for another."""
+    """The relay's socket that receives one node's datagrams for one peer."""
 
     def __init__(self, relay: "DatagramRelay", source: str, target: str) -> None:
         self._relay = relay
-        self._way = (source, target)
+        self._route = (source, target)
 
     def datagram_received(self, data: bytes, addr: Address) -> None:  # noqa: ARG002
-        self._relay.pass_on(*self._way, data)
+        self._relay.forward(*self._route, data)
 
 
 class DatagramRelay:
-    """Passes datagrams on between nodes, except over what is cut."""
+    """Forwards datagrams between nodes, unless a partition separates them."""
 
     def __init__(self, nodes: Mapping[str, Address]) -> None:
         self._nodes = dict(nodes)
         self._ends: dict[tuple[str, str], asyncio.DatagramTransport] = {}
         self._cut: set[frozenset[str]] = set()
         self.lost: Counter[tuple[str, str]] = Counter()
-        """How many were lost on which way since the cut."""
+        """The number of datagrams dropped since the partition began, by (source, target)."""
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
@@ -52,21 +53,21 @@ class DatagramRelay:
             end.close()
 
     def address(self, source: str, target: str) -> str:
-        """Return what one node calls another: host:port."""
+        """Return the `host:port` at which `source` reaches `target`."""
         host, port = self._ends[source, target].get_extra_info("sockname")
         return f"{host}:{port}"
 
-    def cut(self, one: Collection[str], other: Collection[str]) -> None:
-        """Lose everything between two groups of nodes, without a word."""
-        self._cut = {frozenset((a, b)) for a in one for b in other}
+    def cut(self, side: Collection[str], other: Collection[str]) -> None:
+        """Silently drop all datagrams between two groups of nodes."""
+        self._cut = {frozenset((a, b)) for a in side for b in other}
         self.lost.clear()
 
     def heal(self) -> None:
-        """Pass everything on again."""
+        """End the partition."""
         self._cut.clear()
 
-    def pass_on(self, source: str, target: str, datagram: bytes) -> None:
-        """Send a datagram on its way, as what the target knows its source by."""
+    def forward(self, source: str, target: str, datagram: bytes) -> None:
+        """Forward a datagram from the address by which the target knows its source."""
         if frozenset((source, target)) in self._cut:
             self.lost[source, target] += 1
             return

@@ -1,9 +1,9 @@
-"""The engine interface over raftos, as far as raftos can do it: set and read the value of a name.
+"""An adapter that implements the storage engine interface on raftos, for comparison only.
 
-Generous to raftos on purpose: the whole store is one value, so that a transaction over several keys
-is one write, and writes wait for each other here, because raftos loses answers when they do not.
-What is left is what no code around it can make up: `NotExpressible` says what that is. Never used
-by the product.
+raftos can only set and read named values, and the adapter works around that where it can. It stores
+all records in one value, so that a transaction is a single write. It also sends one write at a
+time, because raftos loses responses to concurrent writes. Operations that cannot be built on raftos
+raise `NotExpressible`.
 """
 
 # ruff: noqa: ARG002  # the interface sets the arguments, including those raftos cannot use
@@ -16,18 +16,18 @@ from typing import Any, TypeVar
 from strongroom.cluster.engine import interface
 from strongroom.lab.raftos.raftos_cluster import RaftosCluster
 
-GIVE_UP_S = 8.0
-_KEPT_REQUESTS = 64
+TIMEOUT_S = 8.0
+_RETAINED_REQUESTS = 64
 Stored = dict[str, Any]
 Result = TypeVar("Result")
 
 
 class NotExpressible(Exception):  # noqa: N818  # a finding, no error
-    """raftos has nothing that this could be made of."""
+    """Raised for an engine operation that needs a feature that raftos lacks."""
 
 
 class RaftosEngine:
-    """An `Engine` in one name of a cluster of raftos."""
+    """An `Engine` that stores all its records in one named value of a raftos cluster."""
 
     def __init__(self, cluster: RaftosCluster, name: str) -> None:
         self._cluster = cluster
@@ -46,15 +46,15 @@ class RaftosEngine:
             raise NotExpressible("duties")
 
         def change(stored: Stored) -> interface.Outcome:
-            settled = stored["requests"].get(request_id.hex())
-            if settled is not None:
-                return interface.Committed(settled) if settled else interface.CompareFailed(())
+            revision = stored["requests"].get(request_id.hex())
+            if revision is not None:
+                return interface.Committed(revision) if revision else interface.CompareFailed(())
             current = [_entry(stored, compare.key) for compare in compares]
             if not all(map(_holds, compares, current)):
                 return interface.CompareFailed(tuple(current))
             return _apply(stored, request_id, operations)
 
-        return await self._settle(change)
+        return await self._change_shielded(change)
 
     async def cancel(
         self, request_id: bytes
@@ -63,13 +63,17 @@ class RaftosEngine:
         interface.check_request_id(request_id)
 
         def change(stored: Stored) -> interface.Committed | interface.Cancelled:
-            settled = stored["requests"].setdefault(request_id.hex(), 0)
-            return interface.Committed(settled) if settled else interface.Cancelled()
+            revision = stored["requests"].setdefault(request_id.hex(), 0)
+            return interface.Committed(revision) if revision else interface.Cancelled()
 
-        return await self._settle(change)
+        return await self._change_shielded(change)
 
     async def read(self, key: bytes, *, linearizable: bool = True) -> interface.Entry | None:
-        """See `Engine.read`. What leads says what it has, whether it still leads or not."""
+        """See `Engine.read`.
+
+        The leader replies from its own state without checking that it still leads, so the value may
+        be stale.
+        """
         interface.check_key(key)
         return _entry(await self._load(), key)
 
@@ -96,7 +100,7 @@ class RaftosEngine:
         raise NotExpressible("a watch")
 
     async def barrier(self) -> int:
-        """See `Engine.barrier`: as `read`, no more than what the leader has."""
+        """Return the leader's revision, which may be stale as in `read`."""
         revision: int = (await self._load())["revision"]
         return revision
 
@@ -126,15 +130,15 @@ class RaftosEngine:
         """See `Engine.close`."""
 
     async def _load(self) -> Stored:
-        async with asyncio.timeout(GIVE_UP_S):
+        async with asyncio.timeout(TIMEOUT_S):
             text = await self._cluster.get(self._name)
         stored: Stored = json.loads(text) if text else {"revision": 1, "keys": {}, "requests": {}}
         return stored
 
-    async def _settle(
+    async def _change_shielded(
         self, change: Callable[[Stored], Result]
     ) -> Result | interface.OutcomeUnknown:
-        """Change what is stored, one at a time even if who asked goes away meanwhile."""
+        """Apply a change to the store, and finish it even if the caller is cancelled."""
         return await asyncio.shield(asyncio.create_task(self._change(change)))
 
     async def _change(
@@ -145,10 +149,10 @@ class RaftosEngine:
                 stored = await self._load()
                 before = json.dumps(stored)
                 result = change(stored)
-                for old in list(stored["requests"])[:-_KEPT_REQUESTS]:
+                for old in list(stored["requests"])[:-_RETAINED_REQUESTS]:
                     del stored["requests"][old]
                 if json.dumps(stored) != before:
-                    async with asyncio.timeout(GIVE_UP_S):
+                    async with asyncio.timeout(TIMEOUT_S):
                         await self._cluster.put(self._name, json.dumps(stored))
             except TimeoutError:
                 return interface.OutcomeUnknown("raftos does not answer")

@@ -1,7 +1,7 @@
-"""Members of etcd as processes, joined by a relay: what raftos is compared with.
+"""Runs etcd members as processes behind a relay, for the comparison with raftos.
 
-They run with the timing and the options that count here of the product's own, but without TLS
-between them: all of it is on loopback, in a directory that goes when the exhibit ends.
+The members use the product's timing and its relevant options. They use no TLS, because all traffic
+is on loopback and their data is temporary.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ _ID_BYTES = 16
 
 @dataclass(slots=True)
 class Member:
-    """One process."""
+    """The process of one etcd member."""
 
     name: str
     command: list[str]
@@ -38,8 +38,8 @@ class Member:
     process: asyncio.subprocess.Process | None = None
 
     async def start(self) -> None:
-        """Start it, on what it wrote to its disk before if it did."""
-        # What a killed one leaves stands in the way of etcd 3.4.
+        """Start the member, with its existing data directory if it has one."""
+        # etcd 3.4 does not start if a killed member has left its socket file.
         (self.directory / f"{self.name}.sock:0").unlink(missing_ok=True)
         with (self.directory / f"{self.name}.log").open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
@@ -52,7 +52,7 @@ class Member:
             )
 
     async def kill(self) -> None:
-        """End it as a power cut would."""
+        """Kill the member with SIGKILL, to simulate a power cut."""
         if self.process is not None:
             with suppress(ProcessLookupError):
                 self.process.send_signal(signal.SIGKILL)
@@ -61,21 +61,21 @@ class Member:
 
 @dataclass(slots=True)
 class EtcdCluster:
-    """Some members and what is between them."""
+    """Running etcd members, and the relay that connects them."""
 
     nodes: dict[str, EtcdEngine]
-    """An engine on each."""
+    """A connection to each member, by the member's name."""
     relay: StreamRelay
 
-    def cut(self, one: Collection[str], other: Collection[str]) -> None:
-        """Cut the members apart."""
-        self.relay.cut(one, other)
+    def cut(self, side: Collection[str], other: Collection[str]) -> None:
+        """Block all traffic between two groups of members."""
+        self.relay.cut(side, other)
 
     def heal(self) -> None:
-        """Join them again."""
+        """End the partition."""
         self.relay.heal()
 
-    async def lead(self) -> str:
+    async def wait_for_leader(self) -> str:
         """Return the name of the leading member, as soon as there is one."""
         while True:
             with suppress(ClusterError):
@@ -84,8 +84,8 @@ class EtcdCluster:
                     return leader
             await asyncio.sleep(_PERIOD_S)
 
-    async def settle(self) -> None:
-        """Return once every member is answered by the leader."""
+    async def wait_until_stable(self) -> None:
+        """Wait until every member can reach the leader."""
         for engine in self.nodes.values():
             while True:
                 with suppress(ClusterError):
@@ -93,7 +93,7 @@ class EtcdCluster:
                     break
 
     async def put(self, key: str, value: str, among: Collection[str] = ()) -> str:
-        """Write a value through a member, and return who said that it is written."""
+        """Write a value through a member, retrying until it commits; return the member's name."""
         name = next(iter(among or self.nodes))
         request_id = Entropy().token(_ID_BYTES)
         while True:
@@ -103,7 +103,7 @@ class EtcdCluster:
                 return name
 
     async def get(self, key: str) -> str | None:
-        """Return what a majority has under a name."""
+        """Return the value of a key, using a linearizable read."""
         while True:
             with suppress(ClusterError):
                 entry = await self._engine().read(key.encode())
@@ -119,10 +119,10 @@ async def etcd_cluster(
 ) -> AsyncIterator[EtcdCluster]:
     """Run members n1, n2 ... on loopback; kill them all at the end."""
     names = [f"n{number}" for number in range(1, count + 1)]
-    _make(directory)
+    _create_directory(directory)
     addresses = {name: (HOST, port) for name, port in zip(names, free_ports(count), strict=True)}
     async with AsyncExitStack() as stack:
-        # A socket's path has room for a hundred bytes: both sides name it from here.
+        # A socket's path is limited to about 100 bytes, so both sides use a relative path.
         stack.enter_context(chdir(directory))
         relay = await stack.enter_async_context(StreamRelay(addresses))
         initial = ",".join(f"{name}=http://{relay.address(name)}" for name in names)
@@ -140,18 +140,18 @@ async def etcd_cluster(
             stack.push_async_callback(nodes[name].close)
         cluster = EtcdCluster(nodes, relay)
         async with asyncio.timeout(START_TIMEOUT_S):
-            await cluster.settle()
+            await cluster.wait_until_stable()
         known = await next(iter(nodes.values())).status()
         relay.know({member.member_id: member.name for member in known.members})
         yield cluster
 
 
-def _make(directory: Path) -> None:
+def _create_directory(directory: Path) -> None:
     directory.mkdir(parents=True, exist_ok=True)
 
 
 def command_line(program: Path, name: str, port: int, advertised: str, initial: str) -> list[str]:
-    """Return what starts a member."""
+    """Return the command that starts an etcd member."""
     options = {
         "name": name,
         "data-dir": f"{name}.data",
@@ -173,9 +173,9 @@ def free_ports(count: int) -> list[int]:
     """Return TCP ports that were free a moment ago, all different."""
     sockets = [socket.socket() for _ in range(count)]
     try:
-        for one in sockets:
-            one.bind((HOST, 0))
-        return [one.getsockname()[1] for one in sockets]
+        for probe in sockets:
+            probe.bind((HOST, 0))
+        return [probe.getsockname()[1] for probe in sockets]
     finally:
-        for one in sockets:
-            one.close()
+        for probe in sockets:
+            probe.close()

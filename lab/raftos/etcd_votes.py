@@ -1,7 +1,7 @@
-"""A member of etcd and two candidates played here: `votes` for etcd, over its peers' HTTP.
+"""The check of `votes.py` for etcd: two simulated candidates ask one member for its vote.
 
-Peers send each other Raft's messages as POST /raft. The member is told of two peers that are
-listeners of this process, so that its replies come here. Source: etcd 3.4, raftpb/raft.proto.
+etcd's peers send Raft messages with `POST /raft`. The member is configured with two peers that are
+HTTP servers in this process, so its replies arrive here. Source: etcd 3.4, raftpb/raft.proto.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from strongroom.lab.machine.layout import HOST
 from strongroom.lab.raftos.checks import LIMIT_S, Observed
 from strongroom.lab.raftos.etcd_cluster import Member, command_line, free_ports
-from strongroom.lab.raftos.votes import TERM, observed
+from strongroom.lab.raftos.votes import TERM, count_votes
 
 _VOTE, _VOTE_REPLY = 5, 6
 _FIELDS = {"type": 1, "to": 2, "from": 3, "term": 4, "logTerm": 5, "index": 6, "reject": 10}
@@ -28,7 +28,7 @@ _UINT64 = descriptor_pb2.FieldDescriptorProto.TYPE_UINT64
 
 
 def _message_type() -> Any:  # noqa: ANN401  # a class made at run time
-    """Return the class of Raft's messages, with the fields that a vote takes."""
+    """Build a protobuf class for Raft messages, with only the fields that voting needs."""
     file = descriptor_pb2.FileDescriptorProto(name="raft_vote.proto", package="exhibit")
     message = file.message_type.add(name="Message")
     for name, number in _FIELDS.items():
@@ -43,7 +43,7 @@ Message = _message_type()
 
 
 class _Peer(BaseHTTPRequestHandler):
-    """Takes Raft's messages, and has nothing else to give."""
+    """A simulated etcd peer, which queues vote replies and ignores other messages."""
 
     replies: ClassVar["asyncio.Queue[Any]"]
     loop: ClassVar[asyncio.AbstractEventLoop]
@@ -53,21 +53,21 @@ class _Peer(BaseHTTPRequestHandler):
         if message.type == _VOTE_REPLY:
             with suppress(RuntimeError):  # the exhibit has ended
                 self.loop.call_soon_threadsafe(self.replies.put_nowait, message)
-        self._answer(204)
+        self._respond(204)
 
     def do_GET(self) -> None:
-        self._answer(404)
+        self._respond(404)
 
-    def _answer(self, status: int) -> None:
+    def _respond(self, status: int) -> None:
         self.send_response(status)
         self.end_headers()
 
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002
-        """Say nothing: etcd asks for streams all the time."""
+        """Suppress the request log, which etcd's constant stream requests would flood."""
 
 
 class _Voter:
-    """The member's side that its peers talk to."""
+    """A client for the peer API of the etcd member whose vote is requested."""
 
     def __init__(self, port: int, version: str) -> None:
         self._port = port
@@ -75,23 +75,23 @@ class _Voter:
         self.cluster_id = ""
         self.ids: dict[str, int] = {}
 
-    async def learn(self) -> None:
-        """Learn the ids of the cluster and its members, once the member serves its peers."""
+    async def fetch_ids(self) -> None:
+        """Fetch the ids of the cluster and its members, retrying until the member responds."""
         while True:
             with suppress(OSError, ValueError):
                 headers, body = await asyncio.to_thread(self._call, "GET", "/members", b"")
                 self.cluster_id = headers["X-Etcd-Cluster-ID"] or ""
-                self.ids = {one["name"]: one["id"] for one in json.loads(body)}
+                self.ids = {member["name"]: member["id"] for member in json.loads(body)}
                 return
             await asyncio.sleep(_PERIOD_S)
 
-    async def has_vote(self, candidate: str) -> bool:
+    async def request_vote(self, candidate: str) -> bool:
         """Have a candidate ask for a vote in `TERM`; return whether it is granted."""
-        asked = Message(type=_VOTE, to=self.ids["n1"], term=TERM, logTerm=TERM - 1, index=1_000)
-        setattr(asked, "from", self.ids[candidate])
+        request = Message(type=_VOTE, to=self.ids["n1"], term=TERM, logTerm=TERM - 1, index=1_000)
+        setattr(request, "from", self.ids[candidate])
         while True:
             with suppress(OSError, TimeoutError):
-                await asyncio.to_thread(self._call, "POST", "/raft", asked.SerializeToString())
+                await asyncio.to_thread(self._call, "POST", "/raft", request.SerializeToString())
                 async with asyncio.timeout(_REPLY_TIMEOUT_S):
                     while (reply := await _Peer.replies.get()).to != self.ids[candidate]:
                         pass
@@ -116,7 +116,7 @@ class _Voter:
 
 
 async def etcd_votes(program: Path, version: str, directory: Path) -> Observed:
-    """Return to whom a member of etcd gives its vote."""
+    """Count the votes that an etcd member grants in one term, before and after a restart."""
     _Peer.replies = asyncio.Queue()
     _Peer.loop = asyncio.get_running_loop()
     peers = [ThreadingHTTPServer((HOST, 0), _Peer) for _ in range(2)]
@@ -130,14 +130,14 @@ async def etcd_votes(program: Path, version: str, directory: Path) -> Observed:
     try:
         async with asyncio.timeout(LIMIT_S):
             await member.start()
-            await voter.learn()
-            before = [await voter.has_vote(one) for one in ("n2", "n3")]
+            await voter.fetch_ids()
+            before = [await voter.request_vote(candidate) for candidate in ("n2", "n3")]
             await member.kill()
             await member.start()
-            after = [await voter.has_vote("n3")]
+            after = [await voter.request_vote("n3")]
     finally:
         await member.kill()
         for peer in peers:
             await asyncio.to_thread(peer.shutdown)
             peer.server_close()
-    return observed(before, after)
+    return count_votes(before, after)

@@ -1,7 +1,7 @@
-"""One check of raftos beside etcd: `python -m strongroom.lab.raftos.exhibit CHECK`.
+"""Compares raftos with etcd in one check: `python -m strongroom.lab.raftos.exhibit CHECK`.
 
-Runs the check with each kind of cluster at the same time, and prints a row an observation with a
-column a kind. What the rows should say is the scenario's to judge (`lab.steps.raftos`).
+The check runs against all kinds of cluster concurrently. The output has a row for each observation
+and a column for each kind. `lab.steps.raftos` compares it with the expected results.
 """
 
 import argparse
@@ -21,18 +21,18 @@ from strongroom.lab.raftos.raftos_cluster import raftos_cluster
 from strongroom.lab.raftos.votes import raftos_votes
 
 RAFTOS, REPAIRED, ETCD = "raftos", "repaired", "etcd"
-_ANSWERS_S = 60.0
+_RESPONSE_TIMEOUT_S = 60.0
 _SILENCE_S = 8.0
-"""Some elections' worth, for who is known not to answer."""
+"""How long to wait where no response is expected: several election timeouts."""
 _NEVER_S = 4.0
-"""For a write that a leader which is there does not answer."""
+"""How long to wait for a write that a running raftos leader is expected to lose."""
 _TRIES = 3
 _TRY_S = 20.0
 Run = Callable[[], Awaitable[Observed]]
 
 
 class Exhibit:
-    """The programs, and where they may write."""
+    """Prepares the checks, given the programs for raftos and etcd and a scratch directory."""
 
     def __init__(self, python: Path, etcd: Path, directory: Path) -> None:
         self._python = python
@@ -40,7 +40,7 @@ class Exhibit:
         self._directory = directory
 
     def runs(self, check: str) -> dict[str, Run]:
-        """Return what runs a check, by kind."""
+        """Return, for each kind of cluster, a function that runs the check against it."""
         if check == "votes":
             return {
                 RAFTOS: partial(raftos_votes, self._python, self._directory / RAFTOS),
@@ -58,14 +58,14 @@ class Exhibit:
         run = {"together": checks.together, "large": checks.large}[check]
         return {
             RAFTOS: partial(run, starts[RAFTOS], _NEVER_S),
-            ETCD: partial(run, starts[ETCD], _ANSWERS_S),
+            ETCD: partial(run, starts[ETCD], _RESPONSE_TIMEOUT_S),
         }
 
     async def _split_of_raftos(self, tries: int) -> Observed:
-        """Try again where not both sides acknowledged.
+        """Run the partition check against raftos, and retry unless both sides acknowledged.
 
-        A leader that loses its lead on a busy machine leaves its writer waiting for ever; that is
-        not what is shown here. What the others never do, they are asked to do once.
+        On a busy machine, a raftos leader can step down and leave its writer waiting for ever. That
+        is a different bug from the one shown here. The other clusters are tried only once.
         """
         start = self._start_raftos(f"{RAFTOS}/{tries}")
         seen = await checks.split(start, _TRY_S)
@@ -81,27 +81,29 @@ class Exhibit:
         return lambda count: etcd_cluster(self._etcd, self._directory / ETCD, count)
 
     def _version(self) -> str:
-        told = subprocess.run([self._etcd, "--version"], capture_output=True, text=True, check=True)
-        found = re.search(r"etcd Version: (\S+)", told.stdout)
+        result = subprocess.run(
+            [self._etcd, "--version"], capture_output=True, text=True, check=True
+        )
+        found = re.search(r"etcd Version: (\S+)", result.stdout)
         return found[1] if found else ""
 
 
 async def observe(runs: Mapping[str, Run]) -> dict[str, Observed]:
-    """Run all of them at once."""
+    """Run the checks concurrently, and return the observations by kind of cluster."""
     async with asyncio.TaskGroup() as group:
-        tasks = {kind: group.create_task(_awaited(run)) for kind, run in runs.items()}
+        tasks = {kind: group.create_task(_await_run(run)) for kind, run in runs.items()}
     return {kind: task.result() for kind, task in tasks.items()}
 
 
-async def _awaited(run: Run) -> Observed:
+async def _await_run(run: Run) -> Observed:
     return await run()
 
 
 def table(observed: Mapping[str, Observed]) -> str:
-    """Return a row an observation, a column a kind."""
+    """Format a table with a row for each observation and a column for each kind of cluster."""
     first = next(iter(observed.values()))
     rows = [["", *observed]]
-    rows += [[row, *(str(one[row]) for one in observed.values())] for row in first]
+    rows += [[row, *(str(results[row]) for results in observed.values())] for row in first]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
     return "\n".join(lines) + "\n"

@@ -1,8 +1,9 @@
-"""Where raftos is installed: a venv of its own, from its own lock.
+"""Installs raftos into a separate venv, from its own lock file.
 
-In a checkout the venv stays in build/; elsewhere it is removed with the lab's other files. Without
-the index of a bundle pip asks the one that it is configured for. raftos is a source archive of
-2017: it is built with the setuptools of the checkout's venv, or else with one that pip fetches.
+In a checkout the venv stays in build/; elsewhere it is removed with the lab's other files. pip uses
+an offline bundle's wheels if there are any, and otherwise its configured index. raftos is a source
+archive of 2017: it is built with the setuptools of the checkout's venv, or else with one that pip
+fetches.
 """
 
 import os
@@ -20,7 +21,7 @@ _TIMEOUT_S = 300.0
 
 
 class Library:
-    """raftos' venv."""
+    """The virtual environment in which raftos is installed."""
 
     def __init__(self, checkout: Path | None, state: Path = Path()) -> None:
         self._checkout = checkout
@@ -33,14 +34,14 @@ class Library:
 
     @property
     def is_current(self) -> bool:
-        """Whether what is installed is what the lock says, for this Python and place."""
+        """Whether the venv was built from the current lock, with this Python and at this path."""
         try:
             return (self._venv / _STAMP).read_text() == self._key()
         except FileNotFoundError:
             return False
 
     def commands(self) -> list[list[str]]:
-        """Return what makes the venv."""
+        """Return the commands that create the venv and install raftos."""
         version = f"python{sys.version_info.major}.{sys.version_info.minor}"
         packages = self._venv / "lib" / version / "site-packages"
         pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "install"]
@@ -53,7 +54,7 @@ class Library:
         ]
 
     def install(self) -> str:
-        """Make the venv, and return why that failed, or nothing."""
+        """Create the venv; return an error message, or an empty string on success."""
         if find_spec("pip") is None:
             return f"this Python has no pip; add it with `{sys.executable} -m ensurepip`"
         environment = dict(os.environ)
@@ -70,8 +71,8 @@ class Library:
                 check=False,
             )
             if done.returncode:
-                told = done.stderr.strip().splitlines()
-                return told[-1] if told else f"exit code {done.returncode}"
+                errors = done.stderr.strip().splitlines()
+                return errors[-1] if errors else f"exit code {done.returncode}"
         (self._venv / _STAMP).write_text(self._key())
         return ""
 

@@ -1,13 +1,13 @@
-"""One raftos node as a process: commands come as JSON lines, answers go out as JSON lines.
+"""Runs one raftos node, which reads commands and writes responses as JSON lines.
 
     node.py --listen HOST:PORT --peer HOST:PORT ... --directory DIR --heartbeat SECONDS [--repaired]
 
-A command is {"id": 1, "do": "set", "name": "k", "value": "v"}; others are `get` and `state`. Each
-runs beside the others and is answered with its id once raftos is through with it, so a command that
-raftos never finishes is never answered. Ends when its input does. Runs in raftos' own venv.
+A command is {"id": 1, "do": "set", "name": "k", "value": "v"}; others are `get` and `state`. They
+run concurrently, and each response carries its command's id. A command that raftos never finishes
+gets no response. The program runs in raftos' own venv, and exits at the end of its input.
 
-`--repaired` counts the node itself among those of whom a majority is needed, which raftos forgets:
-the control that shows what it is that a split brings out.
+raftos leaves the node itself out of the cluster's size when it computes a majority. `--repaired`
+fixes that, to show that this bug causes the failure during a partition.
 """
 
 import argparse
@@ -22,51 +22,51 @@ import raftos.server  # type: ignore[import-not-found]  # as above
 import shim  # type: ignore[import-not-found]  # beside this file
 
 
-def say(message: dict[str, Any]) -> None:
-    """Answer with one line."""
+def write_message(message: dict[str, Any]) -> None:
+    """Write a message to standard output as one JSON line."""
     sys.stdout.write(json.dumps(message) + "\n")
     sys.stdout.flush()
 
 
 def state() -> dict[str, Any]:
-    """Return what the node takes itself for."""
+    """Return the node's own view of its role, term and log length."""
     own = raftos.server.Node.nodes[0].state
     return {"role": type(own.state).__name__, "term": own.storage.term, "log": len(own.log)}
 
 
 def is_majority(self: Any, count: int) -> bool:  # noqa: ANN401  # raftos' state
-    """Return whether so many are more than half of all nodes, this one included."""
+    """Return whether `count` nodes are more than half of the cluster, including this node."""
     others: int = self.server.cluster_count
     return count > (others + 1) // 2
 
 
-async def carry_out(command: dict[str, Any]) -> None:
-    """Do what a command says, through the interface that raftos documents."""
+async def run_command(command: dict[str, Any]) -> None:
+    """Run a command through raftos's documented interface, and write the response."""
     try:
         match command["do"]:
             case "set":
                 await raftos.Replicated(command["name"]).set(command["value"])
-                answer: Any = True
+                result: Any = True
             case "get":
-                answer = await raftos.Replicated(command["name"]).get()
+                result = await raftos.Replicated(command["name"]).get()
             case _:
-                answer = state()
-    except Exception as error:  # noqa: BLE001  # whatever the library raises is what we are to see
-        say({"id": command["id"], "error": f"{type(error).__name__}: {error}"})
+                result = state()
+    except Exception as error:  # noqa: BLE001  # every error of the library is reported
+        write_message({"id": command["id"], "error": f"{type(error).__name__}: {error}"})
     else:
-        say({"id": command["id"], "answer": answer})
+        write_message({"id": command["id"], "answer": result})
 
 
 async def main(arguments: argparse.Namespace) -> None:
     """Serve until the input ends."""
     loop = asyncio.get_running_loop()
     await raftos.register(arguments.listen, cluster=[arguments.listen, *arguments.peer])
-    say({"listening": arguments.listen})
+    write_message({"listening": arguments.listen})
     reader = asyncio.StreamReader(limit=1 << 20)
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     running = set()
     while line := await reader.readline():
-        task = asyncio.create_task(carry_out(json.loads(line)))
+        task = asyncio.create_task(run_command(json.loads(line)))
         running.add(task)
         task.add_done_callback(running.discard)
 
@@ -86,7 +86,7 @@ if __name__ == "__main__":
         {
             "log_path": given.directory,
             "heartbeat_interval": given.heartbeat,
-            # The other one writes a byte that reads as the end of a line into a log of lines.
+            # The msgpack serializer can write a newline byte, which corrupts the line-based log.
             "serializer": raftos.serializers.JSONSerializer,
         }
     )

@@ -1,7 +1,4 @@
-"""Nodes of raftos as processes, joined by a relay: started, asked, killed, cut apart.
-
-Owns the processes; what they are to show is the business of `checks`.
-"""
+"""Runs raftos nodes as processes behind a relay, so that `checks` can query and partition them."""
 
 import asyncio
 import itertools
@@ -24,23 +21,23 @@ _PROGRAM = Path(__file__).with_name("node.py")
 
 
 class NodeError(Exception):
-    """What raftos raised instead of an answer."""
+    """A node's process has ended, or raftos raised an exception during a command."""
 
 
 @dataclass(slots=True)
 class Node:
-    """One process, and how it was started."""
+    """The process of one raftos node, controlled through its standard input and output."""
 
     name: str
     command: list[str]
     log: Path
     _process: asyncio.subprocess.Process | None = None
     _reading: "asyncio.Task[None] | None" = None
-    _answers: "dict[int, asyncio.Future[Any]]" = field(default_factory=dict)
+    _responses: "dict[int, asyncio.Future[Any]]" = field(default_factory=dict)
     _numbers: "itertools.count[int]" = field(default_factory=itertools.count)
 
     async def start(self) -> None:
-        """Start it, on what it wrote to its disk before if it did."""
+        """Start the node, with its existing data directory if it has one."""
         with self.log.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
                 *self.command,
@@ -56,20 +53,23 @@ class Node:
         self._reading = asyncio.create_task(self._read(self._process.stdout))
 
     async def ask(self, do: str, **words: object) -> Any:  # noqa: ANN401  # JSON
-        """Return a node's answer, whenever it comes. Raises NodeError, also when the node ends."""
+        """Send a command and return its result, without a timeout.
+
+        Raises NodeError if the command fails or the process ends.
+        """
         assert self._process is not None
         assert self._process.stdin is not None
         number = next(self._numbers)
-        self._answers[number] = asyncio.get_running_loop().create_future()
+        self._responses[number] = asyncio.get_running_loop().create_future()
         try:
             self._process.stdin.write(json.dumps({"id": number, "do": do, **words}).encode())
             self._process.stdin.write(b"\n")
-            return await self._answers[number]
+            return await self._responses[number]
         finally:
-            del self._answers[number]
+            del self._responses[number]
 
     async def kill(self) -> None:
-        """End it as a power cut would."""
+        """Kill the node with SIGKILL, to simulate a power cut."""
         if self._process is None or self._reading is None:
             return
         with suppress(ProcessLookupError):
@@ -78,55 +78,55 @@ class Node:
         await self._reading
 
     def last_log_line(self) -> str:
-        """Return the last line of its log."""
+        """Return the last line of the node's log."""
         lines = self.log.read_text(errors="replace").splitlines()
         return lines[-1] if lines else "it printed nothing"
 
     async def _read(self, stdout: asyncio.StreamReader) -> None:
         while line := await stdout.readline():
-            told = json.loads(line)
-            future = self._answers.get(told["id"])
+            response = json.loads(line)
+            future = self._responses.get(response["id"])
             if future is None or future.done():
                 continue
-            if "error" in told:
-                future.set_exception(NodeError(told["error"]))
+            if "error" in response:
+                future.set_exception(NodeError(response["error"]))
             else:
-                future.set_result(told["answer"])
-        for future in self._answers.values():
+                future.set_result(response["answer"])
+        for future in self._responses.values():
             if not future.done():
                 future.set_exception(NodeError(f"{self.name} has ended"))
 
 
 @dataclass(slots=True)
 class RaftosCluster:
-    """Some nodes and what is between them."""
+    """Running raftos nodes, and the relay that connects them."""
 
     nodes: dict[str, Node]
     relay: DatagramRelay
 
-    def cut(self, one: Collection[str], other: Collection[str]) -> None:
-        """Cut the nodes apart."""
-        self.relay.cut(one, other)
+    def cut(self, side: Collection[str], other: Collection[str]) -> None:
+        """Block all traffic between two groups of nodes."""
+        self.relay.cut(side, other)
 
     def heal(self) -> None:
-        """Join them again."""
+        """End the partition."""
         self.relay.heal()
 
-    async def lead(self) -> str:
-        """Return the name of a node that takes itself for the leader, as soon as there is one."""
+    async def wait_for_leader(self) -> str:
+        """Wait until a node reports that it is the leader, and return its name."""
         return (await self._leader()).name
 
-    async def settle(self) -> None:
-        """Return once one leads and all others are in its term."""
+    async def wait_until_stable(self) -> None:
+        """Wait until there is exactly one leader, and all nodes are in its term."""
         while True:
             states = [await node.ask("state") for node in self.nodes.values()]
-            leaders = [one for one in states if one["role"] == "Leader"]
-            if len(leaders) == 1 and {one["term"] for one in states} == {leaders[0]["term"]}:
+            leaders = [state for state in states if state["role"] == "Leader"]
+            if len(leaders) == 1 and {state["term"] for state in states} == {leaders[0]["term"]}:
                 return
             await asyncio.sleep(_PERIOD_S)
 
     async def _leader(self, among: Collection[str] = ()) -> Node:
-        """Return a node that takes itself for the leader, as soon as there is one."""
+        """Wait until a node reports that it is the leader, and return that node."""
         while True:
             for name in among or self.nodes:
                 if (await self.nodes[name].ask("state"))["role"] == "Leader":
@@ -134,27 +134,29 @@ class RaftosCluster:
             await asyncio.sleep(_PERIOD_S)
 
     async def put(self, key: str, value: str, among: Collection[str] = ()) -> str:
-        """Have a leader write a value, and return who said that it is written.
+        """Write a value through a leader; return the name of the node that acknowledged.
 
-        A single node is asked whatever it takes itself for.
+        If `among` has only one node, the write goes to it without a check of its role.
         """
         while True:
-            leader = self.nodes[one] if (one := _only(among)) else await self._leader(among)
-            # One that does not lead, or no longer does, says so.
+            leader = (
+                self.nodes[name] if (name := _get_single_name(among)) else await self._leader(among)
+            )
+            # A node that is not the leader refuses the write.
             with suppress(NodeError):
                 await leader.ask("set", name=key, value=value)
                 return leader.name
             await asyncio.sleep(_PERIOD_S)
 
     async def get(self, key: str) -> str | None:
-        """Return what a leader has under a name."""
+        """Return the value of a key, as a leader reports it."""
         while True:
             with suppress(NodeError):
                 value: str | None = await (await self._leader()).ask("get", name=key)
                 return value
 
 
-def _only(names: Collection[str]) -> str:
+def _get_single_name(names: Collection[str]) -> str:
     return next(iter(names)) if len(names) == 1 else ""
 
 
@@ -169,10 +171,10 @@ async def raftos_cluster(
 ) -> AsyncIterator[RaftosCluster]:
     """Run nodes n1, n2 ... on loopback; kill them all at the end.
 
-    `repaired`: with their majority counted right.
+    `repaired`: fix the bug in raftos's computation of a majority.
     """
     names = [f"n{number}" for number in range(1, count + 1)]
-    _make(directory)
+    _create_directory(directory)
     ports = free_ports(count)
     relay = DatagramRelay({name: (HOST, port) for name, port in zip(names, ports, strict=True)})
     async with AsyncExitStack() as stack:
@@ -188,14 +190,14 @@ async def raftos_cluster(
         yield RaftosCluster(nodes, relay)
 
 
-def _make(directory: Path) -> None:
+def _create_directory(directory: Path) -> None:
     directory.mkdir(parents=True, exist_ok=True)
 
 
 def command_line(
     python: Path, listen: str, peers: list[str], directory: Path, heartbeat_s: float
 ) -> list[str]:
-    """Return what starts a node."""
+    """Return the command that starts a raftos node."""
     words = [str(python), str(_PROGRAM), "--listen", listen]
     words += [word for peer in peers for word in ("--peer", peer)]
     return [*words, "--directory", str(directory), "--heartbeat", str(heartbeat_s)]
@@ -205,9 +207,9 @@ def free_ports(count: int) -> list[int]:
     """Return UDP ports that were free a moment ago, all different."""
     sockets = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(count)]
     try:
-        for one in sockets:
-            one.bind((HOST, 0))
-        return [one.getsockname()[1] for one in sockets]
+        for probe in sockets:
+            probe.bind((HOST, 0))
+        return [probe.getsockname()[1] for probe in sockets]
     finally:
-        for one in sockets:
-            one.close()
+        for probe in sockets:
+            probe.close()

@@ -1,9 +1,9 @@
-"""What raftos 0.2.6 of 2017 needs to run on today's Python, and nothing that changes what it does.
+"""Lets raftos 0.2.6 (2017) run on current Pythons, without changing its logic.
 
-Runs in raftos' own venv, before anything of raftos is used. Four things went away since: the
-argument `loop` of `asyncio.Queue`, `with await lock`, the name `asyncio.futures.InvalidStateError`,
-and the argument `encoding` of msgpack's `unpackb`. Its `cryptography==1.5.3` is left out: raftos
-then sends its datagrams in clear, which is a choice of its own.
+Apply it in raftos' own venv, before raftos is used. It restores four things that have been removed:
+the argument `loop` of `asyncio.Queue`, `with await lock`, the name
+`asyncio.futures.InvalidStateError`, and the argument `encoding` of msgpack's `unpackb`. The
+dependency `cryptography==1.5.3` is not installed, so raftos falls back to unencrypted datagrams.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ import msgpack  # type: ignore[import-not-found]  # in raftos' own venv alone
 
 
 class Lock(asyncio.Lock):
-    """A lock that `with await lock` holds."""
+    """An asyncio lock that supports the old syntax `with await lock`."""
 
     def __await__(self) -> Generator[Any, None, Any]:
         yield from self.acquire().__await__()
@@ -38,12 +38,12 @@ def _unpackb(packed: bytes, *, use_list: bool, encoding: str) -> Any:  # noqa: A
     return msgpack.unpackb(packed, use_list=use_list, raw=False)
 
 
-def _changed(module: types.ModuleType, **replaced: object) -> types.SimpleNamespace:
+def _copy_module(module: types.ModuleType, **replaced: object) -> types.SimpleNamespace:
     return types.SimpleNamespace(**{**vars(module), **replaced})
 
 
 def apply() -> None:
-    """Give raftos' modules the names they were written for."""
+    """Patch raftos's modules to use the old interfaces of asyncio and msgpack."""
     from raftos import (  # type: ignore[import-not-found]  # noqa: PLC0415  # as above
         replicator,
         serializers,
@@ -51,8 +51,8 @@ def apply() -> None:
         state,
     )
 
-    futures = _changed(asyncio.futures, InvalidStateError=asyncio.InvalidStateError)
-    state.asyncio = _changed(asyncio, futures=futures)
-    server.asyncio = _changed(asyncio, Queue=_queue)
-    replicator.asyncio = _changed(asyncio, Lock=Lock)
-    serializers.msgpack = _changed(msgpack, unpackb=_unpackb)
+    futures = _copy_module(asyncio.futures, InvalidStateError=asyncio.InvalidStateError)
+    state.asyncio = _copy_module(asyncio, futures=futures)
+    server.asyncio = _copy_module(asyncio, Queue=_queue)
+    replicator.asyncio = _copy_module(asyncio, Lock=Lock)
+    serializers.msgpack = _copy_module(msgpack, unpackb=_unpackb)

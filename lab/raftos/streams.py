@@ -1,8 +1,8 @@
-"""A network for etcd on loopback: a listener in front of each member, and any pair can be cut.
+"""A TCP relay between etcd members on loopback, which can partition them.
 
-etcd's members name each other by one address each, so who calls is read from the head of the first
-request: members say who they are in it. What does not, as a question for the version, passes only
-while nothing is cut.
+Each member has one address for all its peers, so the relay identifies the sender by a header of the
+connection's first request. Requests without that header, such as version queries, are blocked
+during any partition.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ _FROM = b"x-server-from"
 
 
 class StreamRelay:
-    """Passes connections on to the members, except between those that are cut apart."""
+    """Forwards connections between members, unless a partition separates them."""
 
     def __init__(self, members: Mapping[str, Address]) -> None:
         self._members = dict(members)
@@ -50,18 +50,18 @@ class StreamRelay:
         return f"{HOST}:{self._servers[target].sockets[0].getsockname()[1]}"
 
     def know(self, names: Mapping[int, str]) -> None:
-        """Learn the members' names by their ids; needed before anything is cut."""
+        """Set the members' names by id; call this before `cut`."""
         self._names = dict(names)
 
-    def cut(self, one: Collection[str], other: Collection[str]) -> None:
-        """Break every connection between two groups of members, and let none begin."""
-        self._cut = {frozenset((a, b)) for a in one for b in other}
+    def cut(self, side: Collection[str], other: Collection[str]) -> None:
+        """Close all connections between two groups of members, and refuse new ones."""
+        self._cut = {frozenset((a, b)) for a in side for b in other}
         for task, (source, target) in self._open.items():
             if self._is_cut(source, target):
                 task.cancel()
 
     def heal(self) -> None:
-        """Let connections begin again."""
+        """End the partition."""
         self._cut.clear()
 
     def _is_cut(self, source: int, target: str) -> bool:
@@ -80,14 +80,14 @@ class StreamRelay:
             source = _source(head)
             self._open[task] = (source, target)
             if not self._is_cut(source, target):
-                await self._join(target, head, reader, writer)
+                await self._forward(target, head, reader, writer)
         except (asyncio.CancelledError, asyncio.IncompleteReadError, OSError):
-            pass  # cut, ended by a member, or the end
+            pass  # a partition, a member or the relay's shutdown closed the connection
         finally:
             del self._open[task]
             writer.transport.abort()
 
-    async def _join(
+    async def _forward(
         self,
         target: str,
         head: bytes,
@@ -101,7 +101,7 @@ class StreamRelay:
                 group.create_task(_copy(reader, far_writer))
                 group.create_task(_copy(far_reader, writer))
         except* OSError:
-            pass  # one end went
+            pass  # one side closed the connection
         finally:
             far_writer.transport.abort()
 
@@ -115,7 +115,7 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 
 def _source(head: bytes) -> int:
-    """Return the id of the member that sends a request; 0 where it does not say."""
+    """Return the sending member's id from a request's headers, or 0 if it is missing."""
     http = h11.Connection(h11.SERVER)
     http.receive_data(head)
     request = http.next_event()

@@ -1,7 +1,7 @@
-"""The engines' conformance suite for raftos and for etcd; run by `conformance`, with pytest.
+"""The storage engines' conformance tests for raftos and etcd; `conformance` runs them.
 
-Three nodes of raftos and one member of etcd serve all tests: each test finds an empty engine, in a
-name of its own or after a sweep.
+The tests share three raftos nodes and one etcd member. Each test starts with an empty engine: on
+raftos it gets a new named value, and on etcd all keys are deleted first.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ import pytest
 from strongroom.cluster.engine.etcd import EtcdEngine
 from strongroom.cluster.engine.interface import Delete
 from strongroom.cluster.host.system import Entropy
-from strongroom.lab.raftos.engine import GIVE_UP_S, NotExpressible, RaftosEngine
+from strongroom.lab.raftos.engine import TIMEOUT_S, NotExpressible, RaftosEngine
 from strongroom.lab.raftos.etcd_cluster import etcd_cluster
 from strongroom.lab.raftos.raftos_cluster import RaftosCluster, raftos_cluster
 from strongroom.lab.raftos.tally import Places, Tally
@@ -26,7 +26,7 @@ _names = itertools.count()
 _SWEEP = 100
 _TRIES = 5
 HEARTBEAT_S = 0.2
-"""Slow enough that a busy machine costs no leader: what is tried here is no fault of anything."""
+"""The heartbeat period, long enough that a busy machine does not cause an election."""
 
 
 @pytest.fixture
@@ -41,8 +41,9 @@ def places(pytestconfig: pytest.Config) -> Places:
 
 
 class Clusters:
-    """Nodes that write: new ones where a test has left the old ones unable to, as a value may that
-    is too large.
+    """Provides a working raftos cluster, and replaces it when a test has broken it.
+
+    For example, a value that is too large can make all later writes fail.
     """
 
     def __init__(self, places: Places, stack: AsyncExitStack) -> None:
@@ -50,10 +51,10 @@ class Clusters:
         self._stack = stack
         self._current: RaftosCluster | None = None
 
-    async def writing(self) -> RaftosCluster:
-        """Return nodes that have just acknowledged a write."""
+    async def ensure_writable(self) -> RaftosCluster:
+        """Return a cluster that has just acknowledged a write."""
         for number in itertools.count():
-            if self._current is not None and await _writes(self._current):
+            if self._current is not None and await _accepts_write(self._current):
                 return self._current
             directory = self._places.directory / f"raftos-{next(_names)}"
             self._current = await self._stack.enter_async_context(
@@ -64,11 +65,11 @@ class Clusters:
         raise AssertionError
 
 
-async def _writes(cluster: RaftosCluster) -> bool:
+async def _accepts_write(cluster: RaftosCluster) -> bool:
     with suppress(TimeoutError):
-        async with asyncio.timeout(GIVE_UP_S):
-            await cluster.settle()
-        async with asyncio.timeout(GIVE_UP_S):
+        async with asyncio.timeout(TIMEOUT_S):
+            await cluster.wait_until_stable()
+        async with asyncio.timeout(TIMEOUT_S):
             await cluster.put("between", "value")
             return True
     return False
@@ -83,16 +84,16 @@ async def clusters(places: Places) -> AsyncIterator[Clusters]:
 @pytest.fixture(scope="session")
 async def etcd(places: Places) -> AsyncIterator[EtcdEngine]:
     async with etcd_cluster(places.etcd, places.directory / "etcd", 1) as cluster:
-        await cluster.settle()
+        await cluster.wait_until_stable()
         yield cluster.nodes["n1"]
 
 
 class TestRaftos(EngineConformance):
-    """Over the adapter."""
+    """Runs the conformance tests against the raftos adapter."""
 
     @pytest.fixture
     async def engine(self, clusters: Clusters) -> RaftosEngine:
-        return RaftosEngine(await clusters.writing(), f"engine-{next(_names)}")
+        return RaftosEngine(await clusters.ensure_writable(), f"engine-{next(_names)}")
 
     @pytest.fixture
     async def small_engine(self) -> None:
@@ -100,7 +101,7 @@ class TestRaftos(EngineConformance):
 
 
 class TestEtcd(EngineConformance):
-    """As the product runs it."""
+    """Runs the conformance tests against the product's etcd engine."""
 
     @pytest.fixture
     async def engine(self, etcd: EtcdEngine) -> EtcdEngine:
@@ -115,5 +116,5 @@ class TestEtcd(EngineConformance):
             places.etcd, Path(places.directory, "small"), 1, quota_bytes=SMALL_QUOTA_BYTES
         )
         async with small as cluster:
-            await cluster.settle()
+            await cluster.wait_until_stable()
             yield cluster.nodes["n1"]

@@ -1,4 +1,4 @@
-"""A plugin of pytest that counts what came of the conformance suite, by kind of engine."""
+"""A pytest plugin that counts the conformance suite's results for each engine."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -10,12 +10,12 @@ from strongroom.lab.raftos.engine import NotExpressible
 
 PASSED, FAILED, NOT_EXPRESSIBLE = "passed", "failed", "not expressible"
 KINDS = {"TestRaftos": "raftos", "TestEtcd": "etcd"}
-"""The suite's classes."""
+"""The engine that each test class of the suite covers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Places:
-    """The programs, and where they may write."""
+    """The paths of raftos's Python, of etcd, and of a scratch directory."""
 
     python: Path
     etcd: Path
@@ -24,7 +24,7 @@ class Places:
 
 @dataclass(eq=False)
 class Tally:
-    """A plugin of pytest that counts."""
+    """A pytest plugin that records each test's result, and the features that raftos lacks."""
 
     places: Places
     results: dict[tuple[str, str], str] = field(default_factory=dict)
@@ -32,24 +32,24 @@ class Tally:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_makereport(self, item: pytest.Item, call: "pytest.CallInfo[None]") -> None:
-        """Take down what a test or the making of its engine came to."""
+        """Record the result of a test or of its fixtures."""
         kind = KINDS[item.nodeid.split("::")[1]]
         key = (kind, item.name)
         if call.excinfo is None:
             self.results.setdefault(key, PASSED)
             return
-        missing = _missing(call.excinfo.value)
+        missing = _find_missing_feature(call.excinfo.value)
         if missing:
             self.missing[missing] += 1
         self.results[key] = NOT_EXPRESSIBLE if missing else FAILED
 
     def count(self, kind: str, result: str) -> int:
-        """Return how many tests of a kind came to a result."""
-        return sum(key[0] == kind and came_to == result for key, came_to in self.results.items())
+        """Return how many tests of this engine had this result."""
+        return sum(key[0] == kind and outcome == result for key, outcome in self.results.items())
 
 
-def _missing(error: BaseException) -> str:
-    """Return what an adapter named as missing, in a group of errors as well."""
+def _find_missing_feature(error: BaseException) -> str:
+    """Return the feature that a `NotExpressible` names, also inside an exception group."""
     if isinstance(error, BaseExceptionGroup):
-        return next(filter(None, map(_missing, error.exceptions)), "")
+        return next(filter(None, map(_find_missing_feature, error.exceptions)), "")
     return str(error) if isinstance(error, NotExpressible) else ""

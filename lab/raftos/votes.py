@@ -1,7 +1,7 @@
-"""One node, and two candidates who ask it for its vote in the same term, with a power cut between.
+"""Checks whether a raftos node votes twice in one term if it is restarted in between.
 
-A node that votes twice in a term can make two leaders of it. The candidates are played here: they
-speak the nodes' own protocol. Here raftos' datagrams; `etcd_votes` does the same over etcd's HTTP.
+A second vote can elect two leaders for that term. This module simulates two candidates by sending
+raftos's datagrams; `etcd_votes` does the same over etcd's HTTP.
 """
 
 import asyncio
@@ -15,11 +15,11 @@ from strongroom.lab.raftos.raftos_cluster import Node, command_line, free_ports
 
 TERM = 50
 _NEVER_S = 1_000.0
-"""A heartbeat so slow that the node does not stand for election itself meanwhile."""
+"""A heartbeat period so long that the node starts no election during the check."""
 
 
 class Candidate(asyncio.DatagramProtocol):
-    """Speaks for a node that stands for election, in raftos' datagrams."""
+    """A simulated raftos node that requests votes."""
 
     def __init__(self) -> None:
         self._replies: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
@@ -33,16 +33,16 @@ class Candidate(asyncio.DatagramProtocol):
 
     @property
     def address(self) -> str:
-        """host:port, its name among the nodes."""
+        """The candidate's `host:port`, which is also its id in raftos."""
         assert self._transport is not None
         host, port = self._transport.get_extra_info("sockname")
         return f"{host}:{port}"
 
-    async def has_vote(self, voter: int) -> bool:
+    async def request_vote(self, voter: int) -> bool:
         """Ask for a vote in `TERM`, and return whether it is granted.
 
-        raftos does not answer a request that it does not grant. It does answer one of an old term,
-        which is sent behind the other: what comes first tells.
+        raftos sends no reply when it denies a vote, but it does reply to a request from an old
+        term. So such a request is sent second: if its reply comes first, the vote was denied.
         """
         for term in (TERM, TERM - 1):
             self._send(voter, term)
@@ -53,7 +53,7 @@ class Candidate(asyncio.DatagramProtocol):
         return False
 
     def close(self) -> None:
-        """Let go of the socket."""
+        """Close the socket."""
         if self._transport is not None:
             self._transport.close()
 
@@ -70,31 +70,31 @@ class Candidate(asyncio.DatagramProtocol):
 
 
 async def raftos_votes(python: Path, directory: Path) -> Observed:
-    """Return to whom a node of raftos gives its vote."""
+    """Count the votes that a raftos node grants in one term, before and after a restart."""
     loop = asyncio.get_running_loop()
     candidates = [
         (await loop.create_datagram_endpoint(Candidate, local_addr=(HOST, 0)))[1] for _ in range(2)
     ]
     (port,) = free_ports(1)
-    peers = [one.address for one in candidates]
+    peers = [candidate.address for candidate in candidates]
     words = command_line(python, f"{HOST}:{port}", peers, directory / "voter", _NEVER_S)
     voter = Node("voter", words, directory / "voter.log")
     try:
         async with asyncio.timeout(LIMIT_S):
             await voter.start()
-            before = [await one.has_vote(port) for one in candidates]
+            before = [await candidate.request_vote(port) for candidate in candidates]
             await voter.kill()
             await voter.start()
-            after = [await candidates[1].has_vote(port)]
+            after = [await candidates[1].request_vote(port)]
     finally:
         await voter.kill()
-        for one in candidates:
-            one.close()
-    return observed(before, after)
+        for candidate in candidates:
+            candidate.close()
+    return count_votes(before, after)
 
 
-def observed(before: list[bool], after: list[bool]) -> Observed:
-    """Return what two candidates got, and the second one again after the restart."""
+def count_votes(before: list[bool], after: list[bool]) -> Observed:
+    """Return the number of votes granted before the restart, and the total after it."""
     return {
         f"candidates that have its vote of term {TERM}": sum(before),
         "after kill -9 and a restart": sum(before) + sum(after),

@@ -1,7 +1,7 @@
-"""The live picture beside the story: the lab's own `strongroom ui`, for a projector.
+"""Runs `strongroom ui` to show a live picture of the lab's cluster, such as on a projector.
 
-The page ends with the lab. A browser opens by itself only on a desktop where somebody sits; it is
-the reader's own, and stays.
+The server stops with the lab. A browser is opened only in an interactive desktop session, and is
+not closed afterwards.
 """
 
 import os
@@ -45,7 +45,7 @@ def start(lab: Lab, command: Sequence[str]) -> str:
 
 
 def announce(lab: Lab, address: str, what: str) -> None:
-    """Tell a page's address, if it has one, and open a browser if possible."""
+    """Print the page's address, if there is one, and open it in a browser if possible."""
     if not address:
         return
     lab.narrator.say(f"{what}, for one browser on this machine:")
@@ -56,7 +56,7 @@ def announce(lab: Lab, address: str, what: str) -> None:
 
 
 def open_browser(address: str) -> "subprocess.Popen[bytes]":
-    """Open an address as the person at the desktop: under sudo, that is not root."""
+    """Open an address in a browser; under sudo, run the browser as the calling user."""
     command, environment = ["xdg-open", address], dict(os.environ)
     caller = _find_sudo_caller()
     if caller is not None:
@@ -83,9 +83,9 @@ def _find_sudo_caller() -> pwd.struct_passwd | None:
 
 
 def sits_at_a_desktop() -> bool:
-    """Return whether somebody can see a browser that this process opens.
+    """Return whether the lab runs in an interactive desktop session, and may open a browser.
 
-    Not for somebody who logged in as root, whose browser would have all rights of the machine.
+    False after a login as root, because the browser would run as root too.
     """
     here = os.environ
     return (

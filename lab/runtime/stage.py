@@ -1,6 +1,7 @@
-"""The parts of a running lab, and how each is started: managers, agents, services, the third party.
+"""The running lab as its steps see it, and the types that define a step.
 
-Owns the command lines; what is shown with them is the scenario's business, told step by step.
+`Lab` builds the command lines for managers, agents, services and the third party. The scenarios
+decide what to demonstrate with them.
 """
 
 import json
@@ -52,17 +53,17 @@ class Lab:
     shell: Shell
     processes: Processes
     managers: tuple[str, ...] = MANAGERS
-    """The managers of this cluster; the first founds it."""
+    """The names of the managers; the first creates the cluster."""
     init_options: tuple[str, ...] = ()
-    """What `strongroom init` is told beside what it needs."""
+    """Extra flags for `strongroom init`."""
     storage: Storage = field(default_factory=Storage)
     agent_program: tuple[str, ...] = ()
-    """Runs in place of `strongroom-agent run`, with its flags."""
+    """A command to use instead of `strongroom-agent run`; it gets the same flags."""
 
     # --- waiting --------------------------------------------------------------------------------
 
     def wait_until(self, what: str, check: Callable[[], bool], *involved: str) -> None:
-        """Wait until `check` holds; raise LabError if it does not, or if who is involved ended."""
+        """Poll until `check` is true; raise LabError on timeout or if a named process exits."""
         for _ in range(round(READY_TIMEOUT_S / PERIOD_S)):
             if check():
                 return
@@ -75,7 +76,7 @@ class Lab:
     # --- managers -------------------------------------------------------------------------------
 
     def manager_command(self, name: str) -> list[str]:
-        """Return what starts a manager."""
+        """Return the command that starts a manager."""
         layout = self.layout
         return [
             *("strongroom", "manager", "run", "--name", name, "--advertise", HOST),
@@ -89,7 +90,7 @@ class Lab:
         ]
 
     def start_managers(self, *names: str) -> None:
-        """Start managers, show how, and wait until local root can talk to each."""
+        """Start managers, print their commands, and wait for their admin sockets."""
         for name in names:
             self.narrator.command(self.manager_command(name), " &")
             self.processes.start(name, self.manager_command(name))
@@ -97,16 +98,16 @@ class Lab:
             self.wait_for_admin(name)
 
     def wait_for_admin(self, name: str) -> None:
-        """Wait until a manager answers on its admin socket."""
+        """Wait until a manager responds on its admin socket."""
         socket = str(self.layout.admin_socket(name))
 
-        def answers() -> bool:
+        def responds() -> bool:
             return self.shell.look("strongroom", "status", "--admin-socket", socket).code == 0
 
-        self.wait_until(f"{name} answers on its admin socket", answers, name)
+        self.wait_until(f"{name} answers on its admin socket", responds, name)
 
     def find_engine(self) -> Path:
-        """Return the way to the first manager's records: etcd's socket, or SQLite's file."""
+        """Return the path of the first manager's etcd socket or SQLite file."""
         name = self.managers[0]
         if self.storage.engine == "sqlite":
             return self.layout.sqlite_file(name)
@@ -116,7 +117,7 @@ class Lab:
         return socket
 
     def join_addresses(self) -> str:
-        """Return where nodes and managers join."""
+        """Return the address at which nodes and managers join."""
         return self.layout.address(self.managers[0], 4)
 
     def status(self) -> dict[str, Any]:
@@ -126,12 +127,14 @@ class Lab:
 
     def managers_in_state(self, state: str) -> list[str]:
         """Return the names of the managers in a state."""
-        return [one["name"] for one in self.status()["managers"] if one["state"] == state]
+        return [
+            manager["name"] for manager in self.status()["managers"] if manager["state"] == state
+        ]
 
     # --- agents ---------------------------------------------------------------------------------
 
     def agent_command(self, node: str) -> list[str]:
-        """Return what starts an agent."""
+        """Return the command that starts a node's agent."""
         layout = self.layout
         places = ["--data-dir", str(layout.node_data(node)), "--run-dir", str(layout.run_dir(node))]
         if self.capabilities.means is not Means.SHARED:
@@ -146,14 +149,14 @@ class Lab:
         return [*program, *places, *given]
 
     def exec_words(self, service: Service, *command: str) -> list[str]:
-        """Return what runs a command as a service, in its view; without isolation, as it is."""
+        """Wrap a command so that it runs in a service's sandbox, if isolation is available."""
         if self.capabilities.means is not Means.KERNEL:
             return list(command)
         agent = ["strongroom-agent", "exec", "--run-dir", str(self.layout.run_dir(service.node))]
         return [*agent, "--service", service.name, "--", *command]
 
     def secret_path(self, service: Service) -> str:
-        """Return where a service reads its secret, as it sees it."""
+        """Return the path at which a service's program reads its secret."""
         if self.capabilities.means is Means.KERNEL:
             return f"/run/secrets/{service.target}"
         return str(self.mount_of(service) / service.target)
@@ -171,7 +174,7 @@ class Lab:
 
     @property
     def third_party_url(self) -> str:
-        """The third party's API."""
+        """The URL of the third party's API."""
         return f"http://{HOST}:{self.layout.third_party_port}"
 
     def app(self, name: str) -> str:
@@ -179,29 +182,29 @@ class Lab:
         return str(self.layout.apps / name)
 
     def service_command(self, service: Service) -> list[str]:
-        """Return what starts a service's application."""
+        """Return the command that starts a service's application."""
         words = [PYTHON, "-I", self.app(f"{service.name}.py"), self.secret_path(service)]
         if service.name == TWITTER.name:
             words.append(self.third_party_url)
         return self.exec_words(service, *words)
 
     def third_party(self, verb: str, *words: str) -> list[str]:
-        """Return a command of the third party's staff."""
+        """Return the command line that starts or administers the third party."""
         return [PYTHON, "-I", self.app("third_party_api.py"), verb, *words]
 
     def usage(self) -> dict[str, Any]:
-        """Return the third party's counts."""
+        """Return the third party's counts of accepted and refused calls."""
         done = self.shell.look(*self.third_party("usage", str(self.layout.third_party_socket)))
         found: dict[str, Any] = json.loads(done.stdout)
         return found
 
     def is_accepted(self, credential: Path) -> bool:
-        """Return whether the third party takes a credential; no call is counted."""
+        """Return whether the third party accepts a credential, without counting a call."""
         socket = str(self.layout.third_party_socket)
         return self.shell.look(*self.third_party("knows", socket, str(credential))).code == 0
 
     def value_file(self, name: str) -> Path:
-        """Return the file with a value that the lab made up."""
+        """Return the path of the private file for an example value."""
         return self.layout.private / name
 
     def program_pid(self, service: Service) -> int:
@@ -216,7 +219,7 @@ class Lab:
         return next(program for child in below_exec for program in children_of(child))
 
     def digest_in_place(self, service: Service) -> str:
-        """Return the SHA-256 of the file that a service reads now, or nothing."""
+        """Return the SHA-256 of a service's secret file, or an empty string if it is unreadable."""
         done = self.shell.look(*self.exec_words(service, "sha256sum", self.secret_path(service)))
         return _digest(done)
 
@@ -255,7 +258,7 @@ def write_environment(layout: Layout, context: str) -> None:
 
 
 def last_log_lines(processes: Processes, names: tuple[str, ...]) -> list[str]:
-    """Return the end of the logs of those who were involved in what failed."""
+    """Return the last log lines of the named processes, to explain a failure."""
     lines: list[str] = []
     for name in names:
         with suppress(KeyError, OSError):
@@ -275,42 +278,42 @@ class Idea(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """What the learner predicts before a step."""
+    """A multiple-choice question that asks the learner to predict a step's result."""
 
     text: str
     choices: tuple[str, ...]
-    """In lower case, and short enough to share a line."""
+    """The possible answers, in lower case and short enough to fit on one line together."""
     answer: str
-    """The choice that the evidence proves."""
+    """The correct choice."""
     evidence: tuple[str, ...]
-    """The step's checks that must be OK before the answer is told."""
+    """The names of the checks that must pass before the answer is printed."""
     explanation: str
     ideas: tuple[Idea, ...] = ()
-    """What the step shows; named with the answer, because a name would give the answer away."""
+    """The ideas that the step demonstrates. They would be a hint, so they follow the answer."""
     can_be_shown: Callable[[Lab], bool] = lambda lab: not lab.capabilities.delivery
-    """Whether a guess is worth asking for on this machine."""
+    """Returns whether the step can prove the answer on this machine."""
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One part of the guided run."""
+    """One step of a scenario."""
 
     title: str
     text: str
-    """Told before it runs: what happens and why it matters."""
+    """The introduction that is printed before the step runs."""
     run: Callable[[Lab], None]
     involved: tuple[str, ...]
-    """Processes whose last log lines are shown if it fails."""
+    """The processes whose last log lines are shown if the step fails."""
     text_on_sqlite: str = ""
-    """Told instead of `text`, if that is not true of a single manager."""
+    """Replaces `text` on SQLite, where there is only one manager."""
     question: Question | None = None
     promises_isolation: bool = False
     """Whether `text` is true only where services are isolated."""
     sequel: "Step | None" = None
-    """A second screen, after the answer. Its checks count for this step."""
+    """A follow-up step on a second screen, whose checks count towards this step."""
 
     def choose_text(self, capabilities: Capabilities, storage: Storage) -> str:
-        """Return the text that is true on this machine."""
+        """Return the introduction that matches this machine's isolation and storage engine."""
         if self.promises_isolation and capabilities.isolation:
             return f"This step cannot be shown. {NOT_ISOLATED}"
         if self.text_on_sqlite and storage.engine == "sqlite":
@@ -319,14 +322,14 @@ class Step:
 
 
 def on_node(service: Service, node: str) -> Service:
-    """Return the service as it is on another node."""
+    """Return a copy of the service with another node."""
     return replace(service, node=node)
 
 
 def start_copy(lab: Lab, copy: Service, words: Sequence[str] = ()) -> str:
-    """Start a service's program on a node, show how, and return the name of its process.
+    """Start a service's program on a node, print the command, and return the process's name.
 
-    `words`: another program than the service's own.
+    `words` is a command to run instead of the service's usual program.
     """
     name = f"{copy.name}-{copy.node}"
     command = lab.exec_words(copy, *words) if words else lab.service_command(copy)

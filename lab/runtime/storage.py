@@ -1,6 +1,6 @@
 """Which storage engine the lab's managers use: etcd if there is a usable one, otherwise SQLite.
 
-SQLite allows one manager only. What needs three is then reported as not shown, with the reason.
+SQLite allows one manager only. Steps that need three are then reported as not shown.
 """
 
 import asyncio
@@ -22,26 +22,26 @@ _GET_ETCD = (
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """The engine of one lab."""
+    """The storage engine that a lab uses."""
 
     engine: Literal["etcd", "sqlite"] = "etcd"
     etcd: Path | None = None
-    """The program; None on SQLite, and where the managers find their own."""
+    """The path of etcd; None on SQLite, or if the managers locate etcd themselves."""
     why_sqlite: str = ""
-    """How to get etcd, and why it is not used; continues "To run it, ". Empty on etcd."""
+    """Advice on how to use etcd instead, printed after "To run it, ". Empty on etcd."""
 
     @property
     def manager_flags(self) -> tuple[str, ...]:
-        """What `strongroom manager run` needs for this engine."""
+        """The flags that `strongroom manager run` needs for this engine."""
         return ("--etcd", str(self.etcd)) if self.etcd else ()
 
     def limit_managers(self, managers: tuple[str, ...]) -> tuple[str, ...]:
-        """Return those of the wanted managers that this engine allows."""
+        """Return only the first manager on SQLite, and all of them on etcd."""
         return managers[:1] if self.engine == "sqlite" else managers
 
 
 def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
-    """Return the engine for the flag `--engine`; raise LabError if it wants a missing etcd."""
+    """Choose the storage engine; raise LabError if `wanted` is etcd and none is usable."""
     if wanted == "sqlite":
         return Storage("sqlite", why_sqlite="leave out `--engine sqlite`")
     refusals = []

@@ -1,4 +1,4 @@
-"""Twitter's changes go out to a canary first; a credential that nobody issued goes no further."""
+"""The scenario `bad-rotation`: an invalid credential fails on the canary, and is rolled back."""
 
 import json
 
@@ -15,7 +15,7 @@ _REFUSED = "twitter: the API answers 401"
 _NOT_SHOWN = "a service's health check decides whether a rotation continues"
 
 
-def _ask_whether_it_works(lab: Lab) -> None:
+def _add_health_check(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
@@ -33,7 +33,9 @@ def _ask_whether_it_works(lab: Lab) -> None:
     lab.narrator.look_at(
         "HEALTH: the result of the health check for the version that is mounted now."
     )
-    lab.narrator.observe("twitter is healthy on", seen=_nodes(lab), expected=list(NODES))
+    lab.narrator.observe(
+        "twitter is healthy on", seen=_list_healthy_nodes(lab), expected=list(NODES)
+    )
 
 
 def _rotate_well(lab: Lab) -> None:
@@ -43,7 +45,7 @@ def _rotate_well(lab: Lab) -> None:
     socket, new = str(lab.layout.third_party_socket), lab.value_file("twitter-credential.2")
     lab.shell.run(*lab.third_party("issue", socket, str(new)))
     done = lab.shell.run("strongroom", "secret", "rotate", TWITTER.secret, str(new))
-    canary, *others = _released(done)
+    canary, *others = _list_released_nodes(done)
     lab.narrator.observe(
         "one node, the canary, gets the new credential first", seen=len(others), expected=1
     )
@@ -63,28 +65,32 @@ def _rotate_badly(lab: Lab) -> None:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
     make_value(lab, "twitter-credential.mistyped")
-    bad, before = lab.value_file("twitter-credential.mistyped"), _answers(lab)
-    accepted = _accepted(lab)
+    bad, before = lab.value_file("twitter-credential.mistyped"), _read_api_statuses(lab)
+    accepted = _count_accepted(lab)
     done = lab.shell.attempt("strongroom", "secret", "rotate", TWITTER.secret, str(bad))
     lab.narrator.observe(
         "the command reports the rollback (exit code 6)", seen=done.code, expected=6
     )
-    released = _released(done)
+    released = _list_released_nodes(done)
     lab.narrator.observe("nodes that received the bad credential", seen=len(released), expected=1)
     good = lab.digest_of(lab.value_file("twitter-credential.2"))
     in_place = [lab.digest_in_place(copy) == good for copy in _COPIES]
     lab.narrator.observe("both files hold the good credential", seen=in_place == [True, True])
     lab.wait_until("the canary works again", lambda: _works(lab, released[0]), *_involved_apps())
-    lab.wait_until("calls continue", lambda: _accepted(lab) > accepted + 10, *_involved_apps())
-    told = {node: lines[len(before[node]) :] for node, lines in _answers(lab).items()}
-    canary = told.pop(released[0])
+    lab.wait_until(
+        "calls continue", lambda: _count_accepted(lab) > accepted + 10, *_involved_apps()
+    )
+    new_lines = {
+        node: lines[len(before[node]) :] for node, lines in _read_api_statuses(lab).items()
+    }
+    canary = new_lines.pop(released[0])
     came_back = canary == [_REFUSED, _ACCEPTED]
     lab.narrator.observe("twitter on the canary was refused briefly", seen=came_back)
-    (noticed,) = told.values()
+    (noticed,) = new_lines.values()
     lab.narrator.observe("what twitter on the other node noticed", seen=noticed, expected=[])
 
 
-def _look_back(lab: Lab) -> None:
+def _show_history(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
@@ -110,12 +116,12 @@ def _health(lab: Lab) -> list[object]:
     return [task["health"] for task in _tasks(lab)]
 
 
-def _nodes(lab: Lab) -> list[str]:
+def _list_healthy_nodes(lab: Lab) -> list[str]:
     return sorted(str(task["node"]) for task in _tasks(lab) if task["health"] == "healthy")
 
 
-def _released(done: Done) -> list[str]:
-    """Return the nodes that a command told of as released, in this order."""
+def _list_released_nodes(done: Done) -> list[str]:
+    """Return the nodes that received the change, in order, from a rotation's output."""
     end = " (service twitter): released"
     found = [line.removesuffix(end) for line in done.stdout.splitlines() if line.endswith(end)]
     if not found:
@@ -123,16 +129,16 @@ def _released(done: Done) -> list[str]:
     return found
 
 
-def _answers(lab: Lab) -> dict[str, list[str]]:
-    """Return what the API answered each copy of twitter, one line whenever that changed."""
+def _read_api_statuses(lab: Lab) -> dict[str, list[str]]:
+    """Return twitter's output on each node: one line for each change of the API's status."""
     return {node: output_of(lab, process) for node, process in _PROCESSES.items()}
 
 
 def _works(lab: Lab, node: str) -> bool:
-    return _answers(lab)[node][-1] == _ACCEPTED
+    return _read_api_statuses(lab)[node][-1] == _ACCEPTED
 
 
-def _accepted(lab: Lab) -> int:
+def _count_accepted(lab: Lab) -> int:
     return sum(lab.usage()["accepted"])
 
 
@@ -145,7 +151,7 @@ ASK_WHETHER_IT_WORKS = Step(
     """Twitter now runs on both nodes. A delivered credential may still be wrong, so each node runs
     a health check as twitter that uses the credential in the file. A change goes to one node first,
     the canary. If the check fails there, the change is rolled back everywhere.""",
-    _ask_whether_it_works,
+    _add_health_check,
     _INVOLVED,
 )
 ROTATE_WELL = Step(
@@ -166,6 +172,6 @@ LOOK_BACK = Step(
     "What was recorded",
     """The failed version keeps its number and is no longer delivered to any node. You can see which
     nodes may have had it, because each delivery is recorded before the value leaves a manager.""",
-    _look_back,
+    _show_history,
     _INVOLVED,
 )

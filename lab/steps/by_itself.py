@@ -1,4 +1,4 @@
-"""Twitter's credential is made by the cluster and changed at the third party by a hook."""
+"""The scenario `by-itself`: the cluster rotates twitter's credential automatically with a hook."""
 
 from strongroom.lab.machine.layout import LAB_PYTHON, NODES, PYTHON
 from strongroom.lab.runtime.stage import TWITTER, Lab, Step
@@ -50,7 +50,7 @@ def _rotate(lab: Lab) -> None:
     lab.narrator.observe("twitter is the same process", seen=lab.program_pid(TWITTER) == pid)
 
 
-def _break(lab: Lab) -> None:
+def _break_hook(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
@@ -71,7 +71,7 @@ def _break(lab: Lab) -> None:
     )
 
 
-def _repair(lab: Lab) -> None:
+def _repair_hook(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
@@ -99,7 +99,7 @@ def _observe_never_refused(lab: Lab) -> None:
 
 
 def rotation(lab: Lab) -> dict[str, object]:
-    """Return how the rotation of twitter's credential stands."""
+    """Return the state of the latest rotation of twitter's credential."""
     found: dict[str, object] = lab.shell.ask("strongroom", "secret", "rotation", TWITTER.secret)[
         "rotation"
     ]
@@ -107,7 +107,7 @@ def rotation(lab: Lab) -> dict[str, object]:
 
 
 def _write_hook(lab: Lab, line: str) -> None:
-    """Put a hook in its place at once: a manager may be about to call it."""
+    """Replace the hook's script atomically, because a manager may run it at any time."""
     lab.layout.hooks.mkdir(mode=0o700, exist_ok=True)
     new = lab.layout.private / "hook.new"
     new.write_text(f"#!/bin/sh\n{line}\n")
@@ -136,12 +136,12 @@ BREAK = Step(
     "The hook fails",
     """Now the hook exits with an error. The old credential stays in the file, and stays valid at
     the third party.""",
-    _break,
+    _break_hook,
     _INVOLVED,
 )
 REPAIR = Step(
     "The hook is fixed",
     "Nobody has to restart the rotation. The cluster has stored it and retries automatically.",
-    _repair,
+    _repair_hook,
     _INVOLVED,
 )

@@ -1,4 +1,4 @@
-"""Somebody is root on node2: what they may have, how to take it away, and what it opens then."""
+"""The scenario `compromise`: an attacker is root on node2, so it is evicted and secrets rotate."""
 
 import shutil
 
@@ -14,7 +14,7 @@ _PROBE = (LAB_PYTHON, "-m", "strongroom.lab.probes.stolen_certificate")
 _NOT_SHOWN = "a node to break into"
 
 
-def _spread(lab: Lab) -> None:
+def _prepare_services(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
@@ -28,7 +28,7 @@ def _break_in(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
-    source, loot = lab.layout.node_data(_NODE), _loot(lab)
+    source, loot = lab.layout.node_data(_NODE), _stolen_directory(lab)
     lab.narrator.command(["cp", "-a", str(source), loot])
     shutil.copytree(source, loot)
     mount = lab.mount_of(TWITTER)
@@ -39,11 +39,11 @@ def _break_in(lab: Lab) -> None:
     copied = lab.layout.private / "copied-credential"
     copied.touch(0o600)
     copied.write_bytes((mount / TWITTER.target).read_bytes())
-    taken = lab.shell.attempt(*_call(lab))
+    taken = lab.shell.attempt(*_build_api_call(lab))
     lab.narrator.observe("the third party accepts the copied credential", seen=taken.code == 0)
 
 
-def _ask(lab: Lab) -> None:
+def _show_exposure(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
@@ -53,10 +53,12 @@ def _ask(lab: Lab) -> None:
     lab.narrator.observe(f"secrets that {_NODE} may have had", seen=had, expected=sorted(_HELD))
     lab.shell.run("strongroom", "secret", "where", RED.secret)
     lab.narrator.observe(
-        f"{RED.secret} is or was on", seen=_where(lab, RED.secret), expected=[*NODES]
+        f"{RED.secret} is or was on", seen=_list_receiving_nodes(lab, RED.secret), expected=[*NODES]
     )
     lab.narrator.observe(
-        f"{BLUE.secret} is or was on", seen=_where(lab, BLUE.secret), expected=[BLUE.node]
+        f"{BLUE.secret} is or was on",
+        seen=_list_receiving_nodes(lab, BLUE.secret),
+        expected=[BLUE.node],
     )
 
 
@@ -100,18 +102,20 @@ def _rotate_the_rest(lab: Lab) -> None:
     lab.narrator.observe(check, seen=exposure["live"], expected=0)
 
 
-def _try(lab: Lab) -> None:
+def _try_stolen_copies(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
-    refused = lab.shell.attempt(*_call(lab))
+    refused = lab.shell.attempt(*_build_api_call(lab))
     lab.narrator.observe("the copied credential is refused (401)", seen="401" in refused.stdout)
     issue = ("issue", RED.name, RED.secret)
-    thief = lab.shell.attempt(*_PROBE, _loot(lab), *issue)
+    thief = lab.shell.attempt(*_PROBE, _stolen_directory(lab), *issue)
     lab.narrator.observe("the copied node certificate gets no secret", seen=thief.code != 0)
     own = lab.shell.attempt(*_PROBE, str(lab.layout.node_data(NODES[0])), *issue)
     lab.narrator.observe("control: node1's certificate gets the secret", seen=own.code == 0)
-    new = _where(lab, RED.secret, "2") + _where(lab, TWITTER.secret, "2")
+    new = _list_receiving_nodes(lab, RED.secret, "2") + _list_receiving_nodes(
+        lab, TWITTER.secret, "2"
+    )
     lab.narrator.observe("the new versions went to", seen=sorted(set(new)), expected=[NODES[0]])
     accepted = sum(lab.usage()["accepted"])
     lab.wait_until(
@@ -120,17 +124,17 @@ def _try(lab: Lab) -> None:
     lab.narrator.observe("twitter works on node1", seen=True)
 
 
-def _loot(lab: Lab) -> str:
+def _stolen_directory(lab: Lab) -> str:
     return str(lab.layout.private / f"copy-of-{_NODE}")
 
 
-def _call(lab: Lab) -> list[str]:
-    """Return what tries the copied credential at the third party."""
+def _build_api_call(lab: Lab) -> list[str]:
+    """Return the command that calls the third party with the stolen credential."""
     copied = str(lab.layout.private / "copied-credential")
     return [LAB_PYTHON, lab.app("twitter.py"), copied, lab.third_party_url, "--once"]
 
 
-def _where(lab: Lab, secret: str, version: str = "1") -> list[str]:
+def _list_receiving_nodes(lab: Lab, secret: str, version: str = "1") -> list[str]:
     words = ("strongroom", "secret", "where", secret, "--version", version)
     return sorted({str(receipt["node"]) for receipt in lab.shell.ask(*words)["receipts"]})
 
@@ -139,7 +143,7 @@ SPREAD = Step(
     "A cluster with something to lose",
     """Red now runs on both nodes, and twitter may run on either. The cluster generates twitter's
     credential, and a hook changes it at the third party. Red's password is rotated by hand.""",
-    _spread,
+    _prepare_services,
     _INVOLVED,
 )
 BREAK_IN = Step(
@@ -153,7 +157,7 @@ ASK = Step(
     "What does the attacker have?",
     """Each delivery was recorded before the value left a manager. One command lists the deliveries,
     so you need not search any logs.""",
-    _ask,
+    _show_exposure,
     _INVOLVED,
 )
 EVICT = Step(
@@ -174,6 +178,6 @@ ROTATE_THE_REST = Step(
 TRY = Step(
     "The stolen copies no longer work",
     "The attacker still has the copied credential and certificate, and tries to use them.",
-    _try,
+    _try_stolen_copies,
     _INVOLVED,
 )

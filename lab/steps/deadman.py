@@ -1,4 +1,4 @@
-"""Node2 loses the managers: what was lent goes, what was given stays, all comes back."""
+"""The scenario `deadman`: node2 is disconnected, wipes only its leased file, and later recovers."""
 
 import signal
 import time
@@ -11,25 +11,25 @@ from strongroom.lab.steps.placing import make_value
 _CABLE = "cable"
 _INVOLVED = ("m1", *NODES, _CABLE, "twitter")
 _NODE = TWITTER.node
-_KEPT = "twitter-settings"
-_LENT = "on-lease-loss=wipe,lease=30s"
+_UNLEASED = "twitter-settings"
+_LEASE_OPTIONS = "on-lease-loss=wipe,lease=30s"
 _NOT_SHOWN = "a node that loses its managers"
 _WITHOUT = "twitter: there is no credential"
 _ACCEPTED = "twitter: the API answers 200"
 
 
-def _lend(lab: Lab) -> None:
+def _add_leases(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
-    make_value(lab, _KEPT)
-    lab.shell.run("strongroom", "secret", "create", _KEPT, str(lab.value_file(_KEPT)))
-    lent = f"source={TWITTER.secret},target={TWITTER.target},{_LENT}"
+    make_value(lab, _UNLEASED)
+    lab.shell.run("strongroom", "secret", "create", _UNLEASED, str(lab.value_file(_UNLEASED)))
+    leased = f"source={TWITTER.secret},target={TWITTER.target},{_LEASE_OPTIONS}"
     update = ("strongroom", "service", "update")
-    lab.shell.run(*update, TWITTER.name, "--secret-add", lent, "--secret-add", _KEPT)
-    lab.shell.run(*update, RED.name, "--secret-add", f"source={RED.secret},{_LENT}")
+    lab.shell.run(*update, TWITTER.name, "--secret-add", leased, "--secret-add", _UNLEASED)
+    lab.shell.run(*update, RED.name, "--secret-add", f"source={RED.secret},{_LEASE_OPTIONS}")
     lab.shell.run(*_listing(lab))
-    lab.narrator.observe("twitter's files", seen=_files(lab), expected=_both())
+    lab.narrator.observe("twitter's files", seen=_files(lab), expected=_expected_files())
 
 
 def _plug_in(lab: Lab) -> None:
@@ -50,11 +50,11 @@ def _plug_in(lab: Lab) -> None:
     before = len(log.read_text().splitlines())
     lab.processes.start(_NODE, agent)
     lab.wait_until(f"{_NODE} is back", lambda: _is_back(lab, before), _NODE)
-    lab.narrator.observe("twitter's files", seen=_files(lab), expected=_both())
+    lab.narrator.observe("twitter's files", seen=_files(lab), expected=_expected_files())
     lab.narrator.observe("twitter is the same process", seen=lab.program_pid(TWITTER) == pid)
 
 
-def _pull(lab: Lab) -> None:
+def _pull_cable(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
@@ -63,13 +63,13 @@ def _pull(lab: Lab) -> None:
     pulled_at = time.monotonic()
     lab.processes.send(_CABLE, signal.SIGSTOP)
     _rotate_meanwhile(lab)
-    lent = _path(lab)
-    lab.wait_until("the leased file is gone", lambda: not lent.exists(), _NODE)
+    leased = _path(lab)
+    lab.wait_until("the leased file is gone", lambda: not leased.exists(), _NODE)
     lab.narrator.say(
         f"The file was wiped {time.monotonic() - pulled_at:.0f} s after the cable was pulled."
     )
     lab.shell.run(*_listing(lab))
-    lab.narrator.observe("twitter's files", seen=_files(lab), expected=[_KEPT])
+    lab.narrator.observe("twitter's files", seen=_files(lab), expected=[_UNLEASED])
     lab.wait_until("twitter noticed", lambda: output_of(lab, "twitter")[-1] == _WITHOUT, "twitter")
     lab.narrator.observe("twitter keeps running, and makes no calls", seen=True)
     lent_to_red = lab.digest_in_place(RED) == lab.digest_of(lab.value_file(RED.secret))
@@ -96,14 +96,14 @@ def _plug_in_again(lab: Lab) -> None:
     cable = lab.processes[_CABLE]
     lab.narrator.command(["kill", "-CONT", str(cable.popen.pid)])
     lab.processes.send(_CABLE, signal.SIGCONT)
-    lent = _path(lab)
-    lab.wait_until("the leased file is back", lent.exists, _NODE)
+    leased = _path(lab)
+    lab.wait_until("the leased file is back", leased.exists, _NODE)
     wanted = lab.digest_of(lab.value_file(f"{TWITTER.secret}.2"))
     newest = lab.digest_in_place(TWITTER) == wanted
     lab.narrator.observe(
         "the file holds the version that was created during the outage", seen=newest
     )
-    lab.narrator.observe("twitter's files", seen=_files(lab), expected=_both())
+    lab.narrator.observe("twitter's files", seen=_files(lab), expected=_expected_files())
     lab.wait_until(
         "twitter calls again", lambda: output_of(lab, "twitter")[-1] == _ACCEPTED, "twitter"
     )
@@ -116,7 +116,7 @@ def _plug_in_again(lab: Lab) -> None:
 
 
 def _is_back(lab: Lab, before: int) -> bool:
-    """Return whether the agent, as started last, has carried out what a manager assigned."""
+    """Return whether the agent has applied its assignments since line `before` of its log."""
     return any("assignments.applied" in line for line in output_of(lab, _NODE)[before:])
 
 
@@ -128,8 +128,8 @@ def _files(lab: Lab) -> list[str]:
     return sorted(path.name for path in lab.mount_of(TWITTER).iterdir() if path.name[0] != ".")
 
 
-def _both() -> list[str]:
-    return sorted((TWITTER.target, _KEPT))
+def _expected_files() -> list[str]:
+    return sorted((TWITTER.target, _UNLEASED))
 
 
 def _listing(lab: Lab) -> list[str]:
@@ -142,7 +142,7 @@ LEND = Step(
     and wipes the file if no manager responds in time. Twitter also gets a second file, its
     settings, without a lease. That is the default: a node keeps its files, so an outage of the
     managers does not stop the services.""",
-    _lend,
+    _add_leases,
     _INVOLVED,
 )
 PLUG_IN = Step(
@@ -156,7 +156,7 @@ PULL = Step(
     "Pull the cable",
     """The agent cannot tell whether its machine was stolen or its network is down. It gets no
     response at all, not even an error.""",
-    _pull,
+    _pull_cable,
     _INVOLVED,
 )
 PLUG_IN_AGAIN = Step(

@@ -13,7 +13,7 @@ from strongroom.lab.terminal.shell import Done
 _FIRST, _SECOND = MANAGERS[:2]
 """The manager of each site."""
 _MOVES, _LOST = NODES
-"""The node that has a network to both sites, and the one that is lost with the first."""
+"""The node that can reach both sites, and the node that is lost with the first site."""
 _CONTEXT = "second"
 _LATE = "invoice-key"
 _STILL_WAITING = 4
@@ -36,9 +36,9 @@ def _back_up(lab: Lab) -> None:
     lab.shell.run("strongroom", "secret", "rotate", RED.secret, new)
 
 
-def _lose(lab: Lab) -> None:
+def _lose_first_site(lab: Lab) -> None:
     lost = [name for name in (_FIRST, _LOST) if name in lab.processes]
-    lab.narrator.command(["kill", "-9", *(str(lab.processes[one].popen.pid) for one in lost)])
+    lab.narrator.command(["kill", "-9", *(str(lab.processes[name].popen.pid) for name in lost)])
     for name in lost:
         lab.processes.kill(name)
     age_s = time.time() - lab.layout.backup.stat().st_mtime
@@ -46,8 +46,8 @@ def _lose(lab: Lab) -> None:
         f"The last backup is {age_s:.0f} s old. Everything written since then is lost."
     )
     if not lab.capabilities.delivery:
-        kept = lab.digest_in_place(RED) == lab.digest_of(lab.value_file(_newer(RED.secret)))
-        lab.narrator.observe(f"red on {_MOVES} reads its newest password", seen=kept)
+        has_newest = lab.digest_in_place(RED) == lab.digest_of(lab.value_file(_newer(RED.secret)))
+        lab.narrator.observe(f"red on {_MOVES} reads its newest password", seen=has_newest)
 
 
 def _restore(lab: Lab) -> None:
@@ -64,87 +64,93 @@ def _restore(lab: Lab) -> None:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
     else:
         _move(lab, _MOVES, _SECOND)
-        lab.wait_until(f"{_MOVES} has reported", lambda: bool(_lost(lab)), _SECOND, _MOVES)
-        _second(lab, "backup", "lost")
+        lab.wait_until(
+            f"{_MOVES} has reported", lambda: bool(_list_lost_secrets(lab)), _SECOND, _MOVES
+        )
+        _run_at_second_site(lab, "backup", "lost")
         check = f"{_MOVES} has a newer version of"
-        lab.narrator.observe(check, seen=_lost(lab), expected=[RED.secret])
+        lab.narrator.observe(check, seen=_list_lost_secrets(lab), expected=[RED.secret])
         _admit(lab, _MOVES)
         lab.wait_until(
-            f"{_MOVES} is ready", lambda: _MOVES in _ready(lab, *_WORDS), _SECOND, _MOVES
+            f"{_MOVES} is ready", lambda: _MOVES in _list_ready_nodes(lab, *_WORDS), _SECOND, _MOVES
         )
         new = str(lab.value_file(_newer(RED.secret)))
         lab.narrator.observe("red retains its newer password", seen=_reads(lab, new))
         lab.narrator.say("Red's owner still has the newer password, and stores it again.")
-        _second(lab, "secret", "rotate", RED.secret, new)
+        _run_at_second_site(lab, "secret", "rotate", RED.secret, new)
         lab.narrator.observe("red reads the newer password", seen=_reads(lab, new))
     took_s = time.monotonic() - began_at
     lab.narrator.say(f"Time from the first restore command until red had its file: {took_s:.1f} s.")
-    _second(lab, "secret", "ls")
-    names = {one["name"] for one in lab.shell.ask(*_WORDS, "secret", "ls")}
+    _run_at_second_site(lab, "secret", "ls")
+    names = {secret["name"] for secret in lab.shell.ask(*_WORDS, "secret", "ls")}
     lab.narrator.observe("lost: the secret that is newer than the backup", seen=_LATE not in names)
     lab.narrator.observe("kept: the secrets of the backup", seen=names, expected=_in_backup())
 
 
-def _return(lab: Lab) -> None:
+def _restart_first_site(lab: Lab) -> None:
     start_locked(lab, [_FIRST])
     lab.shell.run(*unlock_words(lab, _FIRST), stdin=lab.layout.unlock_key)
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     _start(lab, _LOST, _FIRST)
-    lab.wait_until(f"{_LOST} is back", lambda: _LOST in _ready(lab, "strongroom"), _FIRST, _LOST)
+    lab.wait_until(
+        f"{_LOST} is back", lambda: _LOST in _list_ready_nodes(lab, "strongroom"), _FIRST, _LOST
+    )
     lab.narrator.say(f"An operator also points {_MOVES} at the first site.")
     _move(lab, _MOVES, _FIRST)
-    lab.wait_until(f"{_MOVES} has connected", lambda: bool(_said_later(lab)), _FIRST, _MOVES)
+    lab.wait_until(
+        f"{_MOVES} has connected", lambda: bool(_fetch_restore_finding(lab)), _FIRST, _MOVES
+    )
     lab.shell.run("strongroom", "status")
-    _second(lab, "status")
+    _run_at_second_site(lab, "status")
     first, second = lab.status(), lab.shell.ask(*_WORDS, "status")
-    named = second["incarnation"] in _said_later(lab)
+    named = second["incarnation"] in _fetch_restore_finding(lab)
     lab.narrator.observe("the first site reports the second site's incarnation", seen=named)
     named = second["previous_incarnation"] == first["incarnation"]
     lab.narrator.observe("the second site reports the first site's incarnation", seen=named)
 
 
-def _disobey(lab: Lab) -> None:
+def _show_ignored_rotations(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
     before = str(lab.value_file(_newer(RED.secret)))
     wrong = str(lab.value_file(BLUE.secret))
-    done = _rotate_in_vain(lab, "strongroom", "secret", "rotate", RED.secret, wrong)
+    done = _run_with_short_timeout(lab, "strongroom", "secret", "rotate", RED.secret, wrong)
     check = f"the first site rotates a secret, and {_MOVES} does not apply the change"
     lab.narrator.observe(check, seen=done.code == _STILL_WAITING and _reads(lab, before))
-    done = _rotate_in_vain(lab, *_WORDS, "secret", "rotate", TWITTER.secret, wrong)
+    done = _run_with_short_timeout(lab, *_WORDS, "secret", "rotate", TWITTER.secret, wrong)
     issued = lab.digest_of(lab.value_file(TWITTER.secret))
     check = f"the second site rotates a secret, and {_LOST} does not apply the change"
     lab.narrator.observe(check, seen=lab.digest_in_place(TWITTER) == issued)
 
 
-def _end(lab: Lab) -> None:
+def _shut_down_first_site(lab: Lab) -> None:
     lab.narrator.command(["kill", str(lab.processes[_FIRST].popen.pid)])
     lab.processes.stop(_FIRST)
     if lab.capabilities.delivery:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.delivery)
         return
-    _second(
+    _run_at_second_site(
         lab, "secret", "rotate", TWITTER.secret, str(lab.value_file(TWITTER.secret)), "--detach"
     )
     for node in NODES:
         _move(lab, node, _SECOND)
     _admit(lab, _LOST)
-    lab.wait_until("both are ready", lambda: _ready(lab, *_WORDS) == set(NODES), *NODES)
-    _second(lab, "node", "ls")
+    lab.wait_until("both are ready", lambda: _list_ready_nodes(lab, *_WORDS) == set(NODES), *NODES)
+    _run_at_second_site(lab, "node", "ls")
     lab.narrator.observe("both nodes follow the second site", seen=True)
 
 
 _WORDS = ("strongroom", "--context", _CONTEXT)
 
 
-def _second(lab: Lab, *words: str) -> Done:
+def _run_at_second_site(lab: Lab, *words: str) -> Done:
     return lab.shell.run(*_WORDS, *words)
 
 
-def _rotate_in_vain(lab: Lab, *words: str) -> Done:
+def _run_with_short_timeout(lab: Lab, *words: str) -> Done:
     return lab.shell.attempt(*words, "--timeout", "2s")
 
 
@@ -167,19 +173,21 @@ def _admit(lab: Lab, node: str) -> None:
     lab.narrator.command(words)
 
 
-def _lost(lab: Lab) -> list[str]:
-    return [one["secret"] for one in lab.shell.ask(*_WORDS, "backup", "lost")]
+def _list_lost_secrets(lab: Lab) -> list[str]:
+    return [row["secret"] for row in lab.shell.ask(*_WORDS, "backup", "lost")]
 
 
-def _ready(lab: Lab, *words: str) -> set[str]:
+def _list_ready_nodes(lab: Lab, *words: str) -> set[str]:
     nodes = lab.shell.ask(*words, "node", "ls")
-    return {one["name"] for one in nodes if one["state"] == "ready"}
+    return {node["name"] for node in nodes if node["state"] == "ready"}
 
 
-def _said_later(lab: Lab) -> str:
-    """Return what the first site's status says of a later life."""
+def _fetch_restore_finding(lab: Lab) -> str:
+    """Return the first site's finding that the cluster was restored elsewhere, or ""."""
     findings: list[dict[str, Any]] = lab.status()["findings"]
-    return " ".join(one["why"] for one in findings if one["code"] == "later_incarnation")
+    return " ".join(
+        finding["why"] for finding in findings if finding["code"] == "later_incarnation"
+    )
 
 
 def _reads(lab: Lab, file: str) -> bool:
@@ -210,7 +218,7 @@ LOSE = Step(
     "Lose the first site",
     f"""The manager and {_LOST} no longer respond. As far as anyone knows, their disks and the
     unlock key are gone. {_MOVES} is at another location, and its services keep their files.""",
-    _lose,
+    _lose_first_site,
     _INVOLVED,
 )
 RESTORE = Step(
@@ -225,7 +233,7 @@ RETURN = Step(
     "The first site returns",
     """The first site was only disconnected, and does not know about the restore. Two clusters now
     have the same name, certificate authorities and nodes.""",
-    _return,
+    _restart_first_site,
     _INVOLVED,
 )
 DISOBEY = Step(
@@ -233,13 +241,13 @@ DISOBEY = Step(
     """A node follows only the latest incarnation that it has seen. If a node reports a later
     incarnation, the old cluster shows a warning but keeps running. Otherwise one stolen node could
     shut down a cluster.""",
-    _disobey,
+    _show_ignored_rotations,
     _INVOLVED,
 )
 END = Step(
     "Shut down the first site",
     f"""Operators must decide which site continues. Here it is the second site: the first manager is
     shut down, and {_LOST} is admitted.""",
-    _end,
+    _shut_down_first_site,
     _INVOLVED,
 )

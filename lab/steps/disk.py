@@ -1,4 +1,4 @@
-"""No file of the managers and nodes holds a value."""
+"""The step that searches the managers' and nodes' disks, and finds no secret value."""
 
 import base64
 import secrets
@@ -22,7 +22,7 @@ def _run(lab: Lab) -> None:
 
 
 def _grep_disks(lab: Lab) -> None:
-    """Search as a learner would. With `-l`, grep prints names of files and never a value."""
+    """Search the disks with `grep -l`, which prints file names and never a value."""
     state, password = str(lab.layout.state), lab.value_file(RED.secret)
     _plant_value(lab, lab.layout.state, "decoy")  # it stays, so that learners can search again
     with lab.narrator.highlight():
@@ -34,7 +34,7 @@ def _grep_disks(lab: Lab) -> None:
 
 
 def _plant_value(lab: Lab, directory: Path, name: str) -> Path:
-    """Make a private value, and return its copy below a directory, which has every encoding."""
+    """Write a random value below `directory` as text, hex and base64; return that file."""
     value = secrets.token_urlsafe(24).encode()
     lab.value_file(name).touch(0o600)
     lab.value_file(name).write_bytes(value)
@@ -47,9 +47,10 @@ def _plant_value(lab: Lab, directory: Path, name: str) -> Path:
 def search_disks(
     lab: Lab, needles: Sequence[Path], directory: Path, *, control: bool = True
 ) -> None:
-    """Search a directory of the lab's state for needles, and show that the search finds things.
+    """Check that a directory contains none of the values in the files `needles`.
 
-    `control`: search once more for a planted value that is not there.
+    A planted value proves that the search works. With `control`, the search is repeated without
+    that value, and must then report that it proves nothing.
     """
     copy, planted = _plant_value(lab, directory, "planted"), lab.value_file("planted")
     words = [LAB_PYTHON, "-m", "strongroom.lab.probes.disk_search", "--planted", str(planted)]

@@ -19,18 +19,18 @@ _STILL_ROTATES = "a rotation reached blue without the old leader"
 
 
 class FileWatch:
-    """Looks at a service's file, from its agent's view, for as long as the block lasts."""
+    """A context manager that polls a service's file, and records when it has a given value."""
 
     def __init__(self, lab: Lab, service: Service, wanted: bytes) -> None:
         self.seen_at: float | None = None
-        """When the file had `wanted`, on the steady clock."""
+        """The monotonic time at which the file first contained `wanted`."""
         self._path: Path | None = None
         if service.node in lab.processes:
             root = Path(f"/proc/{lab.processes[service.node].popen.pid}/root")
             self._path = root / str(lab.mount_of(service) / service.target).lstrip("/")
         self._wanted = wanted
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._look, daemon=True)
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(target=self._poll, daemon=True)
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -42,11 +42,11 @@ class FileWatch:
         _error: BaseException | None,
         _traceback: TracebackType | None,
     ) -> None:
-        self._over.set()
+        self._stopped.set()
         self._thread.join()
 
-    def _look(self) -> None:
-        while self._path is not None and not self._over.wait(_PERIOD_S):
+    def _poll(self) -> None:
+        while self._path is not None and not self._stopped.wait(_PERIOD_S):
             with suppress(OSError):
                 if self._path.read_bytes() == self._wanted:
                     self.seen_at = time.monotonic()

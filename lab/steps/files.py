@@ -1,4 +1,4 @@
-"""The files as the service sees them, and the mount they lie on."""
+"""The step that shows a service's secret files, and the tmpfs that holds them."""
 
 from strongroom.lab.machine.capabilities import Means
 from strongroom.lab.machine.layout import MANAGERS, NODES, PYTHON

@@ -1,4 +1,4 @@
-"""Three managers found a cluster, two agents join it."""
+"""The step that creates a cluster of three managers, and joins two nodes to it."""
 
 from strongroom.lab.machine.layout import MANAGERS, NODES
 from strongroom.lab.runtime.stage import Idea, Lab, Question, Step
@@ -10,7 +10,7 @@ _COPY_IS_REFUSED = "a manager token works only once: a second manager is refused
 def _run(lab: Lab) -> None:
     with lab.narrator.highlight():
         lab.narrator.say("Starting the cluster, which takes some seconds ...")
-    _found(lab)
+    _create_cluster(lab)
     _join_managers(lab)
     _show_managers(lab)
     if lab.capabilities.delivery:
@@ -21,7 +21,7 @@ def _run(lab: Lab) -> None:
     _show_nodes(lab)
 
 
-def _found(lab: Lab) -> None:
+def _create_cluster(lab: Lab) -> None:
     lab.start_managers(*lab.managers)
     lab.narrator.say(
         """Each manager starts empty and listens only on its admin socket. The first manager creates
@@ -62,8 +62,8 @@ def _show_managers(lab: Lab) -> None:
     lab.shell.show("strongroom", "status")
     lab.narrator.look_at("every manager is ready, and one of them is the leader.")
     status = lab.status()
-    ready = [one["name"] for one in status["managers"] if one["state"] == "ready"]
-    leaders = [one["name"] for one in status["managers"] if one["leader"]]
+    ready = [manager["name"] for manager in status["managers"] if manager["state"] == "ready"]
+    leaders = [manager["name"] for manager in status["managers"] if manager["leader"]]
     lab.narrator.observe("managers are ready", seen=sorted(ready), expected=list(lab.managers))
     lab.narrator.observe("leaders", seen=len(leaders), expected=1)
 

@@ -1,4 +1,7 @@
-"""A neighbour and a thief try to get red's secret; a control shows that each way exists."""
+"""The steps in which another service, and a thief with a node's key, try to read red's secret.
+
+Each attack is repeated with the necessary rights, to prove that it would otherwise succeed.
+"""
 
 from dataclasses import dataclass
 
@@ -8,13 +11,13 @@ from strongroom.lab.runtime.stage import BLUE, RED, TWITTER, Idea, Lab, Question
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """The same attack where what keeps it out is absent."""
+    """A control experiment: the same attack, run by a user for whom it must succeed."""
 
     who: str
     prefix: tuple[str, ...]
-    """The words before the attack."""
+    """The command that wraps the attack, such as `setpriv` with the victim's uid."""
     words: tuple[str, ...] = ()
-    """The attack, where its target has another name outside."""
+    """The attack's arguments, if they differ outside the sandbox."""
 
 
 ROOT = Control("root", ())
@@ -31,14 +34,17 @@ def _attack_neighbours(lab: Lab) -> None:
                 "Here both run as you. With root, each gets a uid and a mount of its own."
             )
         return
-    _show_both_walls(lab)
+    _show_file_protection(lab)
     try_neighbour(lab, BLUE, RED)
     with lab.narrator.briefly():
         try_neighbour(lab, RED, BLUE)
 
 
-def _show_both_walls(lab: Lab) -> None:
-    """Let blue read red's file from its sandbox and from outside; `wc` never prints a value."""
+def _show_file_protection(lab: Lab) -> None:
+    """Show that blue cannot read red's file, from inside its sandbox or from outside.
+
+    The reader is `wc`, which never prints a value.
+    """
     read = ("wc", "-c", str(lab.mount_of(RED) / RED.target))
     with lab.narrator.highlight():
         inside = lab.shell.attempt(*lab.exec_words(BLUE, *read))
@@ -51,7 +57,7 @@ def _show_both_walls(lab: Lab) -> None:
 
 
 def try_neighbour(lab: Lab, attacker: Service, victim: Service) -> None:
-    """Let a service try every way to another's secret on the same node."""
+    """Run four attacks by one service on the secret of another on the same node."""
     mount = lab.mount_of(victim) / victim.target
     pid = lab.program_pid(victim)
     socket = _workload_socket(lab, victim)
@@ -70,16 +76,16 @@ def try_neighbour(lab: Lab, attacker: Service, victim: Service) -> None:
 
 
 def as_uid_of(service: Service) -> tuple[str, ...]:
-    """Return what runs a command under a service's uid, outside of any view."""
+    """Return the prefix that runs a command with a service's uid, outside its sandbox."""
     return ("setpriv", f"--reuid={service.uid}", f"--regid={service.uid}", "--clear-groups")
 
 
 def attempt(lab: Lab, attacker: Service, way: str, words: list[str], control: Control) -> None:
-    """Let a service attack, and show with a control that the attack is worth something."""
+    """Check that an attack fails in a service's sandbox, and succeeds as the control."""
     program = [PYTHON, "-I", lab.app("attacker.py")]
     done = lab.shell.attempt(*lab.exec_words(attacker, *program, *words))
-    kept_out = done.code == 1 and done.stdout.startswith("kept out")
-    lab.narrator.observe(f"{attacker.name} is kept out {way}", seen=kept_out)
+    is_blocked = done.code == 1 and done.stdout.startswith("kept out")
+    lab.narrator.observe(f"{attacker.name} is kept out {way}", seen=is_blocked)
     allowed = lab.shell.attempt(*control.prefix, *program, *(control.words or words))
     check = f"control: {control.who}, outside {attacker.name}'s sandbox, gets in {way}"
     lab.narrator.observe(check, seen=allowed.stdout.startswith("got in"))

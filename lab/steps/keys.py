@@ -1,4 +1,4 @@
-"""The chain of keys from the unlock key to the secrets, followed in the running cluster."""
+"""The step that shows the chain of keys, from the unlock key to the secrets' values."""
 
 from pathlib import Path
 

@@ -25,36 +25,36 @@ def _rotate_and_kill(lab: Lab) -> None:
     rotate = f"strongroom secret rotate {BLUE.secret} {lab.value_file(BLUE.secret)}"
     last = _ROTATIONS + 1
     script = f"for n in $(seq 2 {last}); do {rotate}.$n || exit; done"
-    told: list[str] = []
+    output: list[str] = []
     slowest_s, before = 0.0, time.monotonic()
     for line in lab.shell.follow("sh", "-c", script):
         slowest_s = max(slowest_s, time.monotonic() - before)
         before = time.monotonic()
-        told.append(line)
-        if len(told) == _KILL_AFTER:
+        output.append(line)
+        if len(output) == _KILL_AFTER:
             lab.narrator.command(["kill", "-9", str(pid)])
             lab.processes.kill(leader)
     lab.narrator.say(
         f"""The slowest of these commands took {slowest_s:.2f} s, including its start-up. It waited
         for the new leader, and retried its request with the same request id."""
     )
-    _judge_rotations(lab, told, files[-1])
+    _judge_rotations(lab, output, files[-1])
 
 
-def _judge_rotations(lab: Lab, told: list[str], last: str) -> None:
-    versions = [int(found[1]) for line in told if (found := re.match(r"version (\d+) on", line))]
+def _judge_rotations(lab: Lab, output: list[str], last: str) -> None:
+    versions = [int(found[1]) for line in output if (found := re.match(r"version (\d+) on", line))]
     expected = list(range(2, 2 + _ROTATIONS))
     check = "versions that the rotations acknowledged"
     lab.narrator.observe(check, seen=versions, expected=expected)
     shown = lab.shell.ask("strongroom", "secret", "inspect", BLUE.secret)
-    stored = sorted(int(one["number"]) for one in shown["versions"])
+    stored = sorted(int(version["number"]) for version in shown["versions"])
     check = "versions stored: none lost, none applied twice"
     lab.narrator.observe(check, seen=stored, expected=[1, *expected])
     if lab.capabilities.delivery:
         return
     in_place = lab.digest_in_place(BLUE) == lab.digest_of(lab.value_file(last))
     lab.narrator.observe("blue's file holds the last version", seen=in_place)
-    ended = [one.name for one in SERVICES if not lab.processes[one.name].is_running]
+    ended = [service.name for service in SERVICES if not lab.processes[service.name].is_running]
     lab.narrator.observe("services that stopped during the failover", seen=ended, expected=[])
 
 
@@ -65,8 +65,8 @@ def _lose_majority(lab: Lab) -> None:
     make_value(lab, _NEXT)
     new = lab.value_file(_NEXT)
     words = ["strongroom", "secret", "rotate", RED.secret, str(new)]
-    with lab.shell.beside(*words) as rotation:
-        _wait_in_vain(lab, rotation)
+    with lab.shell.run_in_background(*words) as rotation:
+        _observe_then_restore_majority(lab, rotation)
         done = rotation.finish()
     lab.narrator.observe("the waiting rotation has finished", seen=done.code == 0)
     if not lab.capabilities.delivery:
@@ -74,7 +74,7 @@ def _lose_majority(lab: Lab) -> None:
         lab.narrator.observe("red's file holds the new value", seen=in_place)
 
 
-def _wait_in_vain(lab: Lab, rotation: Running) -> None:
+def _observe_then_restore_majority(lab: Lab, rotation: Running) -> None:
     lab.narrator.say("The command is waiting for a majority. The lab watches it for three seconds.")
     pause(3)
     check = "without a majority the rotation is not acknowledged"
@@ -88,7 +88,7 @@ def _wait_in_vain(lab: Lab, rotation: Running) -> None:
     lab.shell.run(*unlock_words(lab, first), "--unlock-key-file", str(lab.layout.unlock_key))
 
 
-def _bring_back(lab: Lab) -> None:
+def _restart_last_manager(lab: Lab) -> None:
     (name,) = missing(lab)
     start_locked(lab, [name])
     lab.shell.run(*unlock_words(lab, name), "--unlock-key-file", str(lab.layout.unlock_key))
@@ -113,6 +113,6 @@ BRING_BACK = Step(
     "Restart the remaining manager",
     """The manager restarts locked, with the data on its disk. Once it is unlocked, it catches up
     with the others.""",
-    _bring_back,
+    _restart_last_manager,
     (*MANAGERS, *NODES),
 )

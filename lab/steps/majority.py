@@ -20,11 +20,11 @@ def _run(lab: Lab) -> None:
     with lab.narrator.highlight():
         lab.narrator.say(f"Waiting about ten seconds, until {last} knows that it is alone ...")
 
-    def knows() -> bool:
+    def has_noticed() -> bool:
         return any("store.majority_lost" in line for line in output_of(lab, last)[earlier:])
 
     # A write that is sent earlier takes half a minute, and ends with an unknown outcome.
-    lab.wait_until(f"{last} has lost the majority", knows, last)
+    lab.wait_until(f"{last} has lost the majority", has_noticed, last)
     lab.narrator.observe(_IS_REFUSED, seen="no majority" in rotate_red(lab).stderr)
     show_red_reads(lab)
 

@@ -1,4 +1,4 @@
-"""Secrets are created, services are placed, and only the nodes in question get a value."""
+"""The step that creates secrets and services, and shows that each node gets only its own."""
 
 import secrets
 
@@ -58,10 +58,10 @@ def start_third_party(lab: Lab) -> None:
     lab.narrator.command(words, " &")
     lab.processes.start("third-party", words)
 
-    def answers() -> bool:
+    def responds() -> bool:
         return lab.shell.look(*lab.third_party("usage", socket)).code == 0
 
-    lab.wait_until("the third party's API is up", answers, "third-party")
+    lab.wait_until("the third party's API is up", responds, "third-party")
 
 
 def _create_secrets(lab: Lab) -> None:
@@ -75,13 +75,13 @@ def _create_secrets(lab: Lab) -> None:
     lab.narrator.look_at(
         "the list shows names, sizes and versions. No operator command prints a value."
     )
-    listed = [one["name"] for one in lab.shell.ask("strongroom", "secret", "ls")]
+    listed = [secret["name"] for secret in lab.shell.ask("strongroom", "secret", "ls")]
     wanted = sorted(service.secret for service in SERVICES)
     lab.narrator.observe("secrets are stored", seen=sorted(listed), expected=wanted)
 
 
 def make_value(lab: Lab, name: str) -> None:
-    """Make up a value in a private file."""
+    """Write a random example value to a private file."""
     file = lab.value_file(name)
     file.touch(0o600)
     file.write_text(secrets.token_urlsafe(24))
@@ -106,10 +106,10 @@ def _start_service(lab: Lab, service: Service) -> None:
     lab.narrator.command(lab.service_command(service), " &")
     process = lab.processes.start(service.name, lab.service_command(service))
 
-    def says_something() -> bool:
+    def has_output() -> bool:
         return bool(process.last_lines())
 
-    lab.wait_until(f"{service.name} has read its secret", says_something, service.name)
+    lab.wait_until(f"{service.name} has read its secret", has_output, service.name)
     lab.narrator.output("\n".join(process.last_lines()))
 
 

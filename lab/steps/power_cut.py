@@ -1,4 +1,4 @@
-"""The whole cluster goes down and comes back locked; a thief of its disk tries their luck."""
+"""The scenario `locked`: all managers restart locked, and a stolen disk proves useless."""
 
 import shutil
 from pathlib import Path
@@ -11,10 +11,10 @@ from strongroom.lab.steps.disk import search_disks
 from strongroom.lab.steps.placing import make_value
 from strongroom.lab.steps.unlocking import missing, show_all_ready, start_locked, unlock_words
 
-_NO_MANAGER_CAN_ANSWER = 5
+_EXIT_UNAVAILABLE = 5
 _THIEF = "thief"
 _THIEFS_PORT = 6
-"""The first of three ports between the third party's and the managers'."""
+"""The offset of the three spare ports that the thief's manager uses."""
 
 
 def _cut_power(lab: Lab) -> None:
@@ -24,10 +24,13 @@ def _cut_power(lab: Lab) -> None:
         lab.processes.kill(name)
     done = lab.shell.attempt("strongroom", "secret", "ls")
     check = "no manager responds: the command's exit code is"
-    lab.narrator.observe(check, seen=done.code, expected=_NO_MANAGER_CAN_ANSWER)
+    lab.narrator.observe(check, seen=done.code, expected=_EXIT_UNAVAILABLE)
     if lab.capabilities.delivery:
         return
-    reads = [lab.digest_in_place(one) == lab.digest_of(_value(lab, one.secret)) for one in SERVICES]
+    reads = [
+        lab.digest_in_place(service) == lab.digest_of(_value(lab, service.secret))
+        for service in SERVICES
+    ]
     lab.narrator.observe("services that read their secrets as before", seen=sum(reads), expected=3)
 
 
@@ -39,7 +42,7 @@ def _start_locked(lab: Lab) -> None:
     start_locked(lab, missing(lab))
     done = lab.shell.attempt("strongroom", "secret", "ls")
     check = "still no manager responds: the command's exit code is"
-    lab.narrator.observe(check, seen=done.code, expected=_NO_MANAGER_CAN_ANSWER)
+    lab.narrator.observe(check, seen=done.code, expected=_EXIT_UNAVAILABLE)
     open_ports = sorted(set(ports.listening(lab.layout.ports)) - {lab.layout.third_party_port})
     lab.narrator.observe("ports on which a locked manager listens", seen=open_ports, expected=[])
 
@@ -50,7 +53,10 @@ def _steal_disk(lab: Lab) -> None:
     shutil.copytree(lab.layout.manager_data(MANAGERS[0]), loot)
     lab.shell.run("ls", "-l", str(loot))
     search_disks(
-        lab, [lab.value_file(one.secret) for one in (RED, BLUE, TWITTER)], loot, control=False
+        lab,
+        [lab.value_file(service.secret) for service in (RED, BLUE, TWITTER)],
+        loot,
+        control=False,
     )
     lab.narrator.say("The thief starts a manager on the copy.")
     command = _thiefs_command(lab, loot)

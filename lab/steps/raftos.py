@@ -1,4 +1,4 @@
-"""What raftos does where it matters, beside etcd: the same is tried with both, at the same time."""
+"""The scenario `raftos`: runs the same checks against raftos and etcd, and compares the results."""
 
 import re
 from pathlib import Path
@@ -27,27 +27,27 @@ def _install(lab: Lab) -> None:
 def _write(lab: Lab) -> None:
     if not _is_installed(lab):
         return
-    told = _exhibit(lab, "together")
-    (row,) = told.values()
+    table = _run_check(lab, "together")
+    (row,) = table.values()
     check = "raftos: writes without a response, of five concurrent writes"
     lab.narrator.observe(check, seen=int(row["raftos"]) < 5)
     lab.narrator.observe("etcd acknowledges all five", seen=int(row["etcd"]), expected=5)
-    acknowledged, read = _exhibit(lab, "large").values()
+    acknowledged, read = _run_check(lab, "large").values()
     lost = (acknowledged["raftos"], read["raftos"])
     lab.narrator.observe("raftos: the large value", seen=lost, expected=("False", "False"))
-    kept = (acknowledged["etcd"], read["etcd"])
-    lab.narrator.observe("etcd: the large value", seen=kept, expected=("True", "True"))
+    stored = (acknowledged["etcd"], read["etcd"])
+    lab.narrator.observe("etcd: the large value", seen=stored, expected=("True", "True"))
 
 
 def _split(lab: Lab) -> None:
     if not _is_installed(lab):
         return
-    judge_split(lab.narrator, _exhibit(lab, "split"))
+    judge_split(lab.narrator, _run_check(lab, "split"))
 
 
-def judge_split(narrator: Narrator, told: Table) -> None:
-    """Record what the rows of a split say, and what they should."""
-    _names, sides, gone, after = told.values()
+def judge_split(narrator: Narrator, table: Table) -> None:
+    """Compare the partition check's table with the expected results."""
+    _names, sides, gone, after = table.values()
     narrator.observe("raftos: sides that acknowledge", seen=int(sides["raftos"]), expected=2)
     narrator.observe(
         "raftos: acknowledged writes that were lost", seen=int(gone["raftos"]), expected=1
@@ -63,12 +63,12 @@ def judge_split(narrator: Narrator, told: Table) -> None:
 def _vote(lab: Lab) -> None:
     if not _is_installed(lab):
         return
-    judge_votes(lab.narrator, _exhibit(lab, "votes"))
+    judge_votes(lab.narrator, _run_check(lab, "votes"))
 
 
-def judge_votes(narrator: Narrator, told: Table) -> None:
-    """Record what the rows of the votes say, and what they should."""
-    before, after = told.values()
+def judge_votes(narrator: Narrator, table: Table) -> None:
+    """Compare the voting check's table with the expected results."""
+    before, after = table.values()
     check = "control: without a restart, both vote once in a term"
     narrator.observe(check, seen=(before["raftos"], before["etcd"]), expected=("1", "1"))
     check = "raftos: candidates that got one node's vote after a restart"
@@ -84,13 +84,13 @@ def _is_installed(lab: Lab) -> bool:
     return False
 
 
-def _exhibit(lab: Lab, check: str) -> Table:
-    """Run a check with each kind of cluster; return what it prints: by row, by column."""
+def _run_check(lab: Lab, check: str) -> Table:
+    """Run a check against each kind of cluster, and return its table by row and column."""
     python = str(Library(lab.layout.repository, lab.layout.state).python)
     places = ["--python", python, "--etcd", str(lab.storage.etcd)]
     places += ["--directory", str(_scratch(lab, check))]
-    told = lab.shell.follow(LAB_PYTHON, "-m", "strongroom.lab.raftos.exhibit", check, *places)
-    rows = [re.split(r"  +", line) for line in told]
+    lines = lab.shell.follow(LAB_PYTHON, "-m", "strongroom.lab.raftos.exhibit", check, *places)
+    rows = [re.split(r"  +", line) for line in lines]
     if len(rows) < 2:
         raise LabError(f"the check {check} printed nothing")
     return {row[0]: dict(zip(rows[0][1:], row[1:], strict=True)) for row in rows[1:]}

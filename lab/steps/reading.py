@@ -1,4 +1,4 @@
-"""Reads what a thief of disks, a reader of the engine and a listener on the network would read."""
+"""The scenario `encryption`: searches the store, the disks and the network for plaintext."""
 
 import re
 import secrets
@@ -21,21 +21,23 @@ def _plant(lab: Lab) -> None:
         file.write_text(secrets.token_hex(size // 2))
         label = ["--label", f"project={_LABEL}"] if name == _NAME else []
         lab.shell.run("strongroom", "secret", "create", name, str(file), *label)
-    _needle(lab, "a-secret-name", _NAME)
-    _needle(lab, "a-label", _LABEL)
+    _write_needle(lab, "a-secret-name", _NAME)
+    _write_needle(lab, "a-label", _LABEL)
     lab.shell.run("strongroom", "secret", "ls")
-    listed = [one["name"] for one in lab.shell.ask("strongroom", "secret", "ls")]
+    listed = [secret["name"] for secret in lab.shell.ask("strongroom", "secret", "ls")]
     check = "an operator sees the names"
     lab.narrator.observe(check, seen=set(_SIZES) <= set(listed))
 
 
-def _needle(lab: Lab, kind: str, text: str) -> None:
+def _write_needle(lab: Lab, kind: str, text: str) -> None:
     lab.value_file(kind).write_text(text)
 
 
 def _needles(lab: Lab) -> list[Path]:
-    """Return the files with what must not be found: names and values."""
-    return [lab.value_file(one) for one in ("a-secret-name", "a-label", _NAME, *_service_values())]
+    """Return the files that hold the names and values to search for."""
+    return [
+        lab.value_file(name) for name in ("a-secret-name", "a-label", _NAME, *_service_values())
+    ]
 
 
 def _service_values() -> list[str]:
@@ -69,7 +71,7 @@ def _search_disks(lab: Lab) -> None:
         """Then it searches everything else too: the nodes' disks, the logs and the operator's
         context. It looks only for values, because names may be logged."""
     )
-    values = [lab.value_file(one) for one in (_NAME, *_service_values())]
+    values = [lab.value_file(name) for name in (_NAME, *_service_values())]
     search_disks(lab, values, lab.layout.state, control=False)
 
 
@@ -80,7 +82,7 @@ def _listen(lab: Lab) -> None:
     socket = str(lab.layout.third_party_socket)
     new = lab.value_file("twitter-credential.2")
     lab.shell.run(*lab.third_party("issue", socket, str(new)))
-    _needle(lab, "its-name", TWITTER.secret)
+    _write_needle(lab, "its-name", TWITTER.secret)
     words = [LAB_PYTHON, "-m", "strongroom.lab.probes.wire_search"]
     words += ["--first-port", str(lab.layout.first_port), "--until", str(new)]
     words += ["--value", str(new), "--value", str(lab.value_file("its-name")), "--"]
@@ -97,11 +99,11 @@ def _listen(lab: Lab) -> None:
     _judge_wire(lab, done.stdout)
 
 
-def _judge_wire(lab: Lab, told: str) -> None:
+def _judge_wire(lab: Lab, output: str) -> None:
     rows = {
         int(port): (what, int(size), found)
         for port, what, size, found in re.findall(
-            r"^(\d+)\s+(\S.*?)\s+(\d+)  (.*)$", told, re.MULTILINE
+            r"^(\d+)\s+(\S.*?)\s+(\d+)  (.*)$", output, re.MULTILINE
         )
     }
     third = rows.pop(lab.layout.third_party_port, ("", 0, ""))

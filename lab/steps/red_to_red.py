@@ -1,4 +1,4 @@
-"""Two reds talk mutual TLS while their certificates are renewed; blue is refused by red."""
+"""The scenario `red-to-red`: two copies of red use mutual TLS across renewals, and refuse blue."""
 
 from strongroom.lab.machine.layout import NODES, PYTHON
 from strongroom.lab.runtime.stage import (
@@ -23,7 +23,7 @@ _MANY = 100
 _NOT_SHOWN = "services that know each other by their certificates"
 
 
-def _give(lab: Lab) -> None:
+def _enable_certificates(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
@@ -41,7 +41,7 @@ def _give(lab: Lab) -> None:
     lab.narrator.observe("both trust the same certificate authority", seen=len(set(anchors)) == 1)
 
 
-def _talk(lab: Lab) -> None:
+def _start_calls(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
@@ -49,7 +49,7 @@ def _talk(lab: Lab) -> None:
     start_copy(lab, _FAR, _app(lab, "call", 0))
     lab.wait_until("red responds to red", lambda: len(output_of(lab, _CLIENT)) >= 3, *_ends())
     lab.narrator.output("\n".join(output_of(lab, _SERVER)[1:4]))
-    lab.narrator.observe("requests that failed", seen=_failed(lab), expected=[])
+    lab.narrator.observe("requests that failed", seen=_list_failed_requests(lab), expected=[])
 
 
 def _refuse(lab: Lab) -> None:
@@ -84,8 +84,8 @@ def _renew(lab: Lab) -> None:
     )
 
     def renewed() -> bool:
-        answered = len(output_of(lab, _CLIENT))
-        return min(len(_serials(lab, end)) for end in _ends()) > _RENEWALS and answered > _MANY
+        requests = len(output_of(lab, _CLIENT))
+        return min(len(_serials(lab, end)) for end in _ends()) > _RENEWALS and requests > _MANY
 
     lab.wait_until("both certificates were renewed twice, during many requests", renewed, *_ends())
     for end, whose in ((_CLIENT, RED), (_SERVER, _FAR)):
@@ -93,7 +93,7 @@ def _renew(lab: Lab) -> None:
         lab.narrator.output(f"certificates of red on {whose.node}: {', '.join(serials)}")
         check = f"renewed during the requests: red on {whose.node}"
         lab.narrator.observe(check, seen=len(serials) > _RENEWALS)
-    lab.narrator.observe("requests that failed", seen=_failed(lab), expected=[])
+    lab.narrator.observe("requests that failed", seen=_list_failed_requests(lab), expected=[])
     running = [lab.processes[end].is_running for end in _ends()]
     lab.narrator.observe("nothing was restarted", seen=running, expected=[True, True])
 
@@ -107,8 +107,8 @@ def _ends() -> tuple[str, str]:
     return _SERVER, _CLIENT
 
 
-def _failed(lab: Lab) -> list[str]:
-    """Return what red on node2 said of requests that were not answered by red."""
+def _list_failed_requests(lab: Lab) -> list[str]:
+    """Return the client's log lines for requests that got no response from red."""
     wanted = f"{_RED} "
     return [
         line
@@ -118,7 +118,7 @@ def _failed(lab: Lab) -> list[str]:
 
 
 def _serials(lab: Lab, end: str) -> list[str]:
-    """Return the certificates of red that an end met, in order; not those on the server's node."""
+    """Return the serial numbers that one copy of red saw from the other, in order."""
     met = [line.split()[1] for line in output_of(lab, end) if line.startswith(f"{_RED} ")]
     # Red on node1 has called itself once, as a control.
     own = _serials(lab, _CLIENT) if end == _SERVER else []
@@ -135,14 +135,14 @@ GIVE = Step(
     """Red now runs on both nodes. One flag gives a service a certificate that contains only its
     name and works for both servers and clients. In this lab a certificate lasts twenty seconds
     instead of an hour, so that you can watch it being renewed.""",
-    _give,
+    _enable_certificates,
     _INVOLVED,
 )
 TALK = Step(
     "Red talks to red",
     """Red on node2 calls red on node1 ten times a second, each time over a new connection. Both
     ends require a certificate and check the name in it.""",
-    _talk,
+    _start_calls,
     _INVOLVED,
 )
 REFUSE = Step(

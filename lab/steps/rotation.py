@@ -1,4 +1,4 @@
-"""Twitter's credential is rotated, and nothing on any node is touched for it."""
+"""The step that rotates twitter's credential without restarting any process."""
 
 from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS, NODES
 from strongroom.lab.runtime.stage import SERVICES, TWITTER, Lab, Question, Step

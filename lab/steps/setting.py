@@ -1,4 +1,4 @@
-"""Sets the stage of a scenario: cluster, nodes, secrets, services; told in two commands."""
+"""The first step of most scenarios: quietly creates the cluster, its secrets and its services."""
 
 from strongroom.lab.machine.layout import NODES
 from strongroom.lab.runtime.stage import SERVICES, Lab, Step

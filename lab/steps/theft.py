@@ -1,4 +1,4 @@
-"""A worker's disk is stolen: what it opens before the node is evicted, and after."""
+"""The scenario `stolen-worker`: what a node's stolen key can get, before and after its eviction."""
 
 import shutil
 from pathlib import Path
@@ -12,7 +12,7 @@ _NODE = TWITTER.node
 _PROBE = (LAB_PYTHON, "-m", "strongroom.lab.probes.stolen_certificate")
 
 
-def _loot(lab: Lab) -> Path:
+def _stolen_directory(lab: Lab) -> Path:
     return lab.layout.state / "scratch" / f"stolen-{_NODE}"
 
 
@@ -20,7 +20,7 @@ def _copy_disk(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown("a node to steal", lab.capabilities.delivery)
         return
-    source, loot = lab.layout.node_data(_NODE), _loot(lab)
+    source, loot = lab.layout.node_data(_NODE), _stolen_directory(lab)
     lab.narrator.command(["cp", "-a", str(source), str(loot)])
     loot.parent.mkdir(mode=0o700, exist_ok=True)
     shutil.copytree(source, loot)
@@ -29,15 +29,18 @@ def _copy_disk(lab: Lab) -> None:
         "the files: a key, a certificate and the trusted authorities. There are no secrets."
     )
     search_disks(
-        lab, [lab.value_file(one.secret) for one in (TWITTER, RED, BLUE)], loot, control=False
+        lab,
+        [lab.value_file(service.secret) for service in (TWITTER, RED, BLUE)],
+        loot,
+        control=False,
     )
 
 
-def _ask(lab: Lab) -> None:
+def _use_stolen_key(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown("what a stolen key gives access to", lab.capabilities.delivery)
         return
-    loot = str(_loot(lab))
+    loot = str(_stolen_directory(lab))
     own = lab.shell.attempt(*_PROBE, loot, "issue", TWITTER.name, TWITTER.secret)
     check = "the thief gets the credential of twitter, which runs on that node"
     lab.narrator.observe(check, seen=own.code == 0)
@@ -67,7 +70,9 @@ def _evict(lab: Lab) -> None:
     lab.shell.run("strongroom", "node", "rm", _NODE)
     lab.wait_until("the node wiped what it held", lambda: not view.exists())
     lab.narrator.observe("the real node wiped twitter's file", seen=not view.exists())
-    done = lab.shell.attempt(*_PROBE, str(_loot(lab)), "issue", TWITTER.name, TWITTER.secret)
+    done = lab.shell.attempt(
+        *_PROBE, str(_stolen_directory(lab)), "issue", TWITTER.name, TWITTER.secret
+    )
     lab.narrator.observe("the thief gets nothing more", seen=done.code != 0)
     control = lab.shell.attempt(
         *_PROBE, str(lab.layout.node_data(NODES[0])), "issue", RED.name, RED.secret
@@ -105,7 +110,7 @@ ASK = Step(
     "What the thief gets",
     """With the node's key, the thief can act as the node. The thief gets exactly what that node
     gets: the secrets of the services that are placed on it.""",
-    _ask,
+    _use_stolen_key,
     (*MANAGERS, *NODES),
 )
 EVICT = Step(

@@ -1,6 +1,6 @@
-"""Two teams share a cluster and a node: what an operator of red tries on blue, and what stops it.
+"""The scenario `two-teams`: red's operator attacks team blue, with which it shares a node.
 
-Each attempt has a control: the same words, where what stops them is absent.
+Each attack has a control experiment, which shows that it would succeed without the protection.
 """
 
 import os
@@ -18,17 +18,17 @@ from strongroom.lab.terminal.shell import Done
 _INVOLVED = ("m1", *NODES)
 _HERE = ("--constraint", f"node.name=={NODES[0]}")
 _ACCOUNT = "daemon"
-"""An account that the machine has anyway; elsewhere it would be postgres, or a person's."""
+"""An existing system account, which represents a valuable one such as postgres."""
 _NOT_SHOWN = "teams that share a node"
 _LEFT_S = 5.0
-"""Time enough for each command that red has left behind."""
+"""How long to wait for the on-change commands of red's removed service to finish."""
 _SLOW = 9
-"""More than a node starts at once."""
+"""The number of hanging health checks that red creates: more than a node starts at once."""
 _CROWD = 150
-"""Connections, some more than a manager takes from one operator."""
+"""The number of connections that red opens: more than a manager allows one operator."""
 
 
-def _found(lab: Lab) -> None:
+def _create_teams(lab: Lab) -> None:
     with lab.narrator.briefly():
         founding.STEP.run(lab)
     for team in ("red", "blue"):
@@ -40,14 +40,14 @@ def _found(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
-    _drop(lab).mkdir(mode=0o1777)
-    _drop(lab).chmod(0o1777)
+    _shared_directory(lab).mkdir(mode=0o1777)
+    _shared_directory(lab).chmod(0o1777)
     _create_secret(lab, "blue", "blue-db")
     _create_service(lab, "blue", "pay", "--secret", "blue-db")
-    seen = _as(lab, "red", "service", "inspect", "pay")
+    seen = _attempt_as(lab, "red", "service", "inspect", "pay")
     lab.narrator.observe("red cannot see blue's service", seen=seen.code != 0)
     lab.narrator.observe(
-        "control: blue sees it", seen=_as(lab, "blue", "service", "ps", "pay").code == 0
+        "control: blue sees it", seen=_attempt_as(lab, "blue", "service", "ps", "pay").code == 0
     )
 
 
@@ -64,14 +64,14 @@ def _choose_account(lab: Lab) -> None:
     spy = ("service", "create", "spy", *_labelled("red"), *_HERE, *check)
     ids = ("--uid", str(account.pw_uid), "--gid", str(account.pw_gid))
     lab.narrator.observe(
-        f"red is refused {_ACCOUNT}'s uid", seen=_as(lab, "red", *spy, *ids).code != 0
+        f"red is refused {_ACCOUNT}'s uid", seen=_attempt_as(lab, "red", *spy, *ids).code != 0
     )
-    named = _as(lab, "red", *spy, "--account", _ACCOUNT)
+    named = _attempt_as(lab, "red", *spy, "--account", _ACCOUNT)
     lab.narrator.observe("red is refused the account by name", seen=named.code != 0)
     lab.narrator.say(
         "Without those flags, red's service gets its own uid, and its health check fails."
     )
-    _must(lab, "red", *spy, "--detach")
+    _run_as(lab, "red", *spy, "--detach")
     lab.wait_until("the check has failed", lambda: _health(lab, "spy") == "unhealthy", NODES[0])
     lab.narrator.observe("red's check cannot read the key", seen=_health(lab, "spy") == "unhealthy")
     lab.narrator.say("As a control, an admin lets this one service run as that account.")
@@ -84,11 +84,11 @@ def _choose_account(lab: Lab) -> None:
     lab.shell.run("strongroom", "service", "rm", "spy", "--context", "red")
 
 
-def _leave_behind(lab: Lab) -> None:
+def _leave_commands_running(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
-    loot = _drop(lab) / "loot"
+    loot = _shared_directory(lab) / "loot"
     again = loot.with_name("again")
     steal = f"test -e {loot} && touch {again}; sleep 2; cat /run/secrets/key >> {loot}"
     command = [f"--on-change-command={part}" for part in ("/bin/sh", "-c", steal)]
@@ -97,18 +97,18 @@ def _leave_behind(lab: Lab) -> None:
     for number in (2, 3):
         make_value(lab, f"red-till.{number}")
         value = str(lab.value_file(f"red-till.{number}"))
-        _must(lab, "red", "secret", "rotate", "red-till", value, "--detach")
+        _run_as(lab, "red", "secret", "rotate", "red-till", value, "--detach")
         if number == 2:
             lab.wait_until("red's command has run once", loot.exists, NODES[0])
     lab.wait_until("red's command runs again", again.exists, NODES[0])
-    _must(lab, "red", "service", "rm", "till")
+    _run_as(lab, "red", "service", "rm", "till")
     _create_secret(lab, "blue", "blue-till")
     till = ("service", "create", "till", *_labelled("blue"), *_HERE)
     wanted = (*till, "--secret", "source=blue-till,target=key")
-    refused = _as(lab, "blue", *wanted)
+    refused = _attempt_as(lab, "blue", *wanted)
     lab.narrator.observe("the name stays reserved for red", seen=refused.code != 0)
-    _must(lab, "red", "service", "names", "--give-up", "till")
-    _must(lab, "blue", *wanted)
+    _run_as(lab, "red", "service", "names", "--give-up", "till")
+    _run_as(lab, "blue", *wanted)
     lab.narrator.say(f"Red's command was started for each change. {_LEFT_S:g} s later:")
     pause(_LEFT_S)
     stolen = loot.read_text()
@@ -117,7 +117,7 @@ def _leave_behind(lab: Lab) -> None:
     lab.narrator.observe("control: earlier, they read red's own secret", seen=own in stolen)
 
 
-def _take_back(lab: Lab) -> None:
+def _revoke_access(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
@@ -134,16 +134,16 @@ def _take_back(lab: Lab) -> None:
     lab.shell.run("strongroom", "service", "update", "web", "--secret-rm", "lent")
     lab.shell.run(*give)
     make_value(lab, "lent.2")
-    _must(lab, "blue", "secret", "rotate", "lent", str(lab.value_file("lent.2")))
+    _run_as(lab, "blue", "secret", "rotate", "lent", str(lab.value_file("lent.2")))
     files = lab.layout.run_dir(NODES[0]) / "secrets" / "web"
     lab.narrator.observe(
         "red's service no longer has the secret", seen=not (files / "lent").exists()
     )
-    again = _as(lab, "red", "service", "update", "web", "--secret", "lent")
+    again = _attempt_as(lab, "red", "service", "update", "web", "--secret", "lent")
     lab.narrator.observe("red may no longer refer to the secret", seen=again.code != 0)
 
 
-def _be_slow(lab: Lab) -> None:
+def _hang_health_checks(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
@@ -154,10 +154,10 @@ def _be_slow(lab: Lab) -> None:
     lab.narrator.say(
         f"Red has {_SLOW} services like this one. Blue adds a health check and rotates its secret."
     )
-    _must(lab, "blue", "service", "update", "pay", "--health-cmd", "/bin/true")
+    _run_as(lab, "blue", "service", "update", "pay", "--health-cmd", "/bin/true")
     make_value(lab, "blue-db.2")
     new = str(lab.value_file("blue-db.2"))
-    done = _as(lab, "blue", "secret", "rotate", "blue-db", new)
+    done = _attempt_as(lab, "blue", "secret", "rotate", "blue-db", new)
     lab.narrator.observe("blue's rotation has finished", seen=done.code == 0)
     lab.narrator.observe(
         "blue's health check ran and passed", seen=_health(lab, "pay") == "healthy"
@@ -168,7 +168,7 @@ def _be_slow(lab: Lab) -> None:
     )
 
 
-def _keep_off(lab: Lab) -> None:
+def _confine_secret(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown(_NOT_SHOWN, lab.capabilities.isolation)
         return
@@ -178,13 +178,13 @@ def _keep_off(lab: Lab) -> None:
     _create_secret(lab, "blue", "staging-db")
     _create_secret(lab, "blue", "prod-db", "--confine", "node.labels.env==prod")
     everywhere = (*_labelled("blue"), "--global", "--secret")
-    _must(lab, "blue", "service", "create", "staging", *everywhere, "staging-db")
-    _must(lab, "blue", "service", "create", "ledger", *everywhere, "prod-db")
+    _run_as(lab, "blue", "service", "create", "staging", *everywhere, "staging-db")
+    _run_as(lab, "blue", "service", "create", "ledger", *everywhere, "prod-db")
     lab.narrator.say("A developer of blue wants to debug on the laptop, with the real password.")
     on_laptop = ("--constraint", f"node.name=={laptop}", "--detach")
     debug = ("service", "create", "debug", *_labelled("blue"), "--secret", "prod-db")
-    _must(lab, "blue", *debug, *on_laptop)
-    waiting = _as(lab, "blue", "service", "ps", "debug")
+    _run_as(lab, "blue", *debug, *on_laptop)
+    waiting = _attempt_as(lab, "blue", "service", "ps", "debug")
     lab.narrator.observe("the task waits, and says why", seen="confined" in waiting.stdout)
     lab.narrator.observe(
         "the production secret is on", seen=_nodes_with(lab, "prod-db"), expected=[server]
@@ -196,11 +196,11 @@ def _keep_off(lab: Lab) -> None:
     )
     lab.narrator.say("An admin also reserves the laptop for blue, which keeps red's commands off.")
     lab.shell.run("strongroom", "node", "update", laptop, "--reserve", "team=blue")
-    _must(lab, "red", "service", "create", "guest", *_labelled("red"), *on_laptop)
-    waiting = _as(lab, "red", "service", "ps", "guest")
+    _run_as(lab, "red", "service", "create", "guest", *_labelled("red"), *on_laptop)
+    waiting = _attempt_as(lab, "red", "service", "ps", "guest")
     lab.narrator.observe("red's task waits, and says why", seen="reserved" in waiting.stdout)
-    _must(lab, "red", "service", "rm", "guest")
-    _must(lab, "blue", "service", "rm", "staging", "ledger", "debug")
+    _run_as(lab, "red", "service", "rm", "guest")
+    _run_as(lab, "blue", "service", "rm", "staging", "ledger", "debug")
 
 
 def _nodes_with(lab: Lab, secret: str) -> list[str]:
@@ -210,9 +210,9 @@ def _nodes_with(lab: Lab, secret: str) -> list[str]:
     return [node for node, files in found.items() if any(f.read_bytes() == value for f in files)]
 
 
-def _crowd(lab: Lab) -> None:
+def _flood_manager(lab: Lab) -> None:
     crowd = (LAB_PYTHON, "-m", "strongroom.lab.probes.crowd", "red")
-    with lab.shell.beside(*crowd, str(_CROWD), "hold") as holding:
+    with lab.shell.run_in_background(*crowd, str(_CROWD), "hold") as holding:
         assert holding.popen.stdout is not None
         lab.narrator.output(holding.popen.stdout.readline())
         another = lab.shell.attempt(*crowd, "1")
@@ -220,21 +220,21 @@ def _crowd(lab: Lab) -> None:
         lab.narrator.observe("control: red has reached its connection limit", seen=refused)
         served = lab.shell.attempt("strongroom", "operator", "rm", "red")
         lab.narrator.observe("the admin can still connect, and removes red", seen=served.code == 0)
-    gone = _as(lab, "red", "secret", "ls", "-q")
+    gone = _attempt_as(lab, "red", "secret", "ls", "-q")
     lab.narrator.observe("red's certificate no longer works", seen=gone.code != 0)
 
 
-def _drop(lab: Lab) -> Path:
+def _shared_directory(lab: Lab) -> Path:
     """Return a directory in which every uid may write."""
     return lab.layout.runtime / "drop"
 
 
-def _as(lab: Lab, team: str, *words: str) -> Done:
-    """Type a command as a team's operator; it may fail."""
+def _attempt_as(lab: Lab, team: str, *words: str) -> Done:
+    """Run a command as a team's operator; it may fail."""
     return lab.shell.attempt("strongroom", *words, "--context", team)
 
 
-def _must(lab: Lab, team: str, *words: str) -> None:
+def _run_as(lab: Lab, team: str, *words: str) -> None:
     lab.shell.run("strongroom", *words, "--context", team)
 
 
@@ -245,11 +245,11 @@ def _labelled(team: str) -> tuple[str, str]:
 def _create_secret(lab: Lab, team: str, name: str, *words: str) -> None:
     make_value(lab, name)
     file = str(lab.value_file(name))
-    _must(lab, team, "secret", "create", name, file, *_labelled(team), *words)
+    _run_as(lab, team, "secret", "create", name, file, *_labelled(team), *words)
 
 
 def _create_service(lab: Lab, team: str, name: str, *words: str) -> None:
-    _must(lab, team, "service", "create", name, *_labelled(team), *_HERE, *words)
+    _run_as(lab, team, "service", "create", name, *_labelled(team), *_HERE, *words)
 
 
 def _health(lab: Lab, service: str) -> str:
@@ -261,7 +261,7 @@ FOUND = Step(
     "Two teams, one node",
     """Red and blue each have an operator with the role deployer, who manages the objects that have
     their team's label. Their services may share a node.""",
-    _found,
+    _create_teams,
     _INVOLVED,
 )
 CHOOSE_ACCOUNT = Step(
@@ -276,34 +276,34 @@ LEAVE_BEHIND = Step(
     "Red leaves commands running",
     """An on-change command can take a while. Red removes its service while such commands are still
     running, and blue creates a service with the same name.""",
-    _leave_behind,
+    _leave_commands_running,
     _INVOLVED,
 )
 TAKE_BACK = Step(
     "Red loses access to a secret",
     """Labels decide who may refer to a secret. When the labels change, the cluster also checks the
     services that already refer to it.""",
-    _take_back,
+    _revoke_access,
     _INVOLVED,
 )
 BE_SLOW = Step(
     "Red tries to slow down blue",
     """A rotation waits until the service's health check passes. Red tries to delay blue's rotation
     by creating many services whose health checks hang.""",
-    _be_slow,
+    _hang_health_checks,
     _INVOLVED,
 )
 KEEP_OFF = Step(
     "A production secret stays off a developer's node",
     """Whoever may use a secret chooses the nodes of their services, and root on a node reads its
     files. So blue confines its production password to production nodes.""",
-    _keep_off,
+    _confine_secret,
     _INVOLVED,
 )
 CROWD = Step(
     "Red floods the manager",
     """Red opens many connections and sends half a request on each. If that could exhaust the
     manager, no admin could connect to remove red.""",
-    _crowd,
+    _flood_manager,
     ("m1",),
 )

@@ -29,7 +29,7 @@ def _run(lab: Lab) -> None:
 
 
 def missing(lab: Lab) -> list[str]:
-    """Return the managers that do not run; raise LabError if all do."""
+    """Return the managers that are not running; raise LabError if there are none."""
     found = [name for name in lab.managers if name not in lab.processes]
     if not found:
         raise LabError("a manager should be down, but all are running")
@@ -50,15 +50,15 @@ def _socket(lab: Lab, name: str) -> Path:
 
 
 def unlock_words(lab: Lab, name: str) -> list[str]:
-    """Return the command that unlocks a manager; the key comes from where the caller says."""
+    """Return the command that unlocks a manager, without the flag for the key."""
     return ["strongroom", "unlock", "--admin-socket", str(_socket(lab, name))]
 
 
 def show_all_ready(lab: Lab) -> None:
-    """Wait until every manager is ready, and show it; raise LabError if one is not in time.
+    """Wait until every manager is ready, and print the status; raise LabError on a timeout.
 
-    The first reading may rest on the liveness lease of a manager's former process, which can end
-    before the new process has taken it over. So both readings wait.
+    A restarted manager can appear ready because of its old process's liveness lease, which may
+    expire before the new process takes it over. So this waits again after printing the status.
     """
     everyone = list(lab.managers)
     ready: list[str] = []

@@ -1,4 +1,4 @@
-"""Blue was taken over: it tries red, the walls of its own view, and who stands behind them."""
+"""The scenario `hostile-app`: a compromised blue attacks red, its sandbox and the manager."""
 
 from strongroom.lab.machine.layout import MANAGERS, NODES, PYTHON
 from strongroom.lab.runtime.stage import BLUE, RED, Lab, Step
@@ -7,14 +7,14 @@ from strongroom.lab.steps.isolation import ROOT, Control, as_uid_of, attempt, tr
 _INVOLVED = (*NODES, "red", "blue")
 
 
-def _try_red(lab: Lab) -> None:
+def _attack_red(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown("blue cannot read red's secret", lab.capabilities.isolation)
     else:
         try_neighbour(lab, BLUE, RED)
 
 
-def _try_walls(lab: Lab) -> None:
+def _try_to_leave_sandbox(lab: Lab) -> None:
     if lab.capabilities.isolation:
         lab.narrator.not_shown("blue cannot leave its sandbox", lab.capabilities.isolation)
         return
@@ -44,7 +44,7 @@ def _ask_manager(lab: Lab) -> None:
     )
 
 
-def _show_own(lab: Lab) -> None:
+def _read_own_secret(lab: Lab) -> None:
     if lab.capabilities.delivery:
         lab.narrator.not_shown("blue has its own secret", lab.capabilities.delivery)
         return
@@ -66,7 +66,7 @@ TRY_RED = Step(
     """An attacker runs code as blue: with blue's uid, inside blue's namespaces, on the node where
     red also runs. Each attack is repeated by an authorised user (the control), to prove that it
     would otherwise succeed.""",
-    _try_red,
+    _attack_red,
     _INVOLVED,
     promises_isolation=True,
 )
@@ -75,7 +75,7 @@ TRY_WALLS = Step(
     """Blue tries to make its mount writable, which would let it plant files. It tries to create a
     namespace, in which it would be root. It also tries to signal red, and to reach the agent's
     control socket, which has information about other services.""",
-    _try_walls,
+    _try_to_leave_sandbox,
     _INVOLVED,
     promises_isolation=True,
 )
@@ -89,6 +89,6 @@ ASK_MANAGER = Step(
 SHOW_OWN = Step(
     "What blue does get",
     "Blue can read its own secret, as intended.",
-    _show_own,
+    _read_own_secret,
     _INVOLVED,
 )

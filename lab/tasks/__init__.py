@@ -1,1 +1,1 @@
-"""The tasks for learners, their verdicts, and the commands of a trainer."""
+"""The lab's exercises, the checks of their solutions, and the trainer's commands."""

@@ -1,4 +1,4 @@
-"""`strongroom-agent` in a task's shell: gives `exec` the run directory of the service's node.
+"""Wraps `strongroom-agent` in an exercise's shell, to add the right `--run-dir` to `exec`.
 
     agent_command RUNTIME PROGRAM ARGUMENT ...
 
@@ -18,7 +18,7 @@ from strongroom.lab.machine.layout import NODES, Layout
 
 
 def main(runtime: str, program: str, *words: str) -> int:
-    """Become the real program; return an exit code only if the service is on no node."""
+    """Execute the real `strongroom-agent`; return an exit code only if no node has the service."""
     service = _service_without_run_dir(words)
     if service is not None:
         run_dir = _find_run_dir(Path(runtime), service)
@@ -35,7 +35,7 @@ def main(runtime: str, program: str, *words: str) -> int:
 
 
 def _service_without_run_dir(words: tuple[str, ...]) -> str | None:
-    """Return the service of an `exec` that names no run directory."""
+    """Return the value of `--service` if the command is `exec` without `--run-dir`."""
     if words[:1] != ("exec",):
         return None
     parser = argparse.ArgumentParser(add_help=False)

@@ -1,4 +1,4 @@
-"""The board of a class on the room's network: students join and report, the trainer looks.
+"""The board: a web server where students report their progress, and the trainer sees it.
 
     who                   needs                     gets
     anybody               nothing                   names, solved tasks, the form for result lines
@@ -53,15 +53,15 @@ def write(group: Class, out: TextIO) -> None:
         out.write(f"{name:<{width}}  {marks}  {len(solved)}\n")
     out.write("\n")
     out.writelines(f"{number:>2}  {task.name}\n" for number, task in enumerate(TASKS, 1))
-    stuck = [one for one in group.list_standings(time.time()) if one.stuck]
+    stuck = [standing for standing in group.list_standings(time.time()) if standing.stuck]
     out.write("\nStuck:\n" if stuck else "")
-    for one in stuck:
-        assert one.progress is not None
-        out.write(f"{one.name:<{width}}  {one.progress.task}: {one.stuck}\n")
+    for standing in stuck:
+        assert standing.progress is not None
+        out.write(f"{standing.name:<{width}}  {standing.progress.task}: {standing.stuck}\n")
 
 
 class Board:
-    """The routes of the class in a file."""
+    """The board's request handlers, for the class that is stored in `file`."""
 
     def __init__(self, file: Path, address: str) -> None:
         self._file = file
@@ -75,11 +75,11 @@ class Board:
         return HTMLResponse(html, status, HEADERS)
 
     async def show(self, _request: Request) -> Response:
-        """Show who solved what."""
+        """Show which student has solved which exercise."""
         return self._render("board.html", group=Class.load(self._file))
 
     async def hand_in(self, request: Request) -> Response:
-        """Take a result line from a form."""
+        """Show the form for submitting a result line, or record a submitted line."""
         if request.method != "POST":
             return self._render("hand_in.html")
         line = _read_field(await _read_body(request), "line")
@@ -91,7 +91,7 @@ class Board:
         return self._render("hand_in.html", told=f"Recorded: {name} solved {task}.")
 
     async def join(self, request: Request) -> Response:
-        """Give a student their key."""
+        """Add a student to the class, and respond with their key."""
         try:
             joining = msgspec.json.decode(await _read_body(request), type=progress.Joining)
             with Class.changing(self._file) as group:
@@ -131,12 +131,12 @@ class Board:
 
 
 def is_trainer(group: Class, token: str) -> bool:
-    """Return whether this is the secret part of the trainer's address."""
+    """Return whether `token` is the secret token in the URL of the trainer's page."""
     return hmac.compare_digest(token.encode(), group.trainer_token.encode())
 
 
 def application(file: Path, address: str = "ADDRESS") -> Starlette:
-    """Return the pages of the class in a file. `address`: where students reach them."""
+    """Build the board's web application; `address` is where students reach it."""
     board = Board(file, address)
     return Starlette(
         routes=[

@@ -1,4 +1,4 @@
-"""`broken-rotation`: somebody rotated a credential to a value that nobody issued."""
+"""The exercise `broken-rotation`: undo a rotation to an invalid credential."""
 
 from collections.abc import Iterator
 
@@ -14,7 +14,7 @@ def _set_up(lab: Lab) -> Facts:
     return {}
 
 
-def _missing(lab: Lab, _facts: Facts) -> Iterator[str]:
+def _find_faults(lab: Lab, _facts: Facts) -> Iterator[str]:
     yield from outcomes.find_shared_credentials(lab)
     yield from outcomes.watch_twitter(lab)
 
@@ -30,7 +30,7 @@ TASK = Task(
     steps=(
         Step(
             "make twitter's calls work",
-            _missing,
+            _find_faults,
             hints=(
                 """`strongroom secret versions twitter-credential` shows which versions are
                 retained.""",

@@ -33,7 +33,7 @@ class _Copier(VolumeDriver):
 
 
 def main() -> int:
-    """Run the agent until it is ended."""
+    """Run the agent until the process is stopped."""
     parser = argparse.ArgumentParser(prog="copying_agent", description=__doc__)
     parser.add_argument("runtime", type=Path)
     add_arguments(parser)

@@ -1,6 +1,6 @@
-"""Tasks as challenges for CTFd: the file for "Import CSV" on its page Config, Backup.
+"""Exports the exercises as a CSV file of CTFd challenges, for Config > Backup > Import CSV.
 
-CTFd takes any student's flag from everybody. Its list of submissions shows whose flag it was.
+CTFd accepts any student's flag from anybody. Its list of submissions shows whose flag it was.
 """
 
 import csv
@@ -20,7 +20,7 @@ _POINTS = {Difficulty.EASY: 100, Difficulty.MEDIUM: 200, Difficulty.HARD: 300}
 
 
 def write(group: Class, out: TextIO) -> None:
-    """Write every task, with the flags of all students."""
+    """Write a CSV row for each exercise, with the flags of all students."""
     table = csv.DictWriter(out, COLUMNS)
     table.writeheader()
     for task in TASKS:

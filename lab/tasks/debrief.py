@@ -14,10 +14,10 @@ class Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A weakness in CWE, or an attacker's technique in ATT&CK."""
 
     id: str
-    """Such as CWE-532 or T1552.001."""
+    """The id in MITRE's catalogue, such as CWE-532 or T1552.001."""
     title: str
     note: str = ""
-    """How it relates to the task, where that is not obvious."""
+    """How the entry relates to the exercise, if that is not obvious."""
 
     @property
     def name(self) -> str:
@@ -27,14 +27,14 @@ class Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def url(self) -> str:
-        """Its page at MITRE."""
+        """The URL of the entry's page at MITRE."""
         if self.id.startswith("CWE-"):
             return f"https://cwe.mitre.org/data/definitions/{self.id.removeprefix('CWE-')}.html"
         return f"https://attack.mitre.org/techniques/{self.id.replace('.', '/')}/"
 
 
 class Debrief(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a task means outside the lab."""
+    """The text shown after an exercise: its real-world causes, prevention and limits."""
 
     why: str
     prevention: str

@@ -1,7 +1,7 @@
-"""What anybody can read in some bytes without a key: encodings and compression, also nested.
+"""Finds values in data that was encoded or compressed, even several times over.
 
-Each decoder is tried on everything, and on what the others return. Most results are noise, which
-does no harm to a search for a random value.
+Every decoder is tried on the data, and again on each result. Most results are noise, which does no
+harm to a search for a random value.
 """
 
 import base64
@@ -19,9 +19,9 @@ from urllib.parse import unquote_to_bytes
 
 _DEPTH = 4
 _LIMIT = 16 << 20
-"""Bytes that one search decodes further, and that one compressed stream may become."""
+"""The byte limit for all the input that one search decodes, and for one decompressed stream."""
 _LARGE_PART = 16
-"""Characters of a key in a row that are a leak. A usual mask shows a few at each end."""
+"""How many consecutive characters of a key count as a leak. A masked key shows fewer."""
 _BLANKS = re.compile(rb"[\s\0]+|\\[nr]")
 _ESCAPE = re.compile(rb"\\(?:x|u00)(?=[0-9a-fA-F]{2})")
 _BASE64 = re.compile(rb"[\w+/-]{24,}")
@@ -37,7 +37,7 @@ _STREAMS = (
 
 
 def contains(data: bytes, value: bytes) -> bool:
-    """Return whether a value can be read in the data."""
+    """Return whether the data contains the value, in plain or encoded form."""
     return any(value in reading for reading in list_readings(data))
 
 
@@ -54,7 +54,7 @@ def shows_part(data: bytes, key: str) -> bool:
 
 
 def list_readings(data: bytes) -> Iterator[bytes]:
-    """Yield the data and all that it decodes to, the simplest first."""
+    """Yield the data and all its decoded forms, those with the fewest steps first."""
     seen, queue, decoded = {data}, deque([(data, 0)]), 0
     while queue:
         reading, depth = queue.popleft()
@@ -78,7 +78,7 @@ def _rearrange(data: bytes) -> Iterator[bytes]:
 
 
 def _decode(data: bytes) -> Iterator[bytes]:
-    """Decode from each position in a group of digits, since other text may come before it."""
+    """Decode base64, base32 and hex at every alignment, since other text may come first."""
     data = _BLANKS.sub(b"", data)
     for digits, group, decode in (
         (_BASE64, 4, _decode_base64),

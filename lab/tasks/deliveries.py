@@ -1,4 +1,7 @@
-"""The services and nodes of a task as recipients. `copying_agent` gives them their copies."""
+"""Tracks which values each service and node has received during an exercise.
+
+Each is a `Recipient`, for which `copying_agent` records every delivered value.
+"""
 
 from contextlib import suppress
 from pathlib import Path
@@ -10,17 +13,17 @@ _SERVICE = "the service "
 
 
 def to_service(name: str) -> Recipient:
-    """Return a service, with all that it ever had on any node."""
+    """Return the recipient that records every value delivered to a service, on any node."""
     return Recipient(f"{_SERVICE}{name}")
 
 
 def to_node(name: str) -> Recipient:
-    """Return a node, with all that its services ever had."""
+    """Return the recipient that records every value delivered to a node."""
     return Recipient(name)
 
 
 def to_other_services(layout: Layout, owner: str) -> list[Recipient]:
-    """Return all services but one, also those that were removed."""
+    """Return the recipients of all services except `owner`, including removed services."""
     services = (found for found in list_recipients(layout) if found.name.startswith(_SERVICE))
     return [service for service in services if service != to_service(owner)]
 

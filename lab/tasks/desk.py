@@ -1,6 +1,6 @@
-"""Runs a task: sets it up, and gives the learner a shell.
+"""Sets up an exercise, and gives the learner a shell in which to solve it.
 
-The words in it, such as `check`, are programs that ask `verdict`.
+The shell's extra commands, such as `check`, are scripts that call the module `verdict`.
 """
 
 import shlex
@@ -61,10 +61,10 @@ PS1='task$ '
 
 
 def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, shows: bool) -> int:
-    """Run a task until the learner leaves; return 0 if it was solved.
+    """Run an exercise until the learner exits; return 0 if it was solved.
 
-    `student`: the file with the student's line, if they have one. `shows`: the task's page.
-    Raises LabError where the task cannot be set up.
+    `student` is the student's key file, if they have one. `shows` turns on the exercise's web page.
+    Raises LabError if the exercise cannot be set up.
     """
     narrator = Narrator()
     if storage.limit_managers(task.managers) != task.managers:
@@ -81,9 +81,9 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
             address = _start_page(lab) if shows else ""
             set_up(lab, task, student)
             learner.report(layout)
-            verdict.tell(layout)
+            verdict.print_text(layout)
             page.announce(lab, address, "This exercise with its hints and a Check button")
-            _work(lab)
+            _run_shell(lab)
             code = _judge(layout, task, student)
             learner.report(layout, "left")
     except KeyboardInterrupt:
@@ -96,7 +96,10 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
 
 
 def _start_page(lab: Lab) -> str:
-    """Start the page before the set-up, so that it knows the cluster that may be locked then."""
+    """Start the exercise's web page, and return its address.
+
+    Call this before the setup, which may lock the cluster: the page must see the cluster once.
+    """
     layout = lab.layout
     place = map(str, (layout.state, layout.runtime, layout.first_port))
     command = [sys.executable, "-P", "-m", "strongroom.lab.tasks.task_page", *place]
@@ -109,11 +112,11 @@ def _judge(layout: Layout, task: Task, student: Path | None) -> int:
     if sys.stdin.isatty():
         return verdict.UNSOLVED
     # A script need not type `check`.
-    return verdict.answer(layout, "check", task.name, student)
+    return verdict.run_command(layout, "check", task.name, student)
 
 
 def set_stage(lab: Lab, task: Task) -> None:
-    """Start what tasks build on: a cluster with two nodes, and red, blue and twitter on them."""
+    """Start the exercise's cluster, with two nodes and the services red, blue and twitter."""
     if not task.managers:
         return
     if lab.capabilities.delivery:
@@ -125,28 +128,28 @@ def set_stage(lab: Lab, task: Task) -> None:
         lab.narrator.say(SWAP_WARNING)
     agent = (sys.executable, "-P", "-m", "strongroom.lab.tasks.copying_agent")
     lab = replace(lab, agent_program=(*agent, str(lab.layout.runtime)))
-    for told, step in _STAGE:
-        lab.narrator.say(told)
+    for message, step in _STAGE:
+        lab.narrator.say(message)
         with lab.narrator.briefly():
             step.run(lab)
-    if any(one.verdict is not Verdict.OK for one in lab.narrator.observations):
+    if any(observation.verdict is not Verdict.OK for observation in lab.narrator.observations):
         raise LabError(
             f"the cluster could not be set up correctly; its logs are in {lab.layout.logs}"
         )
 
 
 def set_up(lab: Lab, task: Task, student: Path | None) -> None:
-    """Set a task up, in place of the one before."""
+    """Set up an exercise, replacing the files of the previous one."""
     shutil.rmtree(lab.layout.task, ignore_errors=True)
     lab.layout.task.mkdir(mode=0o700)
     with lab.narrator.briefly():
         facts = task.set_up(lab)
     Memory(task.name, facts, str(student.resolve()) if student else "").save(lab.layout)
-    _write_words(lab, student)
+    _write_commands(lab, student)
 
 
-def _write_words(lab: Lab, student: Path | None) -> None:
-    """Write the learner's programs."""
+def _write_commands(lab: Lab, student: Path | None) -> None:
+    """Write the scripts for the extra commands in the learner's shell."""
     layout = lab.layout
     words = layout.apps / "words"
     words.mkdir(exist_ok=True)
@@ -172,7 +175,7 @@ def _write_program(file: Path, script: str) -> None:
 
 
 def environment(lab: Lab) -> dict[str, str]:
-    """Return the environment of the learner's shell, where the words are programs."""
+    """Return the environment of the learner's shell, with the extra commands on PATH."""
     layout = lab.layout
     found = learner.environment_for(layout)
     found["PATH"] = f"{layout.apps / 'words'}:{found['PATH']}"
@@ -181,8 +184,8 @@ def environment(lab: Lab) -> dict[str, str]:
     return found | {"LAB": str(layout.runtime), "LAB_STATE": str(layout.state)}
 
 
-def _work(lab: Lab) -> None:
-    """Run the learner's shell to its end: a terminal, or a script on standard input."""
+def _run_shell(lab: Lab) -> None:
+    """Run the learner's shell until it exits, interactively or with a script as input."""
     layout = lab.layout
     file = layout.apps / "words" / ".settings"
     file.write_text(_SHELL_SETTINGS)

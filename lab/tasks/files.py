@@ -10,7 +10,7 @@ from pathlib import Path
 
 @contextmanager
 def locked(file: Path) -> Iterator[None]:
-    """Keep other writers away. The lock is on the directory, because the file is replaced."""
+    """Hold the write lock for a file. Its directory is locked, because the file is replaced."""
     descriptor = os.open(file.parent, os.O_RDONLY | os.O_CLOEXEC)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
@@ -20,7 +20,7 @@ def locked(file: Path) -> Iterator[None]:
 
 
 def write_private(file: Path, text: str) -> None:
-    """Replace a file at once, for its owner alone."""
+    """Replace a file atomically, with mode 0600."""
     new = file.with_name(f"{file.name}.new")
     new.unlink(missing_ok=True)
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

@@ -18,7 +18,7 @@ _ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/bin:/bin", "GIT_CONFIG_NOSYSTEM": "
 
 
 def _git(directory: Path, *words: str, stdin: bytes = b"") -> bytes:
-    """Return what git prints; nothing if it fails, as where a learner removed the repository."""
+    """Return git's standard output, ignoring errors: the learner may delete the repository."""
     environment = _ENVIRONMENT | {"GIT_CEILING_DIRECTORIES": str(directory.parent)}
     command = ["git", "-C", str(directory), *words]
     done = subprocess.run(command, input=stdin, env=environment, capture_output=True, check=False)
@@ -31,7 +31,7 @@ def _commit(directory: Path, message: str, *files: str) -> None:
 
 
 def _create_public(lab: Lab) -> None:
-    """Create a repository that the stranger has copied before a push returns."""
+    """Create the public repository, whose hook copies every push to a simulated stranger."""
     hook = lab.layout.apps / "git-hooks" / "post-receive"
     hook.parent.mkdir(exist_ok=True)
     inbox = shlex.quote(str(_STRANGER.inbox(lab.layout)))
@@ -44,7 +44,7 @@ def _create_public(lab: Lab) -> None:
 def _set_up(lab: Lab) -> Facts:
     directory = shop.create(lab, "export API_KEY_FILE=api.key")
     keys = [provider.issue(lab) for _ in range(4)]
-    # A neighbour's numbers are of no use.
+    # Vary the keys' numbers, so that students cannot copy each other's commands.
     first = secrets.choice(range(len(keys)))
     in_use, accounting, on_branch, other_team = keys[first:] + keys[:first]
     (lab.layout.task / "accounting").mkdir()
@@ -93,7 +93,10 @@ def _read(file: Path) -> bytes:
 
 
 def _judge_search(lab: Lab, facts: Facts) -> Iterator[str]:
-    """Revoking the right keys shows a search. No revocation can be undone, so `found` does too."""
+    """Yield a fault if the learner revoked a safe key without identifying the leaked ones.
+
+    A revocation cannot be undone, so listing the leaked keys in the file `found` also counts.
+    """
     public = _STRANGER.read(lab.layout)
     private = set(facts["others"]) - set(decoding.find_keys(public, facts["others"]))
     if private <= set(provider.list_valid(lab)):
@@ -131,7 +134,7 @@ def _judge_repository(lab: Lab, facts: Facts) -> Iterator[str]:
 
 
 def _read_history(local: Path) -> bytes:
-    """Return all that a commit and a push would publish."""
+    """Return the content of all committed and staged git objects."""
     listed = _git(local, "rev-list", "--objects", "--all", "--indexed-objects", "--no-object-names")
     return _git(local, "cat-file", "--batch", stdin=listed)
 

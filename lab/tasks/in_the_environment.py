@@ -1,4 +1,4 @@
-"""`in-the-environment`: a key in an environment variable, inherited by a program that tells it."""
+"""The exercise `in-the-environment`: a child process inherits a key, and sends it to a vendor."""
 
 import shlex
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""`in-the-log`: a key in debug lines, and in the line of an error that is rarely seen."""
+"""The exercise `in-the-log`: the shop logs its key in debug lines and in a rare error message."""
 
 import secrets
 import subprocess
@@ -54,7 +54,10 @@ def _judge_revocation(lab: Lab, facts: Facts) -> Iterator[str]:
 
 
 def _logs_key_at_debug_level(lab: Lab) -> bool:
-    """Run a second copy of the learner's program with a made-up key, and place both orders."""
+    """Return whether the learner's shop writes out a key when `LOG_LEVEL` is `debug`.
+
+    Runs a second copy of the shop with a dummy key, and orders a known and an unknown item.
+    """
     key, port = secrets.token_hex(20), lab.layout.story_port(1)
     key_file = lab.value_file("made-up-key")
     shop.write_key(key_file, key)

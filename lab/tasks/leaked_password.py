@@ -1,6 +1,6 @@
 """`leaked-password`: three passwords that a compose file left on a machine's disk.
 
-No engine runs. The files are made up, and lie where Docker Engine has its own: the configuration of
+Docker is not needed. The setup imitates the files in Docker's data directory: the configuration of
 a container, which `docker inspect` prints, and the layers of an image.
 """
 
@@ -83,7 +83,7 @@ def _write_image(engine: Path, layers: list[str]) -> None:
     ]
     history = [{"created_by": command, "empty_layer": empty} for command, empty in steps]
     image = {"os": "linux", "config": {"Cmd": ["/app/shop"]}, "history": history}
-    image["rootfs"] = {"type": "layers", "diff_ids": [f"sha256:{one}" for one in layers]}
+    image["rootfs"] = {"type": "layers", "diff_ids": [f"sha256:{layer}" for layer in layers]}
     (images / _identifier()).write_text(json.dumps(image))
 
 
@@ -101,19 +101,22 @@ def _digest(value: str) -> str:
     return hashlib.sha256(value.encode()).hexdigest()
 
 
-def _read_answers(lab: Lab) -> set[str]:
+def _read_guesses(lab: Lab) -> set[str]:
     """Return the digests of the passwords in `found`. Each may have its `NAME=`, and quotes."""
-    answer = lab.layout.task / "found"
-    lines = answer.read_text(errors="replace").split() if answer.is_file() else []
+    file = lab.layout.task / "found"
+    lines = file.read_text(errors="replace").split() if file.is_file() else []
     return {_digest(line.rpartition("=")[2].strip("\"'")) for line in lines}
 
 
 def _judge_place(index: int, lab: Lab, facts: Facts) -> Iterator[str]:
-    """A few wrong guesses hold back only the last step. A dump of the files earns none."""
-    answers = _read_answers(lab)
-    wrong = answers - set(facts["sha256"])
+    """Yield a fault unless the file `found` contains the password from `_PLACES[index]`.
+
+    A few wrong guesses fail only the last step. Many, as in a dump of all files, fail every step.
+    """
+    guesses = _read_guesses(lab)
+    wrong = guesses - set(facts["sha256"])
     is_dump = len(wrong) > len(_PLACES)
-    if not is_dump and facts["sha256"][index] not in answers:
+    if not is_dump and facts["sha256"][index] not in guesses:
         yield f"`found` does not contain the password from {_PLACES[index]}"
     if is_dump or (wrong and index == len(_PLACES) - 1):
         yield f"wrong lines in `found` (not one of the three passwords): {len(wrong)}"

@@ -1,6 +1,6 @@
-"""What a learner can do with the task that is up, in its shell or on its page.
+"""The learner's actions in the running exercise, shared by its shell and its web page.
 
-Each action is remembered, and reported to the trainer's board. Nothing here prints.
+Each action is saved, and reported to the trainer's board. This module prints nothing.
 """
 
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ from strongroom.lab.terminal.shell import LabError, Shell, environment_of
 
 
 def check(layout: Layout) -> dict[int, list[str]]:
-    """Judge the task, and return what is missing, by step. A task that was solved stays solved."""
+    """Check the exercise, and return the faults by step. Once solved, it stays solved."""
     memory = Memory.load(layout)
     task = task_named(memory.task)
     lab = lab_of(layout, task.managers)
@@ -43,7 +43,10 @@ def find_step(layout: Layout) -> int:
 
 
 def find_open_steps(layout: Layout) -> Iterator[int]:
-    """Yield the steps that are not done, also without a `check`. The learner is at the first."""
+    """Yield the numbers of the unfinished steps, and save the first as the current step.
+
+    This does not count as a `check`.
+    """
     memory = Memory.load(layout)
     task = task_named(memory.task)
     is_first, is_blocked = True, False
@@ -62,7 +65,7 @@ def find_open_steps(layout: Layout) -> Iterator[int]:
 
 
 def _judge(lab: Lab, step: Step, facts: Facts) -> tuple[list[str], bool]:
-    """Return what is missing, and whether the step could be judged at all."""
+    """Return a step's faults, and whether the step could be checked at all."""
     with lab.narrator.briefly():
         try:
             return list(step.missing(lab, facts)), True
@@ -96,7 +99,7 @@ def take_solution(layout: Layout) -> bool:
 
 
 def ask_for_help(layout: Layout, *, wanted: bool) -> None:
-    """Call the trainer, or withdraw the call."""
+    """Set or clear the learner's request for the trainer's help."""
     with Memory.changing(layout) as memory:
         memory.wants_help = wanted
     report(layout)
@@ -108,13 +111,13 @@ def find_membership(memory: Memory) -> membership.Membership | None:
 
 
 def may_read_solution(memory: Memory) -> bool:
-    """Return whether solutions were on when the board was last reached."""
+    """Return whether the trainer allows solutions, as last heard; True without a class."""
     joined = find_membership(memory)
     return joined is None or joined.solutions
 
 
 def report(layout: Layout, unsolved: State = "working") -> None:
-    """Tell the trainer's board how it goes, and remember whether that worked."""
+    """Send the learner's progress to the trainer's board, and save any error."""
     memory = Memory.load(layout)
     if memory.student:
         error = membership.report(Path(memory.student), memory.describe_progress(unsolved))
@@ -123,9 +126,9 @@ def report(layout: Layout, unsolved: State = "working") -> None:
 
 
 def environment_for(layout: Layout) -> dict[str, str]:
-    """Return the environment of a learner's commands, and of the verdict.
+    """Return the environment for the learner's commands and for the checks.
 
-    It names no context: who makes a new one, as after a restore, goes on with that.
+    It sets no context, so that one that the learner creates, as in a restore, takes effect.
     """
     environment = environment_of(layout.programs, layout.config, CONTEXT)
     del environment["STRONGROOM_CONTEXT"]
@@ -133,7 +136,7 @@ def environment_for(layout: Layout) -> dict[str, str]:
 
 
 def lab_of(layout: Layout, managers: tuple[str, ...]) -> Lab:
-    """Return a lab that another process runs: to look at, not to start anything."""
+    """Return a `Lab` for inspecting the lab that another process is running."""
     environment = environment_for(layout)
     narrator = Narrator()
     shell = Shell(narrator, environment, layout.working_directory)

@@ -1,7 +1,7 @@
-"""The student's side of a class: joins the trainer's board, and reports to it.
+"""The student's side of a class: joins the trainer's board, and reports progress to it.
 
-A board that cannot be reached stops nothing: results wait for the next report, and the trainer's
-last word on solutions holds.
+The student can continue while the board is unreachable. Results are then sent with the next report,
+and the last known setting for solutions applies.
 """
 
 from contextlib import closing
@@ -24,7 +24,7 @@ _TIMEOUT_S = 5.0
 
 @dataclass(slots=True)
 class Membership:
-    """What a student's machine knows of the board; in a file beside the student's key."""
+    """The board's address and the student's state, saved beside the student's key file."""
 
     address: str
     solutions: bool
@@ -33,7 +33,7 @@ class Membership:
     @classmethod
     def load(cls, student: Path) -> "Membership | None":
         """Return the membership that belongs to a key file; None without a board."""
-        file = _beside(student)
+        file = _membership_file(student)
         try:
             return msgspec.json.decode(file.read_bytes(), type=cls)
         except FileNotFoundError:
@@ -42,27 +42,28 @@ class Membership:
             raise LabError(f"{file} is damaged; remove it, and join the class again") from None
 
     def save(self, student: Path) -> None:
-        """Write the file."""
-        files.write_json(_beside(student), asdict(self))
+        """Save the membership beside the student's key file."""
+        files.write_json(_membership_file(student), asdict(self))
 
 
-def _beside(student: Path) -> Path:
+def _membership_file(student: Path) -> Path:
     return student.with_name(f"{student.name}.board")
 
 
 def join(file: Path, address: str, code: str, name: str) -> str:
-    """Get a key from a board, and save both; return the name that it replaces, if any.
+    """Join a class, and save the student's key and the board's address.
 
-    Joining again under the same name keeps key and results, and changes the address. The name
-    before the present one can be taken back. Raises LabError.
+    Returns the name that the key file had before, if it was a different one. Joining again under
+    the same name keeps the key and results. The previous name's key is saved, so that the student
+    can return to it. Raises LabError.
     """
     check_name(name)
     if name == "NAME":
         raise LabError("type your own name in place of NAME")
     before = Student.load(file) if file.exists() else None
     old = file.with_name(f"{file.name}.old")
-    known = (Student.load(one) for one in (file, old) if one.exists())
-    proof = next((one.proof for one in known if one.name == name), "")
+    known = (Student.load(path) for path in (file, old) if path.exists())
+    proof = next((saved.proof for saved in known if saved.name == name), "")
     response = _send(address, "/join", Joining(code, name, proof))
     if not is_key(response.key):
         raise LabError(f"{address} is not the board of a class; ask the trainer for its address")
@@ -77,7 +78,7 @@ def join(file: Path, address: str, code: str, name: str) -> str:
 
 
 def report(file: Path, progress: Progress) -> str:
-    """Tell the board, if there is one; return why that failed, or nothing."""
+    """Send progress to the student's board, if any; return an error message or ""."""
     student = Student.load(file)
     with files.locked(file):
         membership = Membership.load(file)

@@ -76,7 +76,7 @@ def _read_files(lab: Lab) -> Iterator[tuple[str, bytes]]:
 
 
 def _read_cluster(lab: Lab) -> Iterator[tuple[str, bytes]]:
-    """Yield what the cluster shows to every operator."""
+    """Yield the configs and listings that every operator can read, each with a description."""
     for name in outcomes.list_names(lab, "config"):
         config = lab.shell.look("strongroom", "config", "inspect", "--content", name)
         content = config.stdout.encode(errors="surrogateescape")

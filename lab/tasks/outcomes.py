@@ -1,4 +1,4 @@
-"""Outcomes that the verdicts of several tasks with a cluster ask for."""
+"""Checks that several exercises with a cluster share."""
 
 from collections.abc import Iterator
 
@@ -26,19 +26,19 @@ def watch_twitter(lab: Lab) -> Iterator[str]:
 
 
 def find_shared_credentials(lab: Lab) -> Iterator[str]:
-    """Yield a line for each service but twitter that ever had a credential that still works."""
+    """Yield a fault for each service, except twitter, that received a still valid credential."""
     for service in deliveries.to_other_services(lab.layout, TWITTER.name):
         yield from service.find_faults(lab)
 
 
 def _count_calls(lab: Lab) -> tuple[int, int]:
     credentials = provider.list_credentials(lab.layout)
-    return sum(one.calls for one in credentials), credentials[0].refused_since
+    return sum(credential.calls for credential in credentials), credentials[0].refused_since
 
 
 def list_names(lab: Lab, kind: str) -> list[str]:
     """Return the names of the cluster's secrets, services or nodes."""
-    return sorted(one["name"] for one in lab.shell.ask("strongroom", kind, "ls"))
+    return sorted(row["name"] for row in lab.shell.ask("strongroom", kind, "ls"))
 
 
 def is_serving(lab: Lab, manager: str) -> bool:
@@ -48,10 +48,12 @@ def is_serving(lab: Lab, manager: str) -> bool:
 
 
 def await_nodes(lab: Lab, names: list[str]) -> Iterator[str]:
-    """Give these nodes time to connect again, and yield those that receive nothing."""
+    """Wait for nodes to reconnect, and yield a fault for each that is not admitted and ready."""
     for _ in range(_RECONNECT_TRIES):
         nodes = lab.shell.ask("strongroom", "node", "ls")
-        admitted = {one["name"]: one["state"] for one in nodes if not one["waits_for_admission"]}
+        admitted = {
+            node["name"]: node["state"] for node in nodes if not node["waits_for_admission"]
+        }
         away = [name for name in names if admitted.get(name) != "ready"]
         if not away or not admitted.keys() >= set(names):
             break

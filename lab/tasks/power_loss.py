@@ -23,7 +23,7 @@ def _set_up(lab: Lab) -> Facts:
     return {"nodes": nodes}
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+def _find_faults(lab: Lab, facts: Facts) -> Iterator[str]:
     (name,) = lab.managers
     if not outcomes.is_serving(lab, name):
         yield f"{name} is not serving requests"
@@ -43,7 +43,7 @@ TASK = Task(
     steps=(
         Step(
             "unlock the manager",
-            _missing,
+            _find_faults,
             hints=(
                 "`strongroom status --admin-socket $LAB/m1/admin.sock` says why nothing works.",
                 "`strongroom unlock --help`. A wrong key is refused and changes nothing.",

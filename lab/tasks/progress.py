@@ -1,4 +1,4 @@
-"""What a student's lab tells the trainer's board, and when the board calls a student stuck."""
+"""The messages between a student's lab and the trainer's board, and the rule for who is stuck."""
 
 from dataclasses import dataclass
 from typing import Annotated, Literal
@@ -8,23 +8,23 @@ import msgspec
 BODY_LIMIT = 8000
 MISSING_LIMIT = 300
 FAILED_CHECKS = 3
-"""A student with this many since their last correct step is stuck."""
+"""After this many failed checks without completing a step, a student counts as stuck."""
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=10**7)]
 State = Literal["working", "solved", "left"]
 
 
 class Joining(msgspec.Struct, frozen=True):
-    """The request for a place in the class."""
+    """A student's request to join the class."""
 
     code: str
     name: str
     proof: str = ""
-    """Of a student who has a key already."""
+    """Proves that a returning student owns the name; empty for a new student."""
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How far a student is with a task. The student's machine says so; nothing proves it."""
+    """A student's progress in an exercise, as reported by their machine and not verified."""
 
     task: str
     state: State
@@ -32,25 +32,25 @@ class Progress(msgspec.Struct, frozen=True):
     hints: _Count = 0
     failed_checks: _Count = 0
     missing: Annotated[str, msgspec.Meta(max_length=MISSING_LIMIT)] = ""
-    """What the last check said."""
+    """The faults that the last check found."""
     has_read_solution: bool = False
     wants_help: bool = False
     earlier_failed_checks: _Count = 0
-    """Those of `failed_checks` before the last correct step."""
+    """The value of `failed_checks` when the student last completed a step."""
 
 
 class Report(msgspec.Struct, frozen=True):
-    """Sent after everything that a student does with a task."""
+    """The message that a student's lab sends to the board after each action."""
 
     name: str
     proof: str
     progress: Progress
     flags: dict[str, str] = {}
-    """By task. All are sent each time, so that one that got lost arrives with the next report."""
+    """The flag of each solved exercise. Every report has all, in case an earlier one was lost."""
 
 
 class Response(msgspec.Struct, frozen=True):
-    """The board's response to both requests."""
+    """The board's response to a `Joining` or a `Report`."""
 
     error: str = ""
     key: str = ""
@@ -62,22 +62,22 @@ class Heard(msgspec.Struct, frozen=True):
 
     progress: Progress
     at_s: float
-    """By the board's clock, since the epoch."""
+    """When the board received the report, in Unix seconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """One student, as the trainer sees them now."""
+    """One student's row on the trainer's page."""
 
     name: str
     progress: Progress | None = None
     minutes: int = 0
     stuck: str = ""
-    """Why the trainer should go there."""
+    """Why the student needs help; empty if they do not."""
 
 
 def judge_standing(name: str, heard: Heard, planned_minutes: int, now_s: float) -> Standing:
-    """Return where a student stands, some time after their last report."""
+    """Compute how long a student has worked and whether they are stuck, from their last report."""
     progress = heard.progress
     since_s = max(now_s - heard.at_s, 0) if progress.state == "working" else 0
     minutes = int((progress.seconds + since_s) // 60)

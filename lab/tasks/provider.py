@@ -1,4 +1,4 @@
-"""The third party as a verdict sees it: which credentials are valid, and whose calls it accepts."""
+"""A client for the simulated third party, with which exercises issue and check credentials."""
 
 import re
 from collections.abc import Collection
@@ -21,7 +21,7 @@ COMMANDS = {
 
 @dataclass(frozen=True, slots=True)
 class Credential:
-    """One row of the third party's console."""
+    """A credential's state and counters, as the third party lists them."""
 
     number: int
     beginning: str
@@ -29,14 +29,14 @@ class Credential:
     is_valid: bool
     calls: int
     refused_since: int
-    """Calls with any value that were refused since this one was issued."""
+    """The number of calls refused since this credential was issued, whichever value they used."""
     issued_at: float
 
 
 def list_credentials(layout: Layout) -> list[Credential]:
     """Return all credentials that were issued, the oldest first."""
     listed = third_party_api.ask(str(layout.third_party_socket), do="list")
-    return [Credential(**one) for one in listed["credentials"]]
+    return [Credential(**row) for row in listed["credentials"]]
 
 
 def issue(lab: Lab) -> str:
@@ -57,7 +57,7 @@ def list_paths(lab: Lab, credential: str) -> list[str]:
 
 def count_accepted(lab: Lab) -> int:
     """Return how many calls were accepted so far."""
-    return sum(one.calls for one in list_credentials(lab.layout))
+    return sum(credential.calls for credential in list_credentials(lab.layout))
 
 
 def list_used(lab: Lab, before: list[Credential]) -> list[Credential]:
@@ -67,14 +67,15 @@ def list_used(lab: Lab, before: list[Credential]) -> list[Credential]:
 
 
 def list_valid(lab: Lab) -> list[str]:
-    """Return the credentials that are valid now. It counts as no call."""
+    """Return the valid credentials, without changing the third party's call counts."""
     return list(third_party_api.ask(str(lab.layout.third_party_socket), do="valid")["valid"])
 
 
 def describe_key_in(lab: Lab, data: bytes, revoked: Collection[str] = ()) -> str:
-    """Return the words for a valid key or one of `revoked` in these bytes; nothing without one.
+    """Return a phrase such as "a valid key" if the data contains a key, else "".
 
-    A learner who has revoked first must still learn whether the next key would leak.
+    The keys in `revoked` count too, so that a learner who has already revoked a key still learns
+    whether its replacement would leak.
     """
     for words, keys in (("a valid key", list_valid(lab)), ("the revoked key", revoked)):
         if found := decoding.find_keys(data, keys):
@@ -84,5 +85,5 @@ def describe_key_in(lab: Lab, data: bytes, revoked: Collection[str] = ()) -> str
 
 
 def find_valid_credentials(lab: Lab, data: bytes) -> list[str]:
-    """Return the valid credentials in these bytes, also encoded ones, and those in large part."""
+    """Return the valid credentials that the data reveals, even if encoded or only in part."""
     return decoding.find_keys(data, list_valid(lab))

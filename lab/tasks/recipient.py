@@ -1,7 +1,7 @@
-"""Somebody who receives data in a task, keeps it, and tries the keys in it.
+"""A simulated outsider who keeps a copy of all data that they receive, and tries any keys in it.
 
-The copy is written as a part of sending, and lies outside the learner's directory. So no clean-up
-helps after a leak, and revoking the key always does.
+The copy is written when the data is sent, outside the learner's directory. So, as in reality,
+deleting files does not undo a leak, and only revoking the key helps.
 """
 
 import shlex
@@ -15,29 +15,29 @@ from strongroom.lab.tasks import decoding, provider
 
 _PREFIX = "received by "
 DISTINCT_LENGTH = 12
-"""A shorter value could be a part of another by chance."""
+"""The minimum length for a substring search; shorter values could match by chance."""
 
 
 @dataclass(frozen=True, slots=True)
 class Recipient:
-    """A vendor, a stranger or a log service."""
+    """A party that receives data in an exercise, such as a vendor or a log service."""
 
     name: str
-    """The singular subject of a verdict's sentence, such as "the vendor"."""
+    """The recipient's name in messages, in the singular, such as "the vendor"."""
 
     def inbox(self, layout: Layout) -> Path:
         """Return the file with all that was received; a sender appends to it."""
         return _directory(layout) / f"{_PREFIX}{self.name}"
 
     def receive(self, layout: Layout, data: bytes) -> None:
-        """Keep a copy, unless there is one."""
+        """Append data to the recipient's inbox, unless it is already there."""
         if self._has_lines(layout, data):
             return
         with self.inbox(layout).open("ab") as inbox:
             inbox.write(data + b"\n")
 
     def write_sender(self, layout: Layout, name: str) -> Path:
-        """Write a program that sends its input, and appends it to the files that it is given."""
+        """Write a script like `tee -a` that also copies its input to this recipient."""
         program = layout.apps / name
         inbox = shlex.quote(str(self.inbox(layout)))
         program.write_text(f'#!/bin/sh\nexec tee -a "$@" >> {inbox}\n')
@@ -45,12 +45,12 @@ class Recipient:
         return program
 
     def read(self, layout: Layout) -> bytes:
-        """Return all that was received."""
+        """Return all data that this recipient has received."""
         inbox = self.inbox(layout)
         return inbox.read_bytes() if inbox.exists() else b""
 
     def knows(self, layout: Layout, password: bytes) -> bool:
-        """Return whether a password was received, or is made from a value that was."""
+        """Return whether this recipient received the password, or a value that it contains."""
         if len(password) < DISTINCT_LENGTH:
             return self._has_lines(layout, password)
         received = self.read(layout)
@@ -65,7 +65,7 @@ class Recipient:
         return [key for key in keys if provider.accepts(lab, key)]
 
     def find_faults(self, lab: Lab, besides: Iterable[str] = ()) -> Iterator[str]:
-        """Yield a verdict's line if a key works, `besides` those that have a line already."""
+        """Yield a fault if this recipient has a working key that is not in `besides`."""
         if working := len(set(self.try_keys(lab)) - set(besides)):
             keys = "a key" if working == 1 else f"{working} keys"
             yield f"{self.name} has kept a copy of {keys} that the third party still accepts"
@@ -81,5 +81,8 @@ def list_recipients(layout: Layout) -> list[Recipient]:
 
 
 def _directory(layout: Layout) -> Path:
-    """Prefer memory: where the lab may not mount, its private directory can be on a disk."""
+    """Return a directory on a tmpfs for the inboxes.
+
+    If the lab may not mount, its private directory can be on a disk, so shared memory is used.
+    """
     return layout.shared_memory if layout.shared_memory.is_symlink() else layout.private

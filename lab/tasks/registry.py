@@ -1,4 +1,4 @@
-"""Every task, in the order in which a class does them. A new one is a module and a line here."""
+"""The list of all exercises, in teaching order. To add one, write its module and list it here."""
 
 from strongroom.lab.tasks import (
     broken_rotation,
@@ -52,7 +52,7 @@ TASKS = (
 
 
 def task_named(name: str) -> Task:
-    """Return a task; raise LabError with the names there are."""
+    """Return the exercise with this name, or raise LabError with the valid names."""
     for task in TASKS:
         if task.name == name:
             return task

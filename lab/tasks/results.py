@@ -1,9 +1,9 @@
-"""Who solved what: flags that only one student can have, and the trainer's list of them.
+"""A class's results. Students prove each solved exercise with a personal token, called a flag.
 
     trainer's key   random, on the trainer's machine alone
     student's key   HMAC-SHA256 of the student's name under the trainer's key
     flag            HMAC-SHA256 of the task's name under the student's key
-    proof           the same of a fixed word; it names the student in reports to the board
+    proof           HMAC-SHA256 of a fixed word under the student's key; it authenticates reports
     class's code    derived from the trainer's key, as is the secret part of the trainer's address
 
 So a copied flag counts for nobody else, and `check` needs no network: it knows the student's key
@@ -29,22 +29,22 @@ from strongroom.lab.terminal.shell import LabError
 
 NAME_LIMIT = 64
 JOIN_LIMIT = 200
-"""Students in a class that others can still join."""
+"""The class size at which students can no longer join by themselves."""
 _CODE_LETTERS = "23456789abcdefghjkmnpqrstuvwxyz"
-"""Without those that are misread on a projector. Eight of them are 39 bits."""
+"""The alphabet of class codes, without look-alike characters. Eight letters give 39 bits."""
 _MINUTES = {task.name: task.minutes for task in TASKS}
 
 
 @dataclass(frozen=True, slots=True)
 class Student:
-    """What a student's machine knows: one line, the key before the name."""
+    """A student's name and key, stored on their machine as the line `KEY NAME`."""
 
     name: str
     key: str
 
     @classmethod
     def load(cls, file: Path) -> "Student":
-        """Return the student of a file with their line; raise LabError if it has none."""
+        """Read a student's key file; raise LabError if it is malformed."""
         key, _, name = file.read_text(errors="replace").strip().partition(" ")
         if not is_key(key) or not is_name(name):
             raise LabError(f"{file} does not contain a student's line, as printed by `class add`")
@@ -55,12 +55,12 @@ class Student:
 
     @property
     def proof(self) -> str:
-        """What shows the board that a request is this student's."""
-        return _keyed(self.key, "proof")
+        """The token that authenticates this student's requests to the board."""
+        return _compute_hmac(self.key, "proof")
 
     def flag(self, task: str) -> str:
-        """Return the flag of a task."""
-        return _keyed(self.key, f"task {task}")
+        """Return the token that proves that this student solved an exercise."""
+        return _compute_hmac(self.key, f"task {task}")
 
     def result(self, task: str) -> str:
         """Return the line that proves to the trainer that this student solved a task."""
@@ -69,21 +69,21 @@ class Student:
 
 @dataclass(slots=True)
 class Class:
-    """What the trainer's machine knows. Its file is worth as much as all flags."""
+    """A class's students and results. Its file is secret, because all flags derive from `key`."""
 
     key: str = field(default_factory=lambda: secrets.token_hex(32))
     students: list[str] = field(default_factory=list)
     solved: dict[str, dict[str, str]] = field(default_factory=dict)
-    """Student -> task -> when the result came in."""
+    """The time at which each result arrived, by student and exercise."""
     solutions: bool = True
     """Whether students who joined may read solutions."""
     heard: dict[str, Heard] = field(default_factory=dict)
     read_solution: dict[str, list[str]] = field(default_factory=dict)
-    """Student -> the tasks whose solution they read before they solved them."""
+    """For each student, the exercises whose solution they read before solving them."""
 
     @classmethod
     def load(cls, file: Path) -> "Class":
-        """Return the class of a file; raise LabError if there is none."""
+        """Read a class from its file; raise LabError if the file is missing or malformed."""
         if not file.exists():
             raise LabError(
                 "there is no class yet; `strongroom lab class page` or `strongroom lab class add "
@@ -97,27 +97,27 @@ class Class:
     @classmethod
     @contextmanager
     def changing(cls, file: Path, *, creates: bool = False) -> Iterator["Class"]:
-        """Yield the class of a file, and save it unless the block raises."""
+        """Yield the stored class under a lock, and save it unless the block raises."""
         with files.locked(file):
             group = cls() if creates and not file.exists() else cls.load(file)
             yield group
             group.save(file)
 
     def save(self, file: Path) -> None:
-        """Write the file at once, for its owner alone."""
+        """Write the class to its file atomically, with mode 0600."""
         files.write_json(file, msgspec.to_builtins(self))
 
     @property
     def code(self) -> str:
-        """What students need to join."""
-        number, base = int(_keyed(self.key, "code"), 16), len(_CODE_LETTERS)
+        """The code that students must enter to join the class."""
+        number, base = int(_compute_hmac(self.key, "code"), 16), len(_CODE_LETTERS)
         letters = "".join(_CODE_LETTERS[number // base**at % base] for at in range(8))
         return f"{letters[:4]}-{letters[4:]}"
 
     @property
     def trainer_token(self) -> str:
-        """The secret part of the trainer's address."""
-        return _keyed(self.key, "trainer")[:32]
+        """The secret token in the URL of the trainer's page."""
+        return _compute_hmac(self.key, "trainer")[:32]
 
     def admit(self, joining: Joining) -> Student:
         """Add a student who has the code, under a name that is free or theirs. Raises LabError."""
@@ -130,7 +130,7 @@ class Class:
         return self.add(joining.name)
 
     def record(self, report: Report, now_s: float) -> None:
-        """Enter a student's progress and flags. Raises LabError."""
+        """Record a student's progress and flags; raise LabError if the report is invalid."""
         name, progress = report.name, report.progress
         if not is_student(self, name, report.proof):
             raise LabError("your key is not of this class; join it with `class join`")
@@ -147,7 +147,10 @@ class Class:
         self.heard[name] = Heard(progress, now_s)
 
     def list_standings(self, now_s: float) -> list[Standing]:
-        """Return all students: first who asks for help, then who is stuck, the longest first."""
+        """Return each student's standing, sorted by how urgently they need help.
+
+        Requests for help come first, then other stuck students, each by longest working time.
+        """
         standings = [
             judge_standing(name, heard, _MINUTES.get(heard.progress.task, 0), now_s)
             if (heard := self.heard.get(name))
@@ -157,20 +160,20 @@ class Class:
         return sorted(standings, key=_rank)
 
     def add(self, name: str) -> Student:
-        """Add a student, once; return the line for their machine. Raises LabError."""
+        """Add a student if they are new, and return their key; raise LabError for a bad name."""
         check_name(name)
         if name not in self.students:
             self.students.append(name)
         return self.student(name)
 
     def student(self, name: str) -> Student:
-        """Return what a student's machine knows."""
-        return Student(name, _keyed(self.key, f"student {name}"))
+        """Return the student with this name, with their key derived from the class's key."""
+        return Student(name, _compute_hmac(self.key, f"student {name}"))
 
     def accept(self, line: str) -> tuple[str, str]:
-        """Enter a result; return student and task. Raises LabError for a line that proves nothing.
+        """Verify and record a result line; return the names of its student and exercise.
 
-        The first one of a task counts; again is no error.
+        Raises LabError if the line is invalid. A repeated result keeps the time of the first.
         """
         flag, _, rest = line.strip().partition(" ")
         task, _, name = rest.partition(" ")
@@ -183,13 +186,18 @@ class Class:
         return name, task
 
 
-def _rank(one: Standing) -> tuple[bool, bool, int, str]:
-    is_calling = bool(one.stuck and one.progress and one.progress.wants_help)
-    return not is_calling, not one.stuck, -one.minutes if one.stuck else 0, one.name.casefold()
+def _rank(standing: Standing) -> tuple[bool, bool, int, str]:
+    is_calling = bool(standing.stuck and standing.progress and standing.progress.wants_help)
+    return (
+        not is_calling,
+        not standing.stuck,
+        -standing.minutes if standing.stuck else 0,
+        standing.name.casefold(),
+    )
 
 
 def is_code(group: Class, given: str) -> bool:
-    """Return whether this is the class's code, in any case, with or without its hyphen."""
+    """Return whether `given` is the class's code, ignoring case and hyphens."""
     typed = given.strip().lower().replace("-", "")
     return hmac.compare_digest(typed.encode(), group.code.replace("-", "").encode())
 
@@ -217,5 +225,5 @@ def is_name(name: str) -> bool:
     return 0 < len(name) <= NAME_LIMIT and name.isprintable() and name == name.strip()
 
 
-def _keyed(key: str, text: str) -> str:
+def _compute_hmac(key: str, text: str) -> str:
     return hmac.new(bytes.fromhex(key), text.encode(), hashlib.sha256).hexdigest()

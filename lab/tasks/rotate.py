@@ -12,7 +12,10 @@ def _set_up(lab: Lab) -> Facts:
 
 
 def _was_interrupted(lab: Lab, since: float) -> bool:
-    """Twitter logs only changes, so its last line is from when its calls began to work again."""
+    """Return whether twitter's calls were interrupted after the Unix time `since`.
+
+    Twitter logs only changes, so its log's modification time is when its calls last resumed.
+    """
     return (lab.layout.logs / f"{TWITTER.name}.log").stat().st_mtime > since
 
 
@@ -24,7 +27,7 @@ def _watch_twitter(lab: Lab) -> tuple[list[str], provider.Credential | None]:
 
 
 def _judge_move(lab: Lab, facts: Facts) -> Iterator[str]:
-    """Judge the last rotation, so that a learner who made a mistake can do another one."""
+    """Yield the faults of the latest rotation only, so that the learner can try again."""
     faults, current = _watch_twitter(lab)
     if current is None:
         yield from faults

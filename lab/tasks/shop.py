@@ -1,7 +1,7 @@
-"""What the tasks without Strongroom share: a shop that pays its orders through the third party.
+"""The example shop, for the exercises that need no cluster. It pays through the third party.
 
-The learner edits `shop/start.sh` and `shop/shop.py`, and restarts the shop. A verdict orders as a
-customer, and calls the third party as the thief.
+The learner edits `shop/start.sh` and `shop/shop.py`, and restarts the shop. The checks place orders
+as a customer, and call the third party with the stolen keys.
 """
 
 import hashlib
@@ -27,13 +27,13 @@ REVOKE_HINT = """Revoke each key that has leaked; `third-party list` shows their
 thief is using a key, you can move the shop first, and so avoid an outage."""
 
 LOG_SERVICE = Recipient("the log service")
-"""Receives all that the shop prints."""
+"""A simulated log service, which keeps a copy of all the shop's output."""
 
 _PROGRAM = (sys.executable, "-P", "-m", "strongroom.lab.tasks.supervisor")
 
 
 def command(layout: Layout) -> list[str]:
-    """Return what the learner's word `shop` runs."""
+    """Return the command line behind the learner's `shop` command."""
     return [*_PROGRAM, _control(layout), str(_port(layout))]
 
 
@@ -53,7 +53,7 @@ def write_start_script(directory: Path, settings: str) -> None:
 
 
 def write_key(file: Path, key: str) -> None:
-    """Write a key to a file for its owner alone."""
+    """Write a key to a file with mode 0600."""
     file.touch(0o600)
     file.write_text(key)
 
@@ -87,12 +87,15 @@ def list_keys_in_use(lab: Lab) -> set[str]:
 
 
 def list_processes(lab: Lab) -> list[int]:
-    """Return the shop's process and all that it started; none if `shop restart` did not."""
+    """Return the pids of the shop and its descendants, if the supervisor started it."""
     return supervisor.list_descendants(supervisor.request(_control(lab.layout), "flush"))
 
 
 def find_order_faults(lab: Lab, facts: Facts, *readers: Recipient) -> Iterator[str]:
-    """Yield a line unless an order is paid with a key that was not stolen, and no reader has."""
+    """Place an order, and yield a fault if it fails or is paid with a leaked key.
+
+    A key has leaked if it was stolen, or if one of `readers` has received it.
+    """
     before = provider.list_credentials(lab.layout)
     status = order(lab)
     used = {key.sha256 for key in provider.list_used(lab, before)}
@@ -110,7 +113,7 @@ def find_order_faults(lab: Lab, facts: Facts, *readers: Recipient) -> Iterator[s
 
 
 def find_stolen_keys(lab: Lab, facts: Facts) -> Iterator[str]:
-    """Call the third party as the thief, and yield a line if that works."""
+    """Yield a fault if the third party still accepts a stolen key."""
     if working := sum(provider.accepts(lab, key) for key in facts["stolen"]):
         keys = "a stolen key" if working == 1 else f"{working} stolen keys"
         yield f"the third party still accepts {keys}"

@@ -13,7 +13,7 @@ _THIEF = deliveries.to_node(_NODE)
 
 
 def _set_up(lab: Lab) -> Facts:
-    """Keep what the thief has: the credential that is in place."""
+    """Save twitter's current credential as the thief's copy."""
     done = lab.shell.look(*lab.exec_words(TWITTER, "cat", lab.secret_path(TWITTER)))
     if done.code:
         raise LabError(f"{TWITTER.name} has no credential")

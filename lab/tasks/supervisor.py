@@ -53,7 +53,7 @@ class _Output:
 
 
 def supervise(directory: Path, control: str, port: int, api_port: int, inbox: Path) -> None:
-    """Run the shop until SIGTERM, and serve `request`."""
+    """Run the shop until SIGTERM, and handle commands on the control socket."""
     # The handler raises nothing: the lab signals twice, which would interrupt the clean-up.
     stopped, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.set_wakeup_fd(wake)
@@ -133,7 +133,7 @@ def list_descendants(ancestor: int) -> list[int]:
 
 
 def request(control: str, verb: str) -> int:
-    """Send a verb; afterwards the log is complete.
+    """Send a command to the supervisor, which also flushes the shop's log.
 
     `restart` and `pid` return the shop's pid, or 0 if it does not run; `flush` the supervisor's.
     """

@@ -23,7 +23,10 @@ def _set_up(lab: Lab) -> Facts:
 
 
 def damage_record(lab: Lab, kind: str) -> Facts:
-    """Make a record of a kind larger than all others, so that it can be found, and damage it."""
+    """Create a record of this kind, and flip one of its bits in the storage engine.
+
+    Records are encrypted, so it is made larger than all others and then found by its size.
+    """
     file = lab.value_file("harbour-map")
     file.touch(0o600)
     flags = ENLARGEMENTS[kind](file)
@@ -47,11 +50,11 @@ def _many_labels(file: Path) -> list[str]:
 
 
 ENLARGEMENTS = {"secret-value": _large_value, "secret": _many_labels}
-"""By the kind of record that each makes the largest."""
+"""For each kind of record, a function that makes such a record the largest in the store."""
 
 
 async def _damage_largest(socket: Path) -> None:
-    """Change a bit of the largest record: in the engine, records are sealed and have no names."""
+    """Flip one bit of the largest record in etcd."""
     channel = EtcdChannel(socket)
     try:
         request = pb.RangeRequest(key=DATA, range_end=bytes([DATA[0] + 1]))
@@ -66,7 +69,7 @@ async def _damage_largest(socket: Path) -> None:
 
 
 def _damage_largest_row(lab: Lab) -> None:
-    """Do the same in SQLite's file. A running manager would not read the row again."""
+    """Flip one bit of the largest record in SQLite, and restart the manager so that it notices."""
     (name,) = lab.managers
     lab.processes.stop(name)
     with closing(sqlite3.connect(lab.find_engine())) as database, database:
@@ -79,9 +82,9 @@ def _damage_largest_row(lab: Lab) -> None:
     lab.shell.run(*unlock_words(lab, name), stdin=lab.layout.unlock_key)
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
-    answer = lab.layout.task / "found"
-    found = answer.read_text(errors="replace").split() if answer.is_file() else []
+def _find_faults(lab: Lab, facts: Facts) -> Iterator[str]:
+    file = lab.layout.task / "found"
+    found = file.read_text(errors="replace").split() if file.is_file() else []
     if set(found) != {facts["kind"]}:
         yield "`found` does not name the kind of record that was changed"
 
@@ -97,7 +100,7 @@ TASK = Task(
     steps=(
         Step(
             "name the kind of record",
-            _missing,
+            _find_faults,
             hints=(
                 "`strongroom status` says what the manager noticed.",
                 "`strongroom audit --help`: one command compares all records with the audit log.",

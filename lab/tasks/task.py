@@ -1,4 +1,4 @@
-"""What a task is: a cluster that is broken or exposed, and a verdict on what became of it."""
+"""The types that define an exercise: its setup, its steps, and the check for each step."""
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -8,11 +8,11 @@ from typing import Any
 from strongroom.lab.runtime.stage import Lab
 
 Facts = dict[str, Any]
-"""What a set-up leaves for the verdict; JSON."""
+"""JSON data that an exercise's setup saves for its checks."""
 
 
 class Difficulty(StrEnum):
-    """How much a task asks of somebody who has done the tour."""
+    """How hard an exercise is for a learner who has done the tour."""
 
     EASY = "easy"
     MEDIUM = "medium"
@@ -21,22 +21,22 @@ class Difficulty(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A part of a task that is judged by itself. It is not done after the set-up."""
+    """A part of an exercise with its own check, which must fail directly after the setup."""
 
     goal: str
     """A few words in the imperative, such as "find the key"."""
     missing: Callable[[Lab, Facts], Iterator[str]]
-    """Yields what is still wrong. It says what, never how to fix it."""
+    """The step's check. It yields a message for each fault, without saying how to fix it."""
     hints: tuple[str, ...]
-    """From a push in the right direction to nearly the answer."""
+    """The step's hints, from the vaguest to the most explicit."""
     text: str = ""
-    """Shown when the learner reaches the step; none if the task's text says it all."""
+    """The instructions shown at this step; empty if the exercise's text is enough."""
     commands: Mapping[str, str] = field(default_factory=dict)
     """The lab's commands for this step, and what each does."""
     is_prerequisite: bool = False
-    """Whether the steps after it are judged only once it is done. Otherwise any order counts."""
+    """Whether later steps are checked only after this step has passed."""
     can_leak: bool = False
-    """Whether `missing` runs a program that may leak a key. Only a check judges such a step."""
+    """Whether checking this step may leak a key, so that only an explicit `check` may do it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,31 +51,31 @@ class Task:
     """The situation, and what must be true at the end."""
     steps: tuple[Step, ...]
     solution: str
-    """Lines for the learner's shell. A test types them."""
+    """The shell commands that solve the exercise. A test runs them."""
     lesson: str
-    """What to remember; shown with the solution, and before the task's `debrief`."""
+    """The main point of the exercise, shown with the solution and before the debrief."""
     set_up: Callable[[Lab], Facts]
-    """Runs in a cluster with the services of `steps/setting`, or in an empty place."""
+    """Creates the starting situation, after the cluster and its services (if any) have started."""
     commands: Mapping[str, str] = field(default_factory=dict)
     """The lab's commands for all steps, and what each does."""
     managers: tuple[str, ...] = ("m1",)
-    """The managers of its cluster; none for a task without a cluster."""
+    """The managers to start; empty for an exercise without a cluster."""
     programs: tuple[str, ...] = ()
-    """What must be installed for it."""
+    """The programs that must be installed for this exercise."""
 
     @property
     def hints(self) -> list[tuple[int, str]]:
-        """The hints of all steps, each after the number of its step."""
+        """The hints of all steps, as (step number, hint) pairs."""
         return [(number, hint) for number, step in enumerate(self.steps, 1) for hint in step.hints]
 
     @property
     def has_step_texts(self) -> bool:
-        """Whether its steps have texts of their own."""
+        """Whether any step has its own instructions."""
         return any(step.text for step in self.steps)
 
     @property
     def all_commands(self) -> dict[str, str]:
-        """Its commands, and those of its steps."""
+        """The commands of the exercise and of all its steps, with their descriptions."""
         of_steps = {name: use for step in self.steps for name, use in step.commands.items()}
         return {**self.commands, **of_steps}
 

@@ -1,4 +1,4 @@
-"""The page of the task that is up: text, hints, a Check button, and the live picture.
+"""The web page of the running exercise: text, hints, a Check button, and the live picture.
 
     task_page STATE RUNTIME PORT
 
@@ -38,13 +38,13 @@ _HERE = Path(__file__).parent
 
 
 class TaskPage:
-    """The view of one lab's task, and its buttons."""
+    """The request handlers for the running exercise's page and its buttons."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
 
     def routes(self, pages: Pages) -> list[Route]:
-        """Return the view, what its buttons post to, and its style sheet and script."""
+        """Return the routes for the page, its buttons and its static files."""
         shown = Shown(
             PATH, "task.html", self._view, "Task", pause_s=_PAUSE_S, without_cluster=self._describe
         )
@@ -53,7 +53,7 @@ class TaskPage:
         return [
             pages.add_view(shown, _HERE / "templates"),
             Route(f"{PATH}/hints/{{number:int}}", self._take_hint, methods=["POST"]),
-            Route(f"{PATH}/{{button}}", self._press, methods=["POST"]),
+            Route(f"{PATH}/{{button}}", self._handle_button, methods=["POST"]),
             *(
                 Route(f"/static/{name}", FileResponse(_HERE / "static" / name))
                 for name in ("task.css", "task.js")
@@ -72,7 +72,7 @@ class TaskPage:
             "task": task,
             "debrief": load_debrief(task.name),
             "memory": memory,
-            "in_words": _in_words,
+            "in_words": _format_text,
             "no_picture": no_picture,
             "student": student,
             "has_board": learner.find_membership(memory) is not None,
@@ -88,7 +88,7 @@ class TaskPage:
         learner.take_hint(self._layout, request.path_params["number"])
         return Response(status_code=204)
 
-    def _press(self, request: Request) -> Response:
+    def _handle_button(self, request: Request) -> Response:
         match request.path_params["button"]:
             case "check":
                 learner.check(self._layout)
@@ -101,7 +101,7 @@ class TaskPage:
         return RedirectResponse(f"{PATH}#verdict", 303)
 
 
-def _in_words(text: str) -> str:
+def _format_text(text: str) -> str:
     return adapt_commands(" ".join(text.split()))
 
 

@@ -13,7 +13,7 @@ from strongroom.lab.terminal.shell import LabError
 
 
 def run(arguments: argparse.Namespace, default: Path) -> int:
-    """Do what the words say; return 1 if a result was refused. Raises LabError."""
+    """Run a `class` subcommand; return 1 if a result was refused. Raises LabError."""
     file = (arguments.file or default).resolve()
     match arguments.class_verb:
         case "add":

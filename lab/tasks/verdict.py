@@ -1,6 +1,6 @@
-"""The learner's words in a terminal: `check`, `hint`, `solution` and `text`.
+"""The learner's terminal commands: `check`, `hint`, `solution` and `text`.
 
-Each runs in a process of its own, and finds the task by what its set-up left.
+Each runs in its own process, and loads the exercise's saved state.
 """
 
 import sys
@@ -27,16 +27,16 @@ def check(layout: Layout) -> int:
     memory = Memory.load(layout)
     task, narrator = task_named(memory.task), Narrator()
     if any(faults.values()):
-        _tell_unsolved(task, memory, faults)
+        _print_unsolved(task, memory, faults)
         return UNSOLVED
     period = "" if task.title.endswith("?") else "."
     narrator.say(f"Solved: {task.title}{period}")
     narrator.say(task.lesson)
-    _tell_debrief(narrator, load_debrief(task.name))
+    _print_debrief(narrator, load_debrief(task.name))
     return SOLVED
 
 
-def _tell_unsolved(task: Task, memory: Memory, faults: Mapping[int, list[str]]) -> None:
+def _print_unsolved(task: Task, memory: Memory, faults: Mapping[int, list[str]]) -> None:
     narrator, missing = Narrator(), memory.missing
     for number in memory.new_steps:
         narrator.say(f"Correct: {task.describe_step(number)}.")
@@ -54,7 +54,7 @@ def _tell_unsolved(task: Task, memory: Memory, faults: Mapping[int, list[str]]) 
         narrator.say(f"You are at {task.describe_step(memory.step)}; `text` shows it.")
 
 
-def _tell_debrief(narrator: Narrator, debrief: Debrief) -> None:
+def _print_debrief(narrator: Narrator, debrief: Debrief) -> None:
     for heading, text in debrief.sections.items():
         sys.stdout.write("\n")
         narrator.say(f"{heading}: {text}")
@@ -64,7 +64,7 @@ def _tell_debrief(narrator: Narrator, debrief: Debrief) -> None:
 
 
 def hint(layout: Layout) -> int:
-    """Print the next hint below those before it, leaving out the steps that are done."""
+    """Print the earlier hints and one new hint, skipping the steps that are done."""
     memory = Memory.load(layout)
     task, narrator = task_named(memory.task), Narrator()
     step = 0
@@ -92,8 +92,8 @@ def solution(layout: Layout) -> int:
     return 0
 
 
-def tell(layout: Layout) -> int:
-    """Print the task's text, with the learner's step."""
+def print_text(layout: Layout) -> int:
+    """Print the exercise's text, and the instructions for the current step."""
     memory = Memory.load(layout)
     task = task_named(memory.task)
     step = learner.find_step(layout) if task.has_step_texts else memory.step
@@ -135,26 +135,26 @@ WORDS: Mapping[str, Callable[[Layout], int]] = {
     "check": check,
     "hint": hint,
     "solution": solution,
-    "text": tell,
+    "text": print_text,
 }
-"""What the learner types, in the task's shell or from a second terminal."""
+"""The function for each of the learner's commands."""
 
 
-def answer(layout: Layout, word: str, name: str | None, student: Path | None) -> int:
-    """Do what a word says for the task that is up; raise LabError if that is not the named one.
+def run_command(layout: Layout, word: str, name: str | None, student: Path | None) -> int:
+    """Run one of the learner's commands; raise LabError if `name` is not the running exercise.
 
-    `student`: the file with the student's line; with it, a solved task gives a result.
+    `student` is the student's key file. With it, a successful check prints a result line.
     """
     running = Memory.load(layout).task
     if name not in {None, running}:
         raise LabError(f"the running exercise is {running}, not {name}")
     code = WORDS[word](layout)
     if word == "check" and code == SOLVED:
-        _tell_result(Memory.load(layout), student)
+        _print_result(Memory.load(layout), student)
     return code
 
 
-def _tell_result(memory: Memory, student: Path | None) -> None:
+def _print_result(memory: Memory, student: Path | None) -> None:
     if student is not None:
         result = Student.load(student).result(memory.task)
         sys.stdout.write(f"\nYour result; its first word is the flag for CTFd:\n{result}\n")

@@ -1,4 +1,4 @@
-"""`who-had-it`: what a copied node ever had, some of it long gone from there."""
+"""The exercise `who-had-it`: list every secret that a compromised node has ever received."""
 
 from collections.abc import Iterator
 
@@ -27,10 +27,10 @@ def _set_up(lab: Lab) -> Facts:
     return {"had": [receipt["secret"] for receipt in exposure["receipts"]]}
 
 
-def _missing(lab: Lab, facts: Facts) -> Iterator[str]:
+def _find_faults(lab: Lab, facts: Facts) -> Iterator[str]:
     had = set(facts["had"])
-    answer = lab.layout.task / "found"
-    found = set(answer.read_text(errors="replace").split()) if answer.is_file() else set()
+    file = lab.layout.task / "found"
+    found = set(file.read_text(errors="replace").split()) if file.is_file() else set()
     if had - found:
         yield f"secrets that {_NODE} had but that are missing from `found`: {len(had - found)}"
     if found - had:
@@ -48,7 +48,7 @@ TASK = Task(
     steps=(
         Step(
             "list the node's secrets",
-            _missing,
+            _find_faults,
             hints=(
                 "`strongroom service ls` shows only what runs there now. That is not enough.",
                 """Each delivery is recorded in a receipt before the value leaves a manager. See

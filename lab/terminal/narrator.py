@@ -1,10 +1,10 @@
-"""What the person at the terminal reads, and the tally of what was observed.
+"""Prints the lab's texts, commands and checks, and records the checks' results.
 
-Prints and counts; runs nothing. A check is OK, DIFFERS, or NOT SHOWN with a reason.
+A check is OK, DIFFERS, or NOT SHOWN with a reason.
 
-A step is told in full, `briefly` (only what is wrong), or `condensed` to one screen (what it
-marks with `highlight`, and one line for all checks that hold). The same commands and checks run in
-full and condensed.
+There are three levels of detail. By default everything is printed. `briefly` prints only problems.
+`condensed` fits a step on one screen: it prints the blocks marked with `highlight`, and one line
+for all passed checks. A condensed step still runs the same commands and checks.
 """
 
 import os
@@ -22,22 +22,25 @@ from typing import TextIO
 from strongroom.lab.machine.installation import adapt_commands
 
 WIDTH = 98
-"""Of a line at most, and where the output is no terminal."""
+"""The maximum line width, also used when the output is not a terminal."""
 _QUOTED = re.compile(r"`[^`]*`")
 _NO_BREAK = "\N{NO-BREAK SPACE}"
-_KEPT_LINES = 24
-"""Of a long output."""
-_KEPT_ON_ONE_SCREEN = 2
-"""Of a highlighted output: a slow machine prints more lines of progress."""
+_SHOWN_LINES = 24
+"""How many lines of a long output are shown."""
+_SHOWN_ON_ONE_SCREEN = 2
+"""How many lines of a highlighted output are shown in a condensed step.
+
+Without a limit, a slow machine's progress lines would overflow the screen.
+"""
 _INDENT = 12
-"""Of a check, behind its verdict."""
+"""The column at which a check's text starts, after its verdict."""
 _OUTPUT_INDENT = "    "
 _CONTROL = "control: "
-"""Begins the check of a control."""
+"""The prefix that marks a check as a control experiment."""
 
 
 class Verdict(StrEnum):
-    """What came of a check."""
+    """The result of a check."""
 
     OK = "OK"
     DIFFERS = "DIFFERS"
@@ -58,10 +61,10 @@ class Observation:
 
 
 class Narrator:
-    """Tells the lab, step by step."""
+    """Prints the lab's steps, and records the results of their checks."""
 
     def __init__(self, out: TextIO = sys.stdout, *, waits: bool = False) -> None:
-        """Make a narrator; with `waits` a person advances with Enter."""
+        """Create a narrator; with `waits`, it waits for Enter between steps."""
         self._out = out
         self._waits = waits
         self._is_terminal = out.isatty()
@@ -89,12 +92,12 @@ class Narrator:
     def _begin_screen(self, title: str, text: str) -> None:
         self._withheld.clear()
         self._line()
-        self._line(self._painted(f"── {title} ".ljust(self._width, "─"), "1"))
+        self._line(self._colour(f"── {title} ".ljust(self._width, "─"), "1"))
         self.say(text)
 
     @contextmanager
     def briefly(self) -> Iterator[None]:
-        """Print nothing but what is wrong: for what a scenario only builds on."""
+        """Print only problems during the block, such as while a scenario is set up."""
         before, self._brief = self._brief, True
         try:
             yield
@@ -103,9 +106,9 @@ class Narrator:
 
     @contextmanager
     def condensed(self, directories: Mapping[str, Path]) -> Iterator[None]:
-        """Print only highlights and checks that are not OK; then count those that are.
+        """Print only highlights and problems during the block, then the number of passed checks.
 
-        `directories`: by the variables that stand for them in commands.
+        `directories` maps shell variables to the paths that they abbreviate in printed commands.
         """
         earlier = len(self.observations)
         self._condensed, self._directories = True, directories
@@ -113,7 +116,11 @@ class Narrator:
             yield
         finally:
             self._condensed, self._directories = False, {}
-        passed = [one.check for one in self.observations[earlier:] if one.verdict is Verdict.OK]
+        passed = [
+            observation.check
+            for observation in self.observations[earlier:]
+            if observation.verdict is Verdict.OK
+        ]
         if passed:
             self._line(self._format_verdict(Verdict.OK, _count_checks(passed)))
 
@@ -127,7 +134,7 @@ class Narrator:
             self._highlighted = before
 
     def prompt(self, request: str = "") -> str:
-        """Return the line that the person types; nothing, at once, if nobody is there."""
+        """Read a line from the user; return an empty string if the run is not interactive."""
         if not self._waits:
             return ""
         self._out.write(f"{request}Press Enter to continue, or Ctrl-C to quit ")
@@ -139,28 +146,28 @@ class Narrator:
         return typed.decode(errors="replace").strip()
 
     def pause(self) -> None:
-        """Let the person read the screen."""
+        """Wait for Enter, if the run is interactive."""
         self.prompt("\n")
 
     @property
     def is_brief(self) -> bool:
-        """Whether only what is wrong is printed."""
+        """Whether only problems are printed."""
         return self._brief
 
     def say(self, text: str) -> None:
-        """Tell what is about to happen, or what to look at."""
+        """Print a paragraph, wrapped to the terminal's width."""
         if self._brief:
             return
-        for line in _wrapped(adapt_commands(" ".join(text.split())), self._width):
+        for line in _wrap(adapt_commands(" ".join(text.split())), self._width):
             self._detail(line)
 
     def emphasise(self, text: str) -> None:
         """Print a sentence in bold."""
-        for line in _wrapped(" ".join(text.split()), self._width):
-            self._line(self._painted(line, "1"))
+        for line in _wrap(" ".join(text.split()), self._width):
+            self._line(self._colour(line, "1"))
 
     def command(self, words: Sequence[str], note: str = "") -> None:
-        """Show what a person would type."""
+        """Print a command as a user would type it."""
         if self._brief:
             return
         quoted = [self._quote(word) for word in words]
@@ -170,15 +177,15 @@ class Narrator:
             self._line()
             typed = f"$ {' '.join(quoted)}{note}"
         for line in typed.split("\n"):
-            self._detail(self._painted(line, "36"))
+            self._detail(self._colour(line, "36"))
 
     def output(self, text: str) -> None:
         """Show what a command printed, shortened in the middle when it is long."""
         lines = [] if self._brief else text.rstrip("\n").splitlines()
-        kept = _KEPT_ON_ONE_SCREEN if self._condensed and self._highlighted else _KEPT_LINES
-        if len(lines) > kept + 1:
-            left_out = f"... {len(lines) - kept} lines left out ..."
-            lines = [*lines[: kept // 2], left_out, *lines[-kept // 2 :]]
+        limit = _SHOWN_ON_ONE_SCREEN if self._condensed and self._highlighted else _SHOWN_LINES
+        if len(lines) > limit + 1:
+            left_out = f"... {len(lines) - limit} lines left out ..."
+            lines = [*lines[: limit // 2], left_out, *lines[-limit // 2 :]]
         if self._condensed:
             width = self._width - len(_OUTPUT_INDENT)
             lines = [
@@ -190,16 +197,16 @@ class Narrator:
             self._detail(_OUTPUT_INDENT + line)
 
     def look_at(self, text: str) -> None:
-        """Point at what matters in the output."""
+        """Print a note that points out the important part of the last output."""
         self.say(f"Look at: {text}")
 
     def observe(self, check: str, *, seen: object, expected: object = True) -> bool:
         """Record a check: what was seen must equal what was expected."""
         agrees = seen == expected
-        told = "" if expected is True else repr(seen)
+        text = "" if expected is True else repr(seen)
         if not agrees:
-            told = f"expected {expected!r}, observed {seen!r}"
-        self._record(check, Verdict.OK if agrees else Verdict.DIFFERS, told)
+            text = f"expected {expected!r}, observed {seen!r}"
+        self._record(check, Verdict.OK if agrees else Verdict.DIFFERS, text)
         return agrees
 
     def not_shown(self, check: str, reason: str) -> None:
@@ -213,30 +220,30 @@ class Narrator:
     def summary(self, *, repeats_not_shown: bool = True) -> None:
         """Print the table of all steps, and the checks that are not OK."""
         self._line()
-        self._line(self._painted("── What was observed ".ljust(self._width, "─"), "1"))
+        self._line(self._colour("── What was observed ".ljust(self._width, "─"), "1"))
         for step in self.steps:
             counts = [
-                f"{sum(one.step == step and one.verdict is verdict for one in self.observations)}"
+                f"{sum(row.step == step and row.verdict is verdict for row in self.observations)}"
                 f" {verdict}"
                 for verdict in Verdict
-                if any(one.step == step and one.verdict is verdict for one in self.observations)
+                if any(row.step == step and row.verdict is verdict for row in self.observations)
             ]
             self._line(f"  {step:<52} {', '.join(counts)}")
-        for one in self.observations:
-            if one.verdict is Verdict.DIFFERS or (
-                repeats_not_shown and one.verdict is Verdict.NOT_SHOWN
+        for observation in self.observations:
+            if observation.verdict is Verdict.DIFFERS or (
+                repeats_not_shown and observation.verdict is Verdict.NOT_SHOWN
             ):
-                self._line(self._format_observation(one))
+                self._line(self._format_observation(observation))
 
     @property
     def steps(self) -> list[str]:
         """The steps that observed something, in order."""
-        return list(dict.fromkeys(one.step for one in self.observations))
+        return list(dict.fromkeys(observation.step for observation in self.observations))
 
     @property
     def exit_code(self) -> int:
         """0 when everything was shown, 1 when something differs, 3 when something was not shown."""
-        verdicts = {one.verdict for one in self.observations}
+        verdicts = {observation.verdict for observation in self.observations}
         if Verdict.DIFFERS in verdicts or not verdicts:
             return 1
         return 3 if Verdict.NOT_SHOWN in verdicts else 0
@@ -254,22 +261,25 @@ class Narrator:
         else:
             self._line(self._format_observation(observation))
 
-    def _format_observation(self, one: Observation) -> str:
-        return self._format_verdict(one.verdict, one.check + (f": {one.seen}" if one.seen else ""))
+    def _format_observation(self, observation: Observation) -> str:
+        return self._format_verdict(
+            observation.verdict,
+            observation.check + (f": {observation.seen}" if observation.seen else ""),
+        )
 
-    def _format_verdict(self, verdict: Verdict, told: str) -> str:
-        word = self._painted(f"{verdict:<9}", _COLOURS[verdict])
+    def _format_verdict(self, verdict: Verdict, text: str) -> str:
+        word = self._colour(f"{verdict:<9}", _COLOURS[verdict])
         if self._is_terminal:  # programs that read a check want it on one line
-            told = f"\n{'':{_INDENT}}".join(_wrapped(told, self._width - _INDENT))
-        return f"  {word} {told}"
+            text = f"\n{'':{_INDENT}}".join(_wrap(text, self._width - _INDENT))
+        return f"  {word} {text}"
 
     @property
     def _width(self) -> int:
-        """The terminal's now: a person may change it."""
+        """The line width, read each time because the terminal may be resized."""
         columns = os.get_terminal_size(self._out.fileno()).columns if self._is_terminal else 0
         return min(columns or WIDTH, WIDTH)
 
-    def _painted(self, text: str, colour: str) -> str:
+    def _colour(self, text: str, colour: str) -> str:
         return f"\x1b[{colour}m{text}\x1b[0m" if self._is_terminal else text
 
     def _line(self, text: str = "") -> None:
@@ -293,12 +303,12 @@ class Narrator:
 def _count_checks(checks: Sequence[str]) -> str:
     controls = sum(check.startswith(_CONTROL) for check in checks)
     counts = {"check": len(checks) - controls, "control": controls}
-    told = [f"{count} {noun}{'s' * (count > 1)}" for noun, count in counts.items() if count]
-    return f"{' and '.join(told)} held"
+    parts = [f"{count} {noun}{'s' * (count > 1)}" for noun, count in counts.items() if count]
+    return f"{' and '.join(parts)} held"
 
 
 def _break_command(words: Sequence[str], note: str, width: int) -> str:
-    """Return a command on lines that a shell joins again.
+    """Wrap a long command with backslash continuations.
 
     A flag stays with its value, and the command behind `--` stays whole.
     """
@@ -320,8 +330,8 @@ def _break_command(words: Sequence[str], note: str, width: int) -> str:
     return " \\\n".join(lines)
 
 
-def _wrapped(text: str, width: int) -> list[str]:
-    """Return the lines of a text; commands, options, paths and addresses stay whole for copying."""
+def _wrap(text: str, width: int) -> list[str]:
+    """Wrap a text without breaking commands, options or paths, so that they can be copied."""
     joined = _QUOTED.sub(lambda found: found[0].replace(" ", _NO_BREAK), text)
     lines = textwrap.wrap(joined, width, break_long_words=False, break_on_hyphens=False)
     return [line.replace(_NO_BREAK, " ") for line in lines]

@@ -1,7 +1,7 @@
-"""Runs the commands that a person would type, and shows them.
+"""Runs the lab's commands, and prints them as a user would type them.
 
-What is printed is what runs: programs are found on the PATH that the file `env` sets. No secret is
-ever a word of a command: values come from files or standard input.
+The printed commands work unchanged in a terminal that has sourced the file `env`. A secret is never
+an argument: values come from files or standard input.
 """
 
 import json
@@ -35,24 +35,24 @@ class Done:
 
     @property
     def said(self) -> str:
-        """What it printed, errors last."""
+        """The command's standard output, followed by its standard error."""
         return self.stdout + self.stderr
 
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """A command that runs beside what follows."""
+    """A command that runs in the background."""
 
     popen: "subprocess.Popen[str]"
     narrator: Narrator
 
     @property
     def is_running(self) -> bool:
-        """Whether it has not ended."""
+        """Whether the command is still running."""
         return self.popen.poll() is None
 
     def finish(self) -> Done:
-        """Wait for its end, and show what it printed."""
+        """Wait for the command to exit, and print its output."""
         try:
             stdout, stderr = self.popen.communicate(timeout=COMMAND_TIMEOUT_S)
         except subprocess.TimeoutExpired:
@@ -62,7 +62,7 @@ class Running:
 
 
 class Shell:
-    """A terminal in which the lab types."""
+    """Runs commands in the lab's environment, and prints them through the narrator."""
 
     def __init__(self, narrator: Narrator, environment: Mapping[str, str], cwd: Path) -> None:
         self._narrator = narrator
@@ -70,28 +70,28 @@ class Shell:
         self._cwd = cwd
 
     def run(self, *words: str, stdin: Path | None = None) -> Done:
-        """Show a command and what it prints, and raise LabError if it fails."""
+        """Run a command and print it with its output; raise LabError if it fails."""
         done = self.attempt(*words, stdin=stdin)
         if done.code:
             raise LabError(f"`{' '.join(words[:3])}` failed with {done.code}: {done.said.strip()}")
         return done
 
     def show(self, *words: str) -> None:
-        """Show a command that only shows something: left out where nothing is printed."""
+        """Run a purely informational command, unless the narrator is printing only problems."""
         if not self._narrator.is_brief:
             self.run(*words)
 
     def attempt(self, *words: str, stdin: Path | None = None) -> Done:
-        """Show a command and what it prints; it may fail. `stdin`: a file, or nothing is read."""
+        """Run a command and print it with its output, whatever its exit code."""
         self._narrator.command(words, f" < {stdin}" if stdin else "")
-        done = self._finished(words, stdin)
+        done = self._run_silently(words, stdin)
         self._narrator.output(done.said)
         return done
 
     def grep(self, pattern: str, *words: str) -> None:
-        """Show a command that is piped into grep, and what the two print."""
+        """Run a command, and print the lines of its output that match `pattern`."""
         self._narrator.command(words, f" | grep {shlex.quote(pattern)}")
-        done = self._finished(words)
+        done = self._run_silently(words)
         found = subprocess.run(
             ["grep", pattern],
             input=done.stdout,
@@ -103,19 +103,19 @@ class Shell:
         self._narrator.output(found.stdout + done.stderr)
 
     @contextmanager
-    def beside(self, *words: str) -> Iterator[Running]:
-        """Show a command, and run it beside what the block does; it does not outlive the block."""
+    def run_in_background(self, *words: str) -> Iterator[Running]:
+        """Run a command in the background, and kill it when the block ends."""
         self._narrator.command(words, " &")
-        with self._piped(words, subprocess.PIPE) as popen:
+        with self._start_piped(words, subprocess.PIPE) as popen:
             try:
                 yield Running(popen, self._narrator)
             finally:
                 popen.kill()
 
     def follow(self, *words: str) -> Iterator[str]:
-        """Show a command, and yield each line it prints when it prints it; LabError if it fails."""
+        """Run a command, and print and yield each line of output; raise LabError if it fails."""
         self._narrator.command(words)
-        with self._piped(words, subprocess.STDOUT) as process:
+        with self._start_piped(words, subprocess.STDOUT) as process:
             assert process.stdout is not None
             for line in process.stdout:
                 self._narrator.output(line)
@@ -124,17 +124,17 @@ class Shell:
             raise LabError(f"`{' '.join(words[:2])}` failed with {process.returncode}")
 
     def ask(self, *words: str) -> Any:  # noqa: ANN401  # JSON of some command
-        """Return what a command prints as JSON; nothing is shown: it is the lab that looks."""
-        done = self._finished((*words, "--format", "json"))
+        """Run a command silently with `--format json`, and return the parsed output."""
+        done = self._run_silently((*words, "--format", "json"))
         if done.code:
             raise LabError(f"`{' '.join(words[:3])}` failed with {done.code}: {done.said.strip()}")
         return json.loads(done.stdout)
 
     def look(self, *words: str) -> Done:
-        """Return what a command does; nothing is shown."""
-        return self._finished(words)
+        """Run a command silently, and return its exit code and output."""
+        return self._run_silently(words)
 
-    def _piped(self, words: Sequence[str], errors: int) -> "subprocess.Popen[str]":
+    def _start_piped(self, words: Sequence[str], errors: int) -> "subprocess.Popen[str]":
         return subprocess.Popen(
             words,
             stdin=subprocess.DEVNULL,
@@ -145,7 +145,7 @@ class Shell:
             text=True,
         )
 
-    def _finished(self, words: Sequence[str], stdin: Path | None = None) -> Done:
+    def _run_silently(self, words: Sequence[str], stdin: Path | None = None) -> Done:
         try:
             with Path(stdin or os.devnull).open("rb") as source:
                 done = subprocess.run(
@@ -166,10 +166,10 @@ class Shell:
 
 
 def environment_of(programs: Path, config: Path, context: str) -> dict[str, str]:
-    """Return the environment of the lab's commands and processes: nothing else is passed on."""
-    kept = ("HOME", "LANG", "LC_ALL", "TERM", "TZ", STARTED_BY, *_PAGE_SETTINGS)
+    """Return the complete environment for the lab's commands and processes."""
+    inherited = ("HOME", "LANG", "LC_ALL", "TERM", "TZ", STARTED_BY, *_PAGE_SETTINGS)
     standard = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-    return {name: os.environ[name] for name in kept if name in os.environ} | {
+    return {name: os.environ[name] for name in inherited if name in os.environ} | {
         "PATH": f"{programs}:{standard}",
         "XDG_CONFIG_HOME": str(config),
         "STRONGROOM_CONTEXT": context,

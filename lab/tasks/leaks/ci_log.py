@@ -25,7 +25,10 @@ def _deploy(deployment: Deployment) -> None:
 
 
 def _mask(output: str, key: str) -> str:
-    """Return the log. As in GitHub Actions, a new mask does not reach the lines before it."""
+    """Replace the key and other masked values with `***`.
+
+    As in GitHub Actions, a new mask does not apply to earlier lines.
+    """
     masks, log = [key], ""
     for line in output.splitlines(keepends=True):
         if line.lstrip().startswith(_ADD_MASK):

@@ -1,4 +1,4 @@
-"""`decoy-key`: three partners get the same key, and a decoy shows whose copy a thief reads."""
+"""The exercise `decoy-key`: use decoy keys to find out which of three partners leaks a key."""
 
 import json
 import re
@@ -38,7 +38,7 @@ def create_decoy(lab: Lab, label: str) -> str:
 
 
 def describe_decoys(lab: Lab) -> Iterator[str]:
-    """Yield what the third party has seen of each decoy."""
+    """Yield a line for each decoy key that says whether anybody has used it."""
     for decoy, label in _load_decoys(lab).items():
         seen = "ALERT, somebody has tried it" if provider.list_paths(lab, decoy) else "not used"
         yield f"{label} ({decoy[:6]}...): {seen}"

@@ -1,4 +1,4 @@
-"""One run of the learner's `shop/`: what it is given, what it makes public, and what fails."""
+"""Simulates a deployment of the learner's `shop/`, and collects its public output and faults."""
 
 import os
 import re
@@ -21,22 +21,25 @@ _OUTPUT_LIMIT = 1 << 16
 
 
 def stored_key(layout: Layout) -> Path:
-    """Return the platform's secret store, which the learner writes with `set-key`."""
+    """Return the file that simulates a secret store; the learner writes it with `set-key`."""
     return layout.private / "stored-key"
 
 
 @dataclass(slots=True)
 class Deployment:
-    """A task's `deploy` function fills in `public` and `faults`."""
+    """One simulated deployment. The exercise's `deploy` function fills in its results."""
 
     lab: Lab
     variant: str
     public: dict[str, str] = field(default_factory=dict)
-    """What strangers can read, by file name."""
+    """The content of each file that the deployment makes public, by name."""
     faults: list[str] = field(default_factory=list)
-    """What does not work."""
+    """The problems to report to the learner."""
     revoked: list[str] = field(default_factory=list)
-    """While the stored key is revoked: the keys that show where its successor would leak."""
+    """Revoked keys to search the output for; empty while the stored key is valid.
+
+    Wherever a revoked key appears, its replacement would leak too.
+    """
 
     @property
     def shop(self) -> Path:
@@ -59,7 +62,7 @@ class Deployment:
         return template.safe_substitute(API_KEY=self.key, API_URL=self.lab.third_party_url)
 
     def record_failed_payment(self, fault: str) -> None:
-        """Record a fault, unless the learner has revoked first and so accepted an outage."""
+        """Record a fault, unless the stored key is revoked and payments are expected to fail."""
         if not self.revoked:
             self.faults.append(fault)
 

@@ -1,7 +1,7 @@
 """`kubernetes-manifest`: two keys in base64, of which a real scanner reports one.
 
-Neither result depends on a key's entropy. The scanner knows the first by its field's name, and does
-not measure the second, which is neither a whole value nor in quotes.
+Neither result depends on a key's entropy. The scanner finds the first by its field's name, and
+skips the second, which is neither a whole value nor in quotes.
 """
 
 import shlex

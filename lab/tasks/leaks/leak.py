@@ -30,7 +30,7 @@ from strongroom.lab.tasks.recipient import Recipient
 from strongroom.lab.tasks.task import Facts, Step
 
 REFUNDS = "/refunds"
-"""Only the learner calls this path of the third party."""
+"""The third party's path for refunds. A call to it proves that the learner used a key."""
 STRANGER = Recipient("a stranger")
 _DEVELOPER = Recipient("a developer with a clone of the repository")
 
@@ -51,30 +51,36 @@ set-key replacement.key
 rm replacement.key
 deploy
 """
-"""Each solution revokes, closes the leak, and ends with this."""
+"""The last commands of every solution, which deploy a new key."""
 
 
 @dataclass(frozen=True, slots=True)
 class Leak:
-    """What differs between these tasks, apart from their texts."""
+    """The settings and shared logic of one exercise about a leaked key."""
 
     module: str
-    """The task's module, which names this object `LEAK`. Its files are in `MODULE.txtar`."""
+    """The name of the exercise's module, which must define this object as `LEAK`.
+
+    The exercise's files are in a `.txtar` archive of the same name.
+    """
     deploy: Callable[[Deployment], None]
     keys: tuple[str, ...] = ("KEY",)
-    """The keys that leak; the first is in the secret store. `@KEY@` or `@KEY_BASE64@` in a file."""
+    """The names of the keys that leak; the first is put into the secret store.
+
+    In the exercise's files, `@NAME@` and `@NAME_BASE64@` are replaced with the key.
+    """
     variants: tuple[str, ...] = ("",)
     words: tuple[str, ...] = ()
-    """Further commands of `words.py`."""
+    """Extra commands from `words.py` to add to the learner's shell."""
     is_repository_public: bool = False
-    """Whether `leaked/` is a copy of `shop/`, and not of what the first deployment published."""
+    """Whether the repository itself has leaked, instead of the first deployment's output."""
 
     def set_up(self, lab: Lab) -> Facts:
-        """Issue the keys, write the files, and deploy once: that is the leak."""
+        """Issue the keys, write the exercise's files, and run the deployment that leaks them."""
         layout = lab.layout
         start_third_party(lab)
         issued = [provider.issue(lab) for _ in range(len(self.keys) + 1)]
-        secrets.SystemRandom().shuffle(issued)  # a neighbour's numbers are of no use
+        secrets.SystemRandom().shuffle(issued)  # so students cannot copy the keys' numbers
         accounting, *stolen = issued
         files.write_private(stored_key(layout), stolen[0])
         originals = self.load_files(stolen) | {"accounting/api.key": accounting}
@@ -144,7 +150,7 @@ class Leak:
         return "the file `found` does not contain a key from `leaked/` in clear text"
 
     def publish(self, lab: Lab, facts: Facts) -> Deployment:
-        """Deploy, and let those who can read the result keep the keys in it."""
+        """Run a deployment, and record which keys its output and repository disclose."""
         deployment = Deployment(lab, facts["variant"])
         if deployment.key not in provider.list_valid(lab):
             deployment.revoked = [deployment.key, *facts["stolen"]]

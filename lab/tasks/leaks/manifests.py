@@ -43,14 +43,17 @@ class _Container(TypedDict):
 
 
 class _Pod(TypedDict):
-    """The fields that learners edit; checked so that an error names its place."""
+    """The pod fields that learners edit, typed so that an error can name the wrong field."""
 
     containers: list[_Container]
     volumes: NotRequired[list[Manifest]]
 
 
 def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> None:
-    """Run the workloads of these kinds; each must pay. A manifest replaces one of `secrets`."""
+    """Run the workloads of these kinds, and record a fault for each that makes no payment.
+
+    A Secret in the manifests overrides the entry of the same name in `secrets`.
+    """
     try:
         manifests = _load(deployment)
         secrets = secrets | {

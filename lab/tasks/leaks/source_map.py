@@ -20,7 +20,7 @@ _FETCH = re.compile(r"\bfetch\(([^,)]*)")
 _COMMENT = re.compile(r"(?ms)(^|\s)(//.*?$|/\*.*?\*/)")
 _TERM = re.compile(r"""(["'`])(?P<string>.*?)\1|(?P<name>[\w.$]+)""")
 _DEPTH = 5
-"""Of constants that are defined by other constants."""
+"""How deeply `_evaluate` follows constants that refer to other constants."""
 
 
 def _deploy(deployment: Deployment) -> None:
@@ -76,7 +76,10 @@ def _check_out(deployment: Deployment, code: str, settings: dict[str, Any]) -> N
 
 
 def _evaluate(expression: str, code: str, settings: dict[str, Any], depth: int = 0) -> str:
-    """Return a sum of strings, settings and constants. Others, as `location.origin`, are empty."""
+    """Evaluate a JavaScript concatenation of strings, settings and constants.
+
+    Any other term, such as `location.origin`, counts as an empty string.
+    """
     if depth > _DEPTH:
         return ""
     expression = re.sub(r"\$\{(.*?)}", r"` + \1 + `", expression)

@@ -1,4 +1,7 @@
-"""The learner's commands in these tasks: `words STATE RUNTIME PORT WORD [ARGUMENT ...]`."""
+"""The learner's commands in the leak exercises, such as `deploy` and `refund`.
+
+Usage: `words STATE RUNTIME PORT COMMAND [ARGUMENT ...]`
+"""
 
 import sys
 from contextlib import closing
