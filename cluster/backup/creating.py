@@ -1,7 +1,7 @@
 """Creates backups, and manages the recovery keys that open them.
 
 A backup has the state of one revision, taken from this manager's view in one step, so neither later
-writes nor the engine's short history matter. Only audit links are read from the engine: they are
+writes nor the engine's short history matter. Only audit records are read from the engine: they are
 never changed, and deleted only when the audit is trimmed, which is noticed. Records are sealed
 again one by one while the file is sent, and secret values stay sealed. The audit exports follow
 as they are on this manager's disk. Source: ADR 0018.
@@ -315,7 +315,8 @@ class Backups:
         async for entry in audit_records:
             if entry.mod_revision > since:
                 yield writer.audit_record(entry.key, entry.value)
-        # Links are deleted only after a checkpoint is committed, so a barrier shows a new one.
+        # Audit records are deleted only after a checkpoint is committed, so a barrier shows a new
+        # one.
         if is_confirmed:
             await store.barrier()
         if checkpoint_of(store) != snapshot.checkpoint:

@@ -1,7 +1,7 @@
 """The backup file: the whole store at one revision, as ciphertext.
 
 Defines the format, and writes and reads it part by part, so a file of any size takes little memory.
-Records and audit links are sealed as in the engine (`seal.envelope`).
+Records and audit records are sealed as in the engine (`seal.envelope`).
 
     file      magic "SRBKUP" | format u16 | parts | SHA-256 of all before
     part      size u32 | type u8 | content
@@ -10,15 +10,17 @@ Records and audit links are sealed as in the engine (`seal.envelope`).
     3 keyring as in the store, wrapped under the root key
     4 record  engine key 48 | sealed record, many
     5 audit   engine key 24 | sealed audit record, many, in commit order
-    6 end     sealed number of links, bound to the SHA-256 of all before
+    6 end     sealed number of audit records, bound to the SHA-256 of all before
     7 list    engine key 48 | generation u64, many in a part; before the records
-    5 export  24 zero bytes | msgpack: a piece of an audit export, many; after the links
+    5 export  24 zero bytes | msgpack: a piece of an audit export, many; after the audit records
 
-A piece of an export has the type of a link, because `backup create` of release 0.2.0 refuses to
-store unknown types. Only backups of store format 3 have them, which that release cannot open.
+A piece of an export has the type of an audit record, because `backup create` of release 0.2.0
+refuses to store unknown types. Only backups of store format 3 have them, which that release cannot
+open.
 
 Format 1 is a whole backup. Format 2 is an increment: it lists all records, and has only those
-records and links that are newer than its base, which the head names by the SHA-256 at its end.
+records and audit records that are newer than its base, which the head names by the SHA-256 at its
+end.
 
 The digest at the end detects damage without a key. The seal of the end detects forgery: no part can
 be left out, added or taken from another backup.
@@ -177,12 +179,12 @@ class BackupWriter:
         return self._part(PartType.RECORD, key + sealed)
 
     def audit_record(self, key: bytes, sealed: bytes) -> bytes:
-        """Return a sealed audit link."""
+        """Return a sealed audit record."""
         self._audit_record_count += 1
         return self._part(PartType.AUDIT_RECORD, key + sealed)
 
     def export(self, piece: ExportPiece) -> bytes:
-        """Return a piece of an audit export; they all come after the links."""
+        """Return a piece of an audit export; they all come after the audit records."""
         return self._part(PartType.AUDIT_RECORD, _EXPORT_KEY + msgspec.msgpack.encode(piece))
 
     def end(self) -> bytes:
@@ -267,7 +269,7 @@ def decode_export_piece(part: Part) -> ExportPiece:
 
 
 def entry_of(part: Part) -> tuple[bytes, bytes]:
-    """Return engine key and sealed content of a record or link."""
+    """Return engine key and sealed content of a record or audit record."""
     size = ENGINE_KEY_SIZE if part.type is PartType.RECORD else STREAM_KEY_SIZE
     return part.content[:size], part.content[size:]
 

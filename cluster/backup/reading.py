@@ -5,7 +5,7 @@ can be checked beforehand, at three depths:
 
     check_file     needs no key; finds a file that was cut off or damaged
     OpenBackup     needs a key; yields the sealed records, and finds a file that was forged
-    Verification   opens every record and audit link, and compares the records with the audit
+    Verification   opens every record and audit record, and compares the records with the audit
 
 The last is what a manager does when it starts, so a backup that passes can be restored.
 
@@ -120,7 +120,7 @@ def digest_of(path: Path) -> str:
 
 
 def check_file(path: Path) -> int:
-    """Read a whole file without a key; return the number of its records and audit links.
+    """Read a whole file without a key; return the number of its records and audit records.
 
     Raises IntegrityError for a file that was cut off or changed, and as `read_cover`.
     """
@@ -199,7 +199,8 @@ class OpenBackup:
         Raises IntegrityError for a file that was cut off or changed.
         """
         counts = [check_file(path) for path in self.paths]
-        # The links of all files count, but of the records only those that the last file lists.
+        # The audit records of all files count, but of the records only those that the last file
+        # lists.
         audit_records = sum(counts) - sum(cover.head.records for cover in self.covers)
         return audit_records + (self.cover.head.listed or self.cover.head.records)
 
@@ -226,7 +227,7 @@ class OpenBackup:
         raise errors.IntegrityError("the backup has no cluster in it; use an earlier one")
 
     def open_entry(self, sealed: Sealed) -> Opened:
-        """Return the content of a record or link. Raises IntegrityError."""
+        """Return the content of a record or audit record. Raises IntegrityError."""
         try:
             return open_record(
                 self.keyring, kind=sealed.kind, engine_key=sealed.key, sealed=sealed.value
@@ -238,7 +239,7 @@ class OpenBackup:
             ) from None
 
     def entries(self) -> Generator[Sealed, None, None]:
-        """Yield every record, then the audit links in commit order.
+        """Yield every record, then the audit records in commit order.
 
         Raises IntegrityError, at the end at the latest, for a file that was cut off or changed.
         """
@@ -257,10 +258,10 @@ class OpenBackup:
                     yield decode_export_piece(part)
 
     def _join_files(self) -> Generator[Sealed, None, None]:
-        """Yield the records and links of a backup with increments.
+        """Yield the records and audit records of a backup with increments.
 
         Each file is read twice: from the newest to the oldest for the records, and then from the
-        oldest to the newest for the links.
+        oldest to the newest for the audit records.
         """
         streams: list[str] = []
         trimmed: dict[str, int] = {}
@@ -274,9 +275,9 @@ class OpenBackup:
                     case _:
                         pass
             yield sealed
-        # Three kinds of links are left out: those that were trimmed after their file was created,
-        # those of removed chains, and repetitions, which an increment may have if it was made
-        # without a majority.
+        # Three kinds of audit records are left out: those that were trimmed after their file was
+        # created, those of removed chains, and repetitions, which an increment may have if it was
+        # made without a majority.
         last_sequences = {
             self.keyring.stream_prefix(stream_id): trimmed.get(stream_id, 0)
             for stream_id in streams
@@ -313,7 +314,7 @@ class OpenBackup:
             raise _incomplete_error()
 
     def _entry_in(self, part: Part) -> Sealed:
-        """Return the record or link in a part."""
+        """Return the record or audit record in a part."""
         key, sealed = entry_of(part)
         if part.type is PartType.AUDIT_RECORD:
             return Sealed(AUDIT_KIND, key, sealed)
@@ -357,7 +358,7 @@ class Verification:
         """The number of records of each kind."""
         self.audit_record_count = 0
         self.checkpoint: audit.AuditCheckpointRecord | None = None
-        """Where the audit was trimmed: earlier links are in export files."""
+        """Where the audit was trimmed: earlier audit records are in export files."""
         self.exports: set[str] = set()
         """The names of the export files that the backup has."""
         self.nodes: list[dict[str, object]] = []
@@ -371,7 +372,7 @@ class Verification:
         self._summaries: dict[str, audit.AuditSummaryRecord] = {}
 
     def run(self) -> Iterator[int]:
-        """Verify everything; now and then yield the number of records and links read.
+        """Verify everything; now and then yield the number of records and audit records read.
 
         Raises IntegrityError, and the errors of `OpenBackup.entries`.
         """
@@ -419,12 +420,12 @@ class Verification:
                 pass
 
     def _verify_audit_record(self, sealed: Sealed) -> None:
-        """Check that a link follows the one before it in its chain."""
+        """Check that an audit record follows the one before it in its chain."""
         opened = self._backup.open_entry(sealed)
         record = decode_audit(opened.plaintext)
         stream = record.stream
         heads = self._chains.heads
-        # All records come before the first link, so the checkpoint is known by now.
+        # All records come before the first audit record, so the checkpoint is known by now.
         if not heads:
             heads.update(self._trimmed_heads())
         start = ChainHead(record.manager_id, record.boot, record.lane)

@@ -163,7 +163,7 @@ class EtcdEngine:
                 range_end=end or interface.prefix_end(stored_prefix),
                 limit=wanted,
                 revision=revision,
-                # All members agree on past revisions, so the local one can answer by itself.
+                # All members agree on past revisions, so the local one can respond by itself.
                 serializable=revision > 0 or not linearizable,
             )
             try:

@@ -73,7 +73,7 @@ def is_untested(version: str) -> bool:
 
 
 def may_read_stale(version: str) -> bool:
-    """Return whether this version may answer a linearizable read with old data after a pause."""
+    """Return whether this version may serve a linearizable read with old data after a pause."""
     major, minor, patch = parse_version(version)
     return patch < FRESH_PATCH.get((major, minor), 0)
 

@@ -1,4 +1,4 @@
-"""Signed audit checkpoints: the last link of every audit chain at one revision.
+"""Signed audit checkpoints: the last audit record of every audit chain at one revision.
 
 Writes and verifies the file; `strongroom audit verify` compares it with the present chains. The
 file is a DSSE envelope. Its signature covers the exact payload and its type, so a check encodes
@@ -34,13 +34,13 @@ _Count = Annotated[int, Meta(ge=0, lt=2**62)]
 
 
 class StatedHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The last link of one chain."""
+    """The last audit record of one chain."""
 
     chain: _Text
     """`audit/MANAGER/BOOT/LANE`."""
     last_link: Annotated[int, Meta(ge=1, lt=2**62)]
     digest: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
-    """SHA-256 of that link, hex."""
+    """SHA-256 of that audit record, hex."""
 
 
 class AuditStatement(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

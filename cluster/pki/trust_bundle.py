@@ -158,7 +158,7 @@ class ProvenCluster:
             ) from None
         bundle = TrustBundle.from_dict(parse(checked(response)))
         bundle.verify(root_digest)
-        # The address that has answered comes first.
+        # The address that has responded comes first.
         order = sorted(addresses, key=lambda address: address not in reached)
         return cls(order, bundle.trust_domain(root_digest), bundle)
 

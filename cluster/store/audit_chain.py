@@ -9,10 +9,11 @@ Messages and JSON call an audit record a "link".
 With one chain for the cluster, every write would have to wait for the one before it. So there is a
 chain for each manager, each start of that manager (*boot*), and each of its two senders (*lanes*,
 see `batcher`). A chain is stored as a *stream*: keys with a common prefix, followed by the number
-of the link. Its first transaction also registers it (`AuditStreamRecord`), so that readers find it.
+of the audit record. Its first transaction also registers it (`AuditStreamRecord`), so that readers
+find it.
 
-A chain cannot show that its newest links were removed together with the writes that they record.
-This module creates, verifies and reads links. Source: ADR 0011.
+A chain cannot show that its newest audit records were removed together with the writes that they
+record. This module creates, verifies and reads audit records. Source: ADR 0011.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
@@ -50,13 +51,13 @@ class ChainHead:
 
     @property
     def stream(self) -> str:
-        """The name under which the chain's links are stored."""
+        """The name under which the chain's audit records are stored."""
         return audit.audit_stream(self.manager_id, self.boot, self.lane)
 
     def build_next_record(
         self, entries: tuple[audit.AuditEntry, ...], writes: tuple[tuple[bytes, int], ...]
     ) -> audit.AuditRecord:
-        """Return the next link; call `after` once it is committed."""
+        """Return the next audit record; call `after` once it is committed."""
         return audit.AuditRecord(
             manager_id=self.manager_id,
             boot=self.boot,
@@ -106,15 +107,16 @@ def writes_of(record: audit.AuditRecord) -> Iterator[tuple[bytes, int]]:
 async def read_chain(
     engine: Engine, keyring: Keyring, stream: str, up_to: int | None = None, behind: int = 0
 ) -> AsyncIterator[audit.AuditRecord]:
-    """Yield the links of a stream in order, up to the revision `up_to`.
+    """Yield the audit records of a stream in order, up to the revision `up_to`.
 
-    Begins after the link with the number `behind`; earlier links are not opened. Raises
-    AuditChainBroken for a link that cannot be opened or is stored under a wrong key.
+    Begins after the audit record with the number `behind`; earlier audit records are not opened.
+    Raises AuditChainBroken for an audit record that cannot be opened or is stored under a wrong
+    key.
     """
     prefix = keyring.stream_prefix(stream)
     after = keyring.stream_key(stream, behind) if behind else None
     while True:
-        # Links are only appended, so the pages may be read at different revisions.
+        # Audit records are only appended, so the pages may be read at different revisions.
         page = await engine.list_page(prefix, after=after)
         for entry in page.entries:
             if up_to is not None and entry.mod_revision > up_to:
@@ -174,7 +176,7 @@ async def _fetch_sealed_records(
 
 
 def open_audit_record(keyring: Keyring, stream: str, entry: Entry) -> audit.AuditRecord:
-    """Return the link in an engine entry. Raises AuditChainBroken."""
+    """Return the audit record in an engine entry. Raises AuditChainBroken."""
     try:
         opened = open_record(keyring, kind=AUDIT_KIND, engine_key=entry.key, sealed=entry.value)
         record = decode_audit(opened.plaintext)

@@ -1,9 +1,10 @@
-"""The export file: audit links that were trimmed from the store, on one manager's disk.
+"""The export file: audit records that were trimmed from the store, on one manager's disk.
 
 Defines the format, makes files durable and verifies them. A file is written under a name that ends
-in `.part` and renamed once it is flushed, so a file with its final name is complete. Links are
-sealed again with a key that only this file contains, wrapped under the root key. So the file stays
-readable when the store's key epochs are destroyed, and without the root key it shows only sizes.
+in `.part` and renamed once it is flushed, so a file with its final name is complete. Audit records
+are sealed again with a key that only this file contains, wrapped under the root key. So the file
+stays readable when the store's key epochs are destroyed, and without the root key it shows only
+sizes.
 
     head         magic "SRAUDT" | format u16 = 1 | size u32 | wrapped keyring
     frame        size u32 | sealed audit record, as (kind "audit-export", place u64 from 1), many
@@ -96,7 +97,7 @@ class AuditExport:
 
 
 class ExportReader:
-    """Reads and verifies one export file; `checkpoint` is set once all links were read."""
+    """Reads and verifies one export file; `checkpoint` is set once all audit records were read."""
 
     def __init__(
         self,
@@ -117,10 +118,10 @@ class ExportReader:
         heads = () if behind is None else behind.heads
         self._heads = {head.stream: trimmed_head(head) for head in heads}
         self._seen_streams: set[str] = set()
-        """Streams with a link in this file."""
+        """Streams with an audit record in this file."""
 
     def read_records(self) -> Iterator[AuditRecord]:
-        """Yield every link, chain by chain.
+        """Yield every audit record, chain by chain.
 
         Raises AuditChainBroken for a file that was truncated or changed, OSError.
         """
@@ -158,7 +159,7 @@ class ExportReader:
         self.checkpoint = end
 
     def _advance_head(self, record: AuditRecord) -> None:
-        # Without the previous file, the first link's reference to its predecessor cannot be
+        # Without the previous file, the first audit record's reference to its predecessor cannot be
         # verified.
         previous = NO_DIGEST if record.sequence == 1 else record.previous
         start = ChainHead(

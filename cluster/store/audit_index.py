@@ -1,9 +1,9 @@
-"""An index of all audit links in commit order, which turns the chains into one list.
+"""An index of all audit records in commit order, which turns the chains into one list.
 
-A link belongs to one engine transaction, so that revision orders it among the links of all chains,
-independent of clocks. The index is in memory (20 bytes per link, for links after the checkpoint).
-This module opens links, but does not check who may see them; `start_check` verifies whole chains.
-Source: ADR 0011.
+An audit record belongs to one engine transaction, so that revision orders it among the audit
+records of all chains, independent of clocks. The index is in memory (20 bytes per audit record, for
+audit records after the checkpoint). This module opens audit records, but does not check who may see
+them; `start_check` verifies whole chains. Source: ADR 0011.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ MAX_RUN: Final = 500
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The position of a link in the store."""
+    """The position of an audit record in the store."""
 
     position: int
     """The engine revision of the transaction that wrote the audit record."""
@@ -42,7 +42,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Placed:
-    """A link and its position."""
+    """An audit record and its position."""
 
     position: int
     record: AuditRecord
@@ -60,12 +60,12 @@ class AuditIndex:
         self._of_stream = array("I")
         self._sequences = array("q")
         self._last: dict[str, bytes] = {}
-        """Stream -> key of its last indexed link."""
+        """Stream -> key of its last indexed audit record."""
         self._opened: dict[int, Placed] = {}
         """Decrypted audit records by position, cached because every search reads the newest."""
         self._opened_size = 0
         self._behind = 0
-        """Revision of the checkpoint up to which links were dropped."""
+        """Revision of the checkpoint up to which audit records were dropped."""
 
     async def refresh(self) -> int:
         """Add every audit record that was committed before the call to the index.
@@ -80,8 +80,8 @@ class AuditIndex:
             last: dict[str, bytes] = {}
             for stream in list(self._store.view.audit_streams):
                 await self._scan_stream(stream, revision, found, last)
-            # Update only after all streams were read: links of a failed refresh would never be read
-            # again.
+            # Update only after all streams were read: audit records of a failed refresh would never
+            # be read again.
             self._last |= last
             for position, number, sequence in sorted(found):
                 self._positions.append(position)
@@ -102,7 +102,7 @@ class AuditIndex:
         return [self._get_place(at) for at in range(end - 1, max(end - limit, 0) - 1, -1)]
 
     async def read(self, places: Sequence[Place]) -> list[Placed]:
-        """Return the links at `places` (at most `MAX_RUN`), oldest first.
+        """Return the audit records at `places` (at most `MAX_RUN`), oldest first.
 
         Raises Unavailable if they were trimmed meanwhile, AuditChainBroken if one is missing or
         stored under a wrong key.
@@ -169,7 +169,7 @@ class AuditIndex:
         return Place(self._positions[at], self._streams[self._of_stream[at]], self._sequences[at])
 
     async def _read_run(self, stream: str, run: Sequence[tuple[int, int]]) -> list[Placed]:
-        """Return links of one chain with consecutive sequence numbers."""
+        """Return audit records of one chain with consecutive sequence numbers."""
         keyring = self._store.keyring
         first, last = run[0][0], run[-1][0]
         prefix, after = keyring.stream_prefix(stream), keyring.stream_key(stream, first - 1)

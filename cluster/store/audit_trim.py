@@ -1,4 +1,4 @@
-"""Trimming: moves audit links from the store to an export file and sets a checkpoint.
+"""Trimming: moves audit records from the store to an export file and sets a checkpoint.
 
 A crash may follow any of the steps:
 
@@ -78,7 +78,7 @@ class AuditTrim:
         self._manager_id = manager_id
         self._growth = Growth()
         self._counted: dict[str, bytes] = {}
-        """Stream -> key of the last counted link."""
+        """Stream -> key of the last counted audit record."""
         self._counted_from = ""
         """The summary id of the checkpoint after which `_growth` is counted."""
         self._cleaned: str | None = None
@@ -86,7 +86,7 @@ class AuditTrim:
 
     @property
     def audit_record_count(self) -> int:
-        """Number of links after the checkpoint, as last measured."""
+        """Number of audit records after the checkpoint, as last measured."""
         return self._growth.audit_record_count
 
     async def measure(self) -> Growth:
@@ -237,13 +237,13 @@ class AuditTrim:
         """Delete the audit records of one chain up to `head` (step 5)."""
         prefix = self.store.keyring.stream_prefix(head.stream)
         last = self.store.keyring.stream_key(head.stream, head.sequence)
-        after = None  # from the start, each page would pass over the history of all deleted links
+        after = None  # from the start, each page would pass over the history of deleted records
         while True:
             page = await self.store.engine.list_page(prefix, after=after, limit=RECORDS_PER_DELETE)
             keys = [entry.key for entry in page.entries if entry.key <= last]
             if not keys:
                 return
-            # Not through the batcher: it would add a new audit link for every deletion.
+            # Not through the batcher: it would add a new audit record for every deletion.
             outcome = await self.store.engine.transact(
                 self._entropy.token(interface.REQUEST_ID_SIZE),
                 guards,
@@ -258,7 +258,8 @@ class AuditTrim:
                     raise errors.OutcomeUnknown
 
     async def _unregister(self, head: audit.TrimmedHead, guards: Guards) -> None:
-        """Remove the registration of a finished chain, unless it has new links after all."""
+        """Remove the registration of a finished chain, unless it has new audit records after
+        all."""
         stored = self.store.view.audit_streams.get(head.stream)
         prefix = self.store.keyring.stream_prefix(head.stream)
         if stored is None or (await self.store.engine.list_page(prefix, limit=1)).entries:
@@ -284,9 +285,9 @@ def _build_trimmed_heads(
 ) -> Iterator[audit.TrimmedHead]:
     """Yield the head of every chain.
 
-    A chain is finished if it has no new links since the previous checkpoint, and its manager was
-    removed or has started again since. The checkpoint that first contained a boot determines which
-    of two boots is later, not a clock.
+    A chain is finished if it has no new audit records since the previous checkpoint, and its
+    manager was removed or has started again since. The checkpoint that first contained a boot
+    determines which of two boots is later, not a clock.
     """
     number = 1 if chains.checkpoint is None else chains.checkpoint.number + 1
     before = {} if chains.checkpoint is None else {h.stream: h for h in chains.checkpoint.heads}

@@ -58,7 +58,7 @@ They store the request id, append the audit record, and register a new audit cha
 AUDIT_BYTES: Final = 16 * 1024
 """The bytes reserved for `OWN_OPERATIONS`: their keys, the chain's registration, and padding."""
 AUDIT_GROWTH = 1.2
-"""Factor by which padding may enlarge an entry's share of the audit link."""
+"""Factor by which padding may enlarge an entry's share of the audit record."""
 
 
 class PlainPut(msgspec.Struct, frozen=True, gc=False):
@@ -93,7 +93,7 @@ class Pending:
     """Engine key and generation of each record that it writes, for the audit log. Empty if an entry
     in `audit` lists them."""
     audit_bytes: int
-    """The most bytes that `audit` and `writes` add to the audit link."""
+    """The most bytes that `audit` and `writes` add to the audit record."""
     size: int = field(init=False)
     """The bytes that the write adds to a transaction, including its part of the audit record."""
     written: frozenset[bytes] = field(init=False)
@@ -370,7 +370,7 @@ def prepare(
 
 
 def audit_size(audit: tuple[AuditEntry, ...], writes: tuple[tuple[bytes, int], ...]) -> int:
-    """Return the maximum size of a write's share of an audit link, in bytes."""
+    """Return the maximum size of a write's share of an audit record, in bytes."""
     return int(len(msgspec.msgpack.encode((audit, writes))) * AUDIT_GROWTH)
 
 

@@ -6,10 +6,10 @@ one takes what has gathered meanwhile. Two in flight would each have half of the
 same reason, the batcher waits briefly after a transaction of many callers. Otherwise their next
 writes and those in the queue would take turns as two halves.
 
-Each transaction also appends a *link* to an audit chain, and a link contains the digest of the one
-before (`audit_chain`). So a chain cannot go on while the outcome of its last transaction is
-unknown. Therefore there are two senders, the *lanes*, each with its own chain: while one lane finds
-out what happened, the other sends.
+Each transaction also appends an *audit record* to an audit chain, and an audit record contains the
+digest of the one before (`audit_chain`). So a chain cannot go on while the outcome of its last
+transaction is unknown. Therefore there are two senders, the *lanes*, each with its own chain: while
+one lane finds out what happened, the other sends.
 
     result of the engine     the batch's writes                         the lane's chain
     Committed                succeed                                    advances
@@ -179,10 +179,10 @@ class _Lane:
                 await self._resolve_outcome(batch, *unknown)
 
     async def _send(self, batch: list[Pending]) -> tuple[AuditRecord, bytes] | None:
-        """Send the writes of a batch and the next audit link as one transaction.
+        """Send the writes of a batch and the next audit record as one transaction.
 
         Each writer gets its result, or is queued again, and None is returned. If the outcome is
-        unknown, returns the link and the request id instead, for `_resolve_outcome`.
+        unknown, returns the audit record and the request id instead, for `_resolve_outcome`.
         """
         cell, entropy = self._batcher.cell, self._batcher.entropy
         # The transaction requires that this is still the stored keyring. So no record is committed
@@ -228,10 +228,10 @@ class _Lane:
     def _seal_audit_record(
         self, audit_record: AuditRecord, keyring: Keyring
     ) -> tuple[list[interface.Compare], list[interface.Operation]]:
-        """Return the compares and operations that append a link to the lane's chain.
+        """Return the compares and operations that append an audit record to the lane's chain.
 
-        A chain's first link comes with a record that registers the chain, so that readers can find
-        it.
+        A chain's first audit record comes with a record that registers the chain, so that readers
+        can find it.
         """
         key = keyring.stream_key(self.head.stream, audit_record.sequence)
         records = [(AUDIT_KIND, key, audit_record.sequence, encode(audit_record))]
@@ -269,7 +269,8 @@ class _Lane:
     ) -> None:
         """After a refusal, fail the writes whose own compares failed, and queue the others again.
 
-        `found` has the entry that each compare found. `audit_compares` are those of the audit link.
+        `found` has the entry that each compare found. `audit_compares` are those of the audit
+        record.
         """
         if not all(interface.holds(compare, found[compare]) for compare in audit_compares):
             log.error("store.integrity", kind=AUDIT_KIND, what="another writer in our chain")

@@ -148,7 +148,7 @@ class Ingest:
         return () if staged is None else self._put_record(staged)
 
     def _check_audit_record_unchanged(self, entry: Entry) -> None:
-        """Report an audit link that was overwritten: a manager writes each one once."""
+        """Report an audit record that was overwritten: a manager writes each one once."""
         # The keys that are rewritten all the time, for barriers, have the sequence number 0.
         if entry.create_revision == entry.mod_revision or not any(entry.key[PREFIX_SIZE:]):
             return

@@ -201,7 +201,7 @@ def count_older(store: "SealedStore", epoch: int | None = None) -> int:
 
 
 async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
-    """Return the current epoch and those that any record, value or audit link uses."""
+    """Return the current epoch and those that any record, value or audit record uses."""
     view = store.view
     epochs = {store.keyring.current, *record_epochs(view)}
     for stream in view.audit_streams:
@@ -213,7 +213,7 @@ async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
 
 
 def record_epochs(view: View) -> frozenset[int]:
-    """Return the epochs that any record or value uses, without those of audit links."""
+    """Return the epochs that any record or value uses, without those of audit records."""
     return frozenset(_list_epochs(view))
 
 

@@ -1,6 +1,6 @@
 """Notices when this manager is cut off from the majority, so that it refuses work at once.
 
-Without a majority, etcd does not refuse a request: it just does not answer. Every write would wait
+Without a majority, etcd does not refuse a request: it just does not respond. Every write would wait
 until its time is up and end with an unknown outcome, and agents would stay with a manager that can
 tell them nothing new. So `MajorityWatch` asks the majority to confirm a read every second, and
 records the result in `Majority`, which the store checks before each write.

@@ -2,9 +2,9 @@
 
 A migration and a recovery copy from an engine that nobody writes to, a restore from a backup. The
 copy has a new keyring with the same index key, so engine keys stay, and with one new key epoch, so
-nothing sealed before opens in the copy. Ids, generations and audit links are unchanged; links are
-written one by one in commit order, because their revisions define their order. Afterwards the
-engine's content is compared with what was written, by fingerprint.
+nothing sealed before opens in the copy. Ids, generations and audit records are unchanged; audit
+records are written one by one in commit order, because their revisions define their order.
+Afterwards the engine's content is compared with what was written, by fingerprint.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ BATCH_BYTES: Final = 512 * 1024
 
 
 class Sealed(NamedTuple):
-    """A record or audit link as an engine stores it."""
+    """A record or audit record as an engine stores it."""
 
     kind: str
     key: bytes
@@ -43,7 +43,7 @@ Source = Callable[[], AsyncIterator[Sealed]]
 
 @dataclass(frozen=True, slots=True)
 class Fingerprint:
-    """Count and digest of the sealed records and links in an engine."""
+    """Count and digest of the sealed records and audit records in an engine."""
 
     count: int
     digest: str
@@ -51,7 +51,7 @@ class Fingerprint:
 
 @dataclass(slots=True)
 class _Content:
-    """The fingerprint of the records and links seen so far."""
+    """The fingerprint of the records and audit records seen so far."""
 
     count: int = 0
     _sum: int = 0
@@ -136,7 +136,7 @@ class StoreCopy:
             raise errors.IntegrityError("the copy differs from the store; nothing was changed")
 
     async def run(self, root_key: SecretBytes) -> AsyncIterator[int]:
-        """Copy everything; yield the number of copied records and links after each step.
+        """Copy everything; yield the number of copied records and audit records after each step.
 
         Raises AlreadyExists if the target contains a store, IntegrityError for a record that cannot
         be opened, Unavailable if writing to the target fails.

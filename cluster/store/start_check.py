@@ -5,9 +5,9 @@ the chains are sealed and hashed: if an attacker puts old records into a stopped
 still record newer ones. If the chains are cut at the same point, the check finds nothing: see the
 threat model.
 
-If older links were trimmed, the chains start after a checkpoint, whose summary lists the records
-that existed then. Chains and summary together cover every record, so a record that they do not
-contain is forged or replayed. Source: ADR 0011.
+If older audit records were trimmed, the chains start after a checkpoint, whose summary lists the
+records that existed then. Chains and summary together cover every record, so a record that they do
+not contain is forged or replayed. Source: ADR 0011.
 """
 
 import asyncio
@@ -68,7 +68,8 @@ class ChainSummary:
     def take(self, writes: Iterable[tuple[bytes, int]]) -> None:
         """Add audited writes, as (engine key, generation), to `histories`."""
         if not self.histories:
-            # The keys of present records are in memory already; those from links would be copies.
+            # The keys of present records are in memory already; those from audit records would be
+            # copies.
             self.histories = dict.fromkeys(self.present)
         for key, generation in writes:
             before = self.histories.get(key) or _share_history()
@@ -79,10 +80,10 @@ class ChainSummary:
     def add_audit_record(
         self, keyring: Keyring, stream: str, audit_record: audit.AuditRecord
     ) -> None:
-        """Add the writes of a verified link."""
+        """Add the writes of a verified audit record."""
         self.take(writes_of(audit_record))
         if audit_record.sequence == 1:
-            # The registration is written with the first link, which does not list it.
+            # The registration is written with the first audit record, which does not list it.
             self.take(((keyring.engine_key(Kind.AUDIT_STREAM.value, stream), 1),))
         self.audit_record_count += 1
 
@@ -109,8 +110,8 @@ class ChainSummary:
     def report_faults(self, view: View) -> None:
         """Report every contradiction as a fault of its record.
 
-        If a chain is broken, as a fault of its whole kind: the unreadable links may have recorded
-        a revocation that was rolled back.
+        If a chain is broken, as a fault of its whole kind: the unreadable audit records may have
+        recorded a revocation that was rolled back.
         """
         is_broken = any(kind == AUDIT for kind, _ in self.wrong)
         for index, (kind, what) in enumerate(self.wrong):
@@ -123,14 +124,14 @@ async def check_against_chains(store: SealedStore) -> int:
     Returns the number of audit records read.
 
     May run during writes and trimming: it checks the state of the view at its start, and starts
-    again if links were trimmed meanwhile. Retries while the engine cannot be read.
+    again if audit records were trimmed meanwhile. Retries while the engine cannot be read.
     """
     while True:
         try:
             chains = await summarize_chains(store)
             if chains.wrong:
-                # Links are deleted only after their checkpoint is committed, so after a barrier the
-                # view shows that checkpoint.
+                # Audit records are deleted only after their checkpoint is committed, so after a
+                # barrier the view shows that checkpoint.
                 await store.barrier()
                 if checkpoint_of(store) != chains.checkpoint:
                     continue
@@ -166,8 +167,8 @@ async def summarize_chains(
 ) -> ChainSummary:
     """Verify every chain up to the current revision of the view, and compare the view with them.
 
-    `on_audit_record` is called with each verified link. Raises Unavailable if the engine cannot be
-    read.
+    `on_audit_record` is called with each verified audit record. Raises Unavailable if the engine
+    cannot be read.
     """
     checkpoint = checkpoint_of(store)
     chains = ChainSummary(store.view.revision, checkpoint, store.generations())

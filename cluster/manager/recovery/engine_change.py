@@ -96,7 +96,7 @@ class EngineChanges:
     async def lost_quorum(self) -> LostQuorum:
         """Return which managers are unreachable and how recent this one's data are.
 
-        Raises Conflict if a majority answers.
+        Raises Conflict if a majority responds.
         """
         loss = await quorum_recovery.inspect_loss(self.config, self.life.engine())
         return {

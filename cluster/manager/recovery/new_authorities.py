@@ -12,7 +12,7 @@ The restore copies this backup like any other, so no old key is ever in force in
 
 Every restore creates a root key, the engine's authority and the manager's key, and clears serials.
 
-Audit links are unchanged, so that their digests still match signed checkpoints. They name records
+Audit records are unchanged, so that their digests still match signed checkpoints. They name records
 by their old engine keys, which the check at a manager's start ignores. So the backup is verified
 against them here, and one more chain lists every record by its new key.
 
@@ -171,7 +171,7 @@ class RekeyedBackup(OpenBackup):
         )  # fmt: skip
 
     def check(self) -> int:
-        """Return about how many records and links there are; `create` has checked them."""
+        """Return about how many records and audit records there are; `create` has checked them."""
         return self.survey.count + len(self.survey.digests)
 
     def founding_records(self) -> tuple[ClusterRecord, AuthorityRecord]:
@@ -179,7 +179,7 @@ class RekeyedBackup(OpenBackup):
         return self.cluster, next(record for record in self.authorities if record.role == "control")
 
     def entries(self) -> Generator[Sealed, None, None]:
-        """Yield every record, then the audit links in commit order. Raises IntegrityError."""
+        """Yield every record, then the audit records in commit order. Raises IntegrityError."""
         if not self.survey.manager_id:
             raise IntegrityError("the backup has no manager in it; use an earlier one")
         # An old manager's chain counts as finished, so that a later trim removes it.

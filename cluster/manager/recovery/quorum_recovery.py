@@ -199,16 +199,16 @@ class Loss:
     """host:port of the survivor's member."""
     voters: tuple[str, ...]
     unreachable: tuple[str, ...]
-    """host:port of the voters that do not answer: destroyed, down, locked or disconnected."""
+    """host:port of the voters that do not respond: destroyed, down, locked or disconnected."""
     revision: int
     """The newest revision in this member's data; 0 if unknown. Without a quorum, only a member that
     has run since before the loss can report it."""
 
 
 async def inspect_loss(config: Config, started: engine_start.StartedEngine) -> Loss:
-    """Return which voters do not answer.
+    """Return which voters do not respond.
 
-    Raises Conflict if a majority answers, PermissionDenied if another survivor was recovered
+    Raises Conflict if a majority responds, PermissionDenied if another survivor was recovered
     already, WrongEngine on SQLite.
     """
     if started.member is None:

@@ -8,7 +8,7 @@ The checks: is there a quorum, and was the cluster recovered without it? After a
 lost quorum, the survivor's engine has the same address but another cluster id. A manager of the old
 cluster that returns with its disk sees that id and does not serve. Otherwise two clusters would
 continue from the same data and issue the same secrets under different rules. Only members with a
-certificate of the engine CA are trusted. Other members may fail to answer, but this manager's own
+certificate of the engine CA are trusted. Other members may fail to respond, but this manager's own
 must. Source: ADR 0015.
 """
 
@@ -60,11 +60,11 @@ UNREADABLE_KEYRING: Final = (
 )
 KEYRING_POLL_S: Final = 0.2
 OWN_VIEW_S: Final = 30.0
-"""Time limit for this manager's own member, which answers at once unless the machine is
+"""Time limit for this manager's own member, which responds at once unless the machine is
 overloaded."""
 POLL_S: Final = 0.2
 UNKNOWN: Final = frozenset({"", "0"})
-"""The cluster ids of a member that does not answer, or does not know its cluster yet."""
+"""The cluster ids of a member that does not respond, or does not know its cluster yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,14 +96,14 @@ class StartedEngine:
             )
 
     async def reachable(self) -> tuple[int, int]:
-        """Return the number of voters whose peer listener answers, and the number of voters."""
+        """Return the number of voters whose peer listener responds, and the number of voters."""
         voters = await self.voters()
         return len(await find_reachable(voters)), len(voters)
 
     async def voters(self) -> tuple[str, ...]:
         """Return host:port of every voter. Raises Unavailable.
 
-        Reads them from this member's peer listener, which also answers without a quorum.
+        Reads them from this member's peer listener, which also responds without a quorum.
         """
         if self.member is None:
             return ()
@@ -417,7 +417,7 @@ async def require_not_superseded(started: StartedEngine, patience_s: float = OWN
     """Raise PermissionDenied if the cluster was recovered without this manager.
 
     That is so if a voter known to this manager's engine reports another cluster id. Takes a few
-    seconds if a voter's machine does not answer. Raises Unavailable if this manager's own member
+    seconds if a voter's machine does not respond. Raises Unavailable if this manager's own member
     does not name the voters within `patience_s`, because the question is then open.
     """
     if started.member is None:

@@ -139,7 +139,8 @@ class NewIncarnation:
         steps: list[Step] = [Replace(cluster, renewed), Replace(manager, moved)]
         checkpoint = view.audit_checkpoints.get(CHECKPOINT_ID)
         if checkpoint is not None:
-            # Revisions start again, so every copied link counts as later than the checkpoint.
+            # Revisions start again, so every copied audit record counts as later than the
+            # checkpoint.
             steps.append(
                 Replace(checkpoint, msgspec.structs.replace(checkpoint.record, revision=0))
             )

@@ -2,7 +2,7 @@
 
 A restore and a migration refuse to begin with less: an engine that finds its disk full stops, and
 so may everything else on that disk. The figures are for the worst mix of large values, small
-records and audit links.
+records and audit records.
 """
 
 from pathlib import Path

@@ -1,12 +1,13 @@
 """Records of the audit, and the stored responses that make a repeated request harmless.
 
 An audit is worth little if an entry can be removed unnoticed. So the entries of each transaction
-form a *link*, which contains the digest of the link before it. One such *chain* for the cluster
-would make every write wait for the one before. So there is a chain for each manager, each of its
-starts (`boot`), and each of its queues of writes (`lane`).
+form an *audit record*, which contains the digest of the audit record before it. One such *chain*
+for the cluster would make every write wait for the one before. So there is a chain for each
+manager, each of its starts (`boot`), and each of its queues of writes (`lane`).
 
-Chains cannot grow for ever. To *trim* them, a manager exports their older links to a file, deletes
-those links, and stores a *checkpoint* that says where each chain continues. Source: ADR 0011.
+Chains cannot grow for ever. To *trim* them, a manager exports their older audit records to a file,
+deletes those audit records, and stores a *checkpoint* that says where each chain continues. Source:
+ADR 0011.
 """
 
 import msgspec
@@ -54,7 +55,7 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     delivered: tuple[str, ...] = ()
     """For a delivery, `secret/NAME` or `config/NAME` for each id in `detail`. Format 3.
 
-    An earlier release would drop both fields, and so compute another digest of the link.
+    An earlier release would drop both fields, and so compute another digest of the audit record.
     """
     writes: tuple[tuple[bytes, int], ...] = ()
     """(blinded key, generation) of each written record; generation 0 means removed.
@@ -66,8 +67,8 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The audit entries of one engine transaction, stored as one element of an audit chain.
 
-    The next link contains the digest of its encoding. Default values are omitted, so that a field
-    added later does not change the encoding of older links.
+    The next audit record contains the digest of its encoding. Default values are omitted, so that a
+    field added later does not change the encoding of older audit records.
     """
 
     manager_id: ManagerId
@@ -76,21 +77,21 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     sequence: int
     """The record's position in its chain, counted from 1 without gaps."""
     previous: bytes
-    """SHA-256 of the previous link; 32 zero bytes in the first."""
+    """SHA-256 of the previous audit record; 32 zero bytes in the first."""
     entries: tuple[AuditEntry, ...]
     writes: tuple[tuple[bytes, int], ...] = ()
     """Like `AuditEntry.writes`, for records that were written without an entry."""
 
     @property
     def stream(self) -> str:
-        """The name of the chain that this link belongs to."""
+        """The name of the chain that this audit record belongs to."""
         return audit_stream(self.manager_id, self.boot, self.lane)
 
 
 class AuditStreamRecord(Record, frozen=True, kw_only=True):
     """Registers an audit chain; id is `audit_stream()`.
 
-    Created in the same transaction as the first link, so every chain is registered.
+    Created in the same transaction as the first audit record, so every chain is registered.
     """
 
     kind = Kind.AUDIT_STREAM
@@ -101,7 +102,7 @@ class AuditStreamRecord(Record, frozen=True, kw_only=True):
 
 
 class TrimmedHead(msgspec.Struct, frozen=True):
-    """The end of a chain at a checkpoint: its links up to `sequence` are trimmed."""
+    """The end of a chain at a checkpoint: its audit records up to `sequence` are trimmed."""
 
     stream: str
     manager_id: ManagerId
@@ -109,7 +110,7 @@ class TrimmedHead(msgspec.Struct, frozen=True):
     lane: int
     sequence: int
     digest: bytes
-    """SHA-256 of link `sequence`."""
+    """SHA-256 of audit record `sequence`."""
     since: int
     """The number of the first checkpoint that lists this chain; it orders a manager's starts."""
     finished: bool = False
@@ -119,14 +120,14 @@ class TrimmedHead(msgspec.Struct, frozen=True):
 class AuditCheckpointRecord(Record, frozen=True, kw_only=True):
     """Marks how far all audit chains are trimmed. There is only one, with id `CHECKPOINT_ID`.
 
-    Its summary replaces the trimmed links: it lists all records that existed at `revision`.
+    Its summary replaces the trimmed audit records: it lists all records that existed at `revision`.
     """
 
     kind = Kind.AUDIT_CHECKPOINT
     number: int
     """How often the audit has been trimmed, including this time."""
     revision: int
-    """Engine revision up to which links are exported and trimmed."""
+    """Engine revision up to which audit records are exported and trimmed."""
     at: float
     heads: tuple[TrimmedHead, ...]
     summary: str

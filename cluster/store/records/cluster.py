@@ -74,7 +74,7 @@ class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
     incarnation_counter: int
     incarnation_unique: str
     last_links: dict[str, int]
-    """The sequence number of the last link, by audit chain."""
+    """The sequence number of the last audit record, by audit chain."""
     checkpoint_number: int
     """The number of the audit's last checkpoint; 0 if it was never trimmed."""
     checkpoint_digest: bytes
