@@ -18,15 +18,20 @@ from strongroom.cluster.api.router import operation_of
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 QUERY_PARAMETERS: Final = 256
-"""The most in one request or WebSocket handshake. A request head has room for some 10,000, and an
-unauthenticated client could make us parse them all."""
+"""The most query parameters in one request or WebSocket handshake.
+
+A request head has room for some 10,000, and an unauthenticated client could make us parse them all.
+"""
 _MANY_PARAMETERS: Final = InvalidRequest(
     f"the query has more than {QUERY_PARAMETERS} parameters; send fewer"
 )
 
 
 class DeferredRoutes(NamedTuple):
-    """Routes that are added, after all others, when the start of a request's path first matches."""
+    """Routes that are loaded lazily, at the first request whose path matches `paths`.
+
+    They are added after all other routes.
+    """
 
     paths: re.Pattern[str]
     load: Callable[[], Iterable[APIRouter]]

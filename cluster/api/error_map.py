@@ -59,7 +59,7 @@ def install(app: FastAPI) -> None:
     """Replace FastAPI's error handlers with ours."""
     for kind, handler in _HANDLERS.items():
         app.add_exception_handler(kind, handler)
-    app.add_exception_handler(Exception, _unexpected)
+    app.add_exception_handler(Exception, _unexpected_error)
 
 
 async def _cluster_error(request: Request, error: Exception) -> Response:
@@ -109,12 +109,12 @@ def refuse_method(routes: list[Route]) -> Response:
     return error_response(errors.MethodNotAllowed(), {"allow": ", ".join(methods)})
 
 
-async def _gone(_request: Request, _error: Exception) -> Response:
+async def _client_disconnected(_request: Request, _error: Exception) -> Response:
     # The client does not get it; without this handler each disconnect would be logged as an error.
     return Response(status_code=CLIENT_GONE)
 
 
-async def _unexpected(request: Request, error: Exception) -> Response:
+async def _unexpected_error(request: Request, error: Exception) -> Response:
     # The exception's text may quote the input, so only its type and place are logged.
     place = error.__traceback__
     while place is not None and place.tb_next is not None:
@@ -134,6 +134,6 @@ _HANDLERS: Final[dict[type[Exception], Callable[[Request, Exception], Awaitable[
     errors.ClusterError: _cluster_error,
     RequestValidationError: _validation_error,
     HTTPException: _http_error,
-    ClientDisconnect: _gone,
+    ClientDisconnect: _client_disconnected,
 }
 """The expected errors; no class is a subclass of another."""

@@ -89,14 +89,14 @@ class Limits:
     """Returns the largest body that a path takes."""
     limited: LimitedLog
     count_refused: CountRefused = ignore_refusal
-    kept: int = 0
+    reserved: int = 0
     """How many slots are reserved for operators and managers."""
     _arriving: FairSlots = field(init=False)
     _handling: FairSlots = field(init=False)
 
     def __post_init__(self) -> None:
-        self._arriving = FairSlots(self.concurrency, self.kept)
-        self._handling = FairSlots(self.concurrency, self.kept)
+        self._arriving = FairSlots(self.concurrency, self.reserved)
+        self._handling = FairSlots(self.concurrency, self.reserved)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass the request on, or refuse it."""

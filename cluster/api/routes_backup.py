@@ -30,7 +30,7 @@ def routes(edge: Edge, requests: Requests, enrolment: Enrolment) -> Router:
     return router
 
 
-def lost_routes(edge: Edge, lost: LostVersions) -> Router:
+def lost_version_routes(edge: Edge, lost: LostVersions) -> Router:
     """Return the routes that list, rotate or discard lost versions.
 
     These are versions that nodes hold, and that are newer than a restored backup.

@@ -80,7 +80,7 @@ class Listeners:
             body_bytes=_body_limit,
             limited=self._limited["api"],
             count_refused=self._refused["api"],
-            kept=OPERATOR_CONCURRENCY,
+            reserved=OPERATOR_CONCURRENCY,
         )
         return self._create_listener(limits, self._certificate.api_context)
 

@@ -34,7 +34,7 @@ class Edge:
     """The middleware in front of an application whose requests last as long as wanted."""
 
     def __init__(
-        self, rate: Rate = PLENTY, sessions: Rate = PLENTY, concurrency: int = 8, kept: int = 0
+        self, rate: Rate = PLENTY, sessions: Rate = PLENTY, concurrency: int = 8, reserved: int = 0
     ) -> None:
         self.clock = ManualClock()
         self.seen: list[str] = []
@@ -52,7 +52,7 @@ class Edge:
             lambda _path: 10,
             LimitedLog(self.clock, "api"),
             self.count,
-            kept,
+            reserved,
         )
 
     def count(self, why: Refused) -> None:
@@ -228,7 +228,7 @@ async def test_a_caller_with_many_certificates_has_one_callers_limits() -> None:
 @pytest.mark.parametrize("body", ["comes", "does not come"])
 async def test_no_number_of_nodes_takes_the_operators_places(body: str) -> None:
     """Slow requests and such whose body does not come; then no operator takes all that is left."""
-    edge = Edge(concurrency=16, kept=8)
+    edge = Edge(concurrency=16, reserved=8)
     (edge.go_on if body == "comes" else edge.sent).clear()
     nodes = [{"as_": f"node/n{n % 50}", "length": b"3", "body": b"abc"} for n in range(500)]
     asked = [asyncio.ensure_future(edge.ask(**one)) for one in nodes]

@@ -75,9 +75,9 @@ def edge(authority: ClusterAuthority) -> Iterator[Edge]:
     log = LimitedLog(clock, "api")
     limits = Limits(
         answer, RateLimiter(PLENTY, clock), RateLimiter(PLENTY, clock), 8, lambda _path: 100, log,
-        kept=2,
+        reserved=2,
     )  # fmt: skip
-    places = FairSlots(16, kept=4, each=10)
+    places = FairSlots(16, reserved=4, each=10)
     registry = ConnectionRegistry(TRUST_DOMAIN, clock, places=places, limited=log)
     with serving(limits, context, registry=registry) as running:
         edge = Edge(authority, running)
