@@ -88,7 +88,7 @@ def linearizable(operations: Sequence[Operation], initial: State = None) -> bool
         operation = node.operation
         takes_number = operation.outcome == "unknown" and operation.action != "restore"
         if takes_number and state is not None and max(state[0] + 1, operation.least) in claimed:
-            continue  # the number it would take is another's
+            continue  # an acknowledged write already has the number that this would get
         after = step(state, operation)
         if after != IMPOSSIBLE and (taken | node.bit, after) not in seen:
             seen.add((taken | node.bit, after))

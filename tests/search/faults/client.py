@@ -105,7 +105,7 @@ class Client:
         """Carry an operation out and put it into the history."""
         content = body if isinstance(body, bytes) else json.dumps(body).encode() if body else b""
         writes = method != "GET" and operation.action != "issue"
-        # It starts before it looks up what others have seen: what ends in between is concurrent.
+        # Take the start time before the newest revision: a write that ends between is concurrent.
         started = replace(
             operation, number=self.history.next_number(), client=self.name, start=self.now()
         )

@@ -89,7 +89,7 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
         assert time.monotonic() < deadline, f"{name} cannot join: {said}\n{newcomer.text()[-3000:]}"
         if not newcomer.running:
             Process.start(newcomer)
-        # As an operator does who finds it so: it may have joined before it was killed.
+        # Unlock it, as an operator would: it may have joined before it was killed.
         cluster.unlock(newcomer)
         if newcomer_state(newcomer) == "serving":
             break

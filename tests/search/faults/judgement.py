@@ -257,7 +257,7 @@ def _judge_probe(
         for secret_id, version, node_id, service_id, records, *_ in report["receipts"]
         if node_id in probes
     }
-    # The store tells it of what a watch missed, the watches of what was written anew since.
+    # The store knows the keys that a watch missed; the watches know those created again since.
     first = {key: int(entry.split("/")[0]) for key, entry in report["replica"].items()}
     for watch in watches:
         for revision, changes in watch.batches:

@@ -66,7 +66,7 @@ def _restore(state: State, operation: Operation) -> "State | Literal['impossible
 def _check_refusal(state: State, operation: Operation) -> "State | Literal['impossible']":
     match operation.error:
         case "stale_version":
-            # Decided again a few times, a write without a compare may lose every race.
+            # A write without a compare is retried only a few times, and may lose every race.
             holds = operation.expected is None or state is None or operation.expected != state[0]
         case code if code.endswith("_not_found"):
             holds = state is None

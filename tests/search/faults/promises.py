@@ -157,7 +157,7 @@ def _check_canaries(was: Body | None, body: Body) -> Iterator[str]:
     before = {_task(target) for target in was["targets"] if target["released_at"] is not None}
     started = [target for target in body["targets"] if target["released_at"] is not None]
     new = [target for target in started if _task(target) not in before]
-    # One that went, and whose task comes back later, was released in its turn.
+    # A canary whose task is gone no longer counts, even if the task returns later.
     held = [target for target in started if target["state"] != "gone"]
     if new and len(held) > body["policy"]["canary"]:
         yield f"{len(held)} tasks have {body['name']}/{body['version']} before a canary passed"

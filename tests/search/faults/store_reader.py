@@ -174,7 +174,7 @@ async def _replica(engine: Engine, revision: int) -> dict[str, str]:
     """Return every engine key of this member with a digest of what it holds."""
     found: dict[str, str] = {}
     after: bytes | None = None
-    await engine.barrier()  # behind it this member has reached the revision
+    await engine.barrier()  # afterwards this member has reached the revision
     while True:
         page = await engine.list_page(b"", after=after, at_revision=revision, linearizable=False)
         for entry in page.entries:
@@ -193,7 +193,7 @@ async def _read_with_retries(
             try:
                 return await read_store(socket, seal_file, unlock_key, at)
             except IntegrityError:
-                raise  # it will not get better: this is what the reader is for
+                raise  # a retry cannot help, and the reader exists to find such damage
             except ClusterError as error:
                 sys.stderr.write(f"{error.code}: {error.message}\n")
                 await asyncio.sleep(1)

@@ -1,1 +1,1 @@
-"""Fuzzing: what every decoder may raise, and what it may say."""
+"""Fuzzes every decoder: it may raise only declared errors, which must not quote the input."""

@@ -26,10 +26,10 @@ MEMORY_MB: Final = 1024
 INPUT_SECONDS: Final = 5
 INPUT_BYTES: Final = 8192
 WORD_BYTES: Final = 64
-"""What libFuzzer takes in a dictionary."""
+"""The size limit for an entry in libFuzzer's dictionary."""
 FOUND: Final = 1
 _INSTRUMENTED = ["strongroom", "sansldap"]
-"""The product, and the one decoder written in Python that is a beta (ADR 0027)."""
+"""The packages to instrument: the product, and its beta LDAP decoder in Python (ADR 0027)."""
 
 
 def main() -> int:
@@ -64,7 +64,10 @@ def load_targets() -> dict[str, Any]:
 
 
 def load_instrumented_targets() -> dict[str, Any]:
-    """Return the targets, with the product instrumented. It takes seconds, so children fork."""
+    """Return the targets, with the product instrumented.
+
+    Instrumenting takes seconds, so it is done once, before the child processes are forked.
+    """
     with instrumenting_imports():
         return load_targets()
 
@@ -79,7 +82,7 @@ def instrumenting_imports() -> Iterator[None]:
 
 
 def run(target: Any, seconds: int) -> bool:
-    """Fuzz one target in a child; return whether it held."""
+    """Fuzz one target in a child process; return whether it passed."""
     name = target.name
     before = set(PLACE.glob(f"{name}-*"))
     with tempfile.TemporaryFile() as output:

@@ -1,4 +1,4 @@
-"""Readers of `compose adopt`: people's compose and `.env` files, and what compose prints."""
+"""Fuzz targets for the parsers of `compose adopt`: compose files, `.env` files and output."""
 
 from typing import Final
 

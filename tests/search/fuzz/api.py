@@ -23,17 +23,19 @@ from tests.harness.clusters.running import TRUST_DOMAIN, RunningCluster, running
 from tests.harness.documentation.api_schema import validate_response
 
 SHORTEST: Final = 8
-"""Letters of a text that cannot stand in a response by chance."""
+"""The minimum length at which a string is unlikely to appear in a response by chance."""
 FAILED: Final = 500
 REFUSED: Final = 400
 NAMES: Final = ("held", "idle", "red", "n1")
-"""Of things that exist; the operator who asks is not among them, and so stays."""
+"""Names of existing objects; the calling operator is left out, so that it is never removed."""
 SHOWN: Final = 20
 
 
 def describe_api() -> dict[str, Any]:
     """Return the description of the operations of port 7443, with names that exist."""
-    description = describe("API", (one for one in declared_operations() if one.listener == "api"))
+    description = describe(
+        "API", (declared for declared in declared_operations() if declared.listener == "api")
+    )
     for methods in description["paths"].values():
         for operation in methods.values():
             for parameter in operation.get("parameters", ()):
@@ -46,7 +48,7 @@ def describe_api() -> dict[str, Any]:
 
 
 def texts(value: object) -> Iterator[str]:
-    """Yield every text in a case that would be recognised."""
+    """Yield every string in a test case that is long enough to be recognised in a response."""
     if isinstance(value, dict):
         for key, inner in value.items():
             yield from texts(key)
@@ -59,12 +61,12 @@ def texts(value: object) -> Iterator[str]:
 
 
 class Judge:
-    """Sends cases and keeps what must not have been answered."""
+    """Sends generated requests, and collects the responses that break the rules."""
 
     def __init__(self, running: RunningCluster, described: dict[str, Any]) -> None:
         self._running = running
         self._described = json.dumps(described)
-        """Words of the API itself: a response may use them."""
+        """The API's description as text; an error message may repeat any word in it."""
         assert running.operator is not None
         self._context = running.operator.context()
         self.statuses: Counter[str] = Counter()
@@ -105,13 +107,13 @@ class Judge:
         sent = texts([case.query, case.body])
         # A message may name the object in the path, and the same text may be drawn for the body.
         public = self._described + unquote(case.formatted_path)
-        shown = [one for one in sent if one in said["message"] and one not in public]
+        shown = [text for text in sent if text in said["message"] and text not in public]
         if shown:
             self.wrong.append(f"{what}: repeats {shown[0]!r} in {said['message']!r}")
 
 
 def main() -> int:
-    """Try every operation and tell what was wrong."""
+    """Fuzz every operation, print the failures, and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m tests.search.fuzz.api", description=__doc__)
     parser.add_argument("--examples", type=int, default=30, help="cases for each operation")
     arguments = parser.parse_args()
@@ -125,9 +127,9 @@ def main() -> int:
         schema = schemathesis.openapi.from_dict(described)
         for result in schema.get_all_operations():
             operation = result.ok()
-            _try(operation, judge, arguments.examples)
-            told = f"{operation.method.upper():7}{operation.path}  {dict(judge.statuses)}"
-            sys.stdout.write(f"{told}\n")
+            _fuzz_operation(operation, judge, arguments.examples)
+            progress = f"{operation.method.upper():7}{operation.path}  {dict(judge.statuses)}"
+            sys.stdout.write(f"{progress}\n")
             sys.stdout.flush()
         judge.wrong += [
             line for line in running.managers[0].text().splitlines() if "request.failed" in line
@@ -138,7 +140,7 @@ def main() -> int:
     return 1 if judge.wrong else 0
 
 
-def _try(operation: Any, judge: Judge, examples: int) -> None:
+def _fuzz_operation(operation: Any, judge: Judge, examples: int) -> None:
     @hypothesis.settings(
         max_examples=examples, database=None, deadline=None,
         suppress_health_check=list(hypothesis.HealthCheck),

@@ -1,5 +1,4 @@
-"""Decoders of what a server is asked and what it answers: bodies, local sockets, lines of progress,
-and of small files that only their owner writes."""
+"""Fuzz targets for requests, responses, progress lines and small private state files."""
 
 import asyncio
 import contextlib
@@ -49,12 +48,12 @@ from tests.search.fuzz.stored import on_file
 from tests.search.fuzz.target import CANARY, Target
 
 LOOP: Final = asyncio.new_event_loop()
-"""Never runs: what is read is there before it is read."""
+"""An event loop for StreamReader; it never runs, because all input is fed in advance."""
 LOOP.close()
 
 
-def finished(work: Coroutine[Any, Any, object]) -> object:
-    """Carry out what has nothing to wait for."""
+def run_without_loop(work: Coroutine[Any, Any, object]) -> object:
+    """Run a coroutine that never suspends, and return its result."""
     try:
         work.send(None)
     except StopIteration as done:
@@ -68,13 +67,15 @@ def finished(work: Coroutine[Any, Any, object]) -> object:
 
 SHAPES: Final = tuple(
     dict.fromkeys(
-        one.body for one in declared_operations() if Body in getattr(one.body, "__mro__", ())
+        declared.body
+        for declared in declared_operations()
+        if Body in getattr(declared.body, "__mro__", ())
     )
 )
 
 
 def _bodies(data: bytes) -> None:
-    """Decode as every body there is; every one of them must refuse it in the same way."""
+    """Decode the data as every type of request body; only ClusterError may be raised."""
     refused = []
     for shape in SHAPES:
         try:
@@ -85,7 +86,7 @@ def _bodies(data: bytes) -> None:
         raise refused[0]
 
 
-# --- answers -------------------------------------------------------------------------------------
+# --- responses -----------------------------------------------------------------------------------
 
 
 def _reader(data: bytes) -> asyncio.StreamReader:
@@ -99,8 +100,8 @@ def _render(filters: bytes, value: bytes) -> None:
     rendered(SecretBytes(b'{{ secret "pw" | %b }}' % filters), {"pw": SecretBytes(value)})
 
 
-def _join_answer(data: bytes) -> None:
-    """Read what somebody who poses as a manager answers to who joins."""
+def _join_response(data: bytes) -> None:
+    """Parse a fake manager's response to a join request."""
     with contextlib.suppress(ClusterError):
         responses.checked(Response(500, {}, data))
     node_joining.read_reply(checked_response(responses.parse(data), NodeEnrolment))
@@ -110,10 +111,10 @@ def _failure(data: bytes) -> None:
     responses.error_of(500, data)
 
 
-def _loopback_answer(data: bytes) -> None:
+def _loopback_response(data: bytes) -> None:
     http = h11.Connection(h11.CLIENT, max_incomplete_event_size=health_checks.HEAD_LIMIT)
     http.send(h11.Request(method="GET", target="/", headers=[("host", "x")]))
-    finished(health_checks._read_status(_reader(data), http))
+    run_without_loop(health_checks._read_status(_reader(data), http))
 
 
 METRICS: Final = MetricsListener(
@@ -122,7 +123,7 @@ METRICS: Final = MetricsListener(
 
 
 def _metrics_request(data: bytes) -> None:
-    finished(METRICS._build_response(_reader(data), h11.Connection(h11.SERVER)))
+    run_without_loop(METRICS._build_response(_reader(data), h11.Connection(h11.SERVER)))
 
 
 # --- files ---------------------------------------------------------------------------------------
@@ -152,8 +153,8 @@ def _signed_checkpoint(data: bytes) -> None:
     audit_statement.verify_statement(data, AUTHORITY.control_der, TRUST_DOMAIN)
 
 
-def _stated(data: bytes) -> None:
-    """Read what a manager signed: only who holds its key gets so far."""
+def _checkpoint_payload(data: bytes) -> None:
+    """Parse a checkpoint's payload, which is normally reached only with a valid signature."""
     audit_statement._statement(data)
 
 
@@ -171,7 +172,7 @@ _LINE: Final = b'{"error":{"code":"conflict","message":"c4n4ry77"}}'
 _TOMBSTONE: Final = msgspec.json.encode(
     migration.Tombstone("17", f"1.{CANARY.decode()}", 3, "ab" * 32, 1.5)
 )
-_KEPT: Final = b'[{"at_s":1.5,"time_s":2.5,"stream":"out","text":"c4n4ry77"}]'
+_LOG_LINES: Final = b'[{"at_s":1.5,"time_s":2.5,"stream":"out","text":"c4n4ry77"}]'
 _MEMBERS: Final = (
     b'[{"name":"m1","peerURLs":["https://c4n4ry77:1"],"isLearner":false}, '
     b'{"peerURLs":["https://m2:1"],"isLearner":true}]'
@@ -217,21 +218,21 @@ TARGETS: Final = (
         "terminal-field", text(partial(describe, "ERROR")),
         (b"2026-01-31T12:00:00.000Z", b"2026-13-31T12:00:00Z", b"spiffe://x/node/y"), declared=(),
     ),
-    Target("join-answer", _join_answer, (_PROBLEM, _REPLY)),
+    Target("join-answer", _join_response, (_PROBLEM, _REPLY)),
     Target("failure", _failure, (_PROBLEM, b"[" * 3000)),
     # A manager's own words follow, which are shown.
     Target(
         "answer-line", lambda line: responses.parse_line(line, "answer"),
         (b'{"step":"x"}', b'{"type":"x"}', _LINE), may_echo=True, words=_JSON_WORDS,
     ),
-    Target("loopback-answer", _loopback_answer, (_OK, b"HTTP/1.1 100 c4n4ry77\r\n\r\n" + _OK)),
+    Target("loopback-answer", _loopback_response, (_OK, b"HTTP/1.1 100 c4n4ry77\r\n\r\n" + _OK)),
     Target("metrics-request", _metrics_request, (_GET, _GET + CANARY)),
     Target(
         "keeper-request", log_keeper._asked, (b'{"after":1,"last":true}\n', b'{"after":1e999}'),
         declared=(ValueError,), words=_JSON_WORDS,
     ),
     Target(
-        "kept-lines", logs._lines, (_KEPT,), declared=UNDECODABLE,
+        "kept-lines", logs._lines, (_LOG_LINES,), declared=UNDECODABLE,
         may_echo=True,  # the caller logs the error's class alone
     ),
     Target("lease", on_file(_lease), (_LEASE,)),
@@ -242,6 +243,6 @@ TARGETS: Final = (
     ),
     Target("svid", _svid, (_MOUNT,)),
     Target("signed-checkpoint", _signed_checkpoint, (_SIGNED,), words=_JSON_WORDS),
-    Target("signed-checkpoint-payload", _stated, (msgspec.json.encode(_STATED),),
+    Target("signed-checkpoint-payload", _checkpoint_payload, (msgspec.json.encode(_STATED),),
            words=_JSON_WORDS),
 )  # fmt: skip

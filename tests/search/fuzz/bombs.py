@@ -1,7 +1,7 @@
-"""Gives every decoder what announces more than it has, in a process with little memory to spare.
+"""Feeds every decoder inputs that claim huge sizes or nest deeply, under a tight memory limit.
 
-Prints each target that came through. An error that is not declared, MemoryError among them, ends
-it. What root or an operator writes may be as large as they like; it is tried with less.
+It prints each target that passes. Any undeclared error, including MemoryError, ends the process.
+Decoders of input from root or an operator have no size limit, so they get truncated inputs.
 """
 
 import resource
@@ -34,7 +34,7 @@ BOMBS: Final = {
 
 
 def main() -> None:
-    """Try everything on everything."""
+    """Limit this process's memory, and give every input in `BOMBS` to every target."""
     used = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (used + SPARE_BYTES, used + SPARE_BYTES))
     try:

@@ -1,4 +1,4 @@
-"""The reader of CA files."""
+"""The fuzz target for the parser of CA files."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""Decoders of what a directory server sends, and of the names that admins type."""
+"""Fuzz targets for LDAP responses, and for the names, filters and URLs that admins type."""
 
 from typing import Final
 

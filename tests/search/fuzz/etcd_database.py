@@ -1,4 +1,4 @@
-"""The reader of etcd's database, and a small file in its format that has every kind of page."""
+"""The fuzz target for the reader of etcd's database, with a seed that has every kind of page."""
 
 import io
 import struct
@@ -24,7 +24,7 @@ def _leaf(key: bytes, value: bytes) -> bytes:
 
 
 def _branch(*children: int) -> bytes:
-    return _page(1, len(children), b"".join(struct.pack("=8xQ", one) for one in children))
+    return _page(1, len(children), b"".join(struct.pack("=8xQ", child) for child in children))
 
 
 def database(members_root: int = 8) -> bytes:

@@ -1,4 +1,4 @@
-"""Readers of the files that `secret import` takes: people save them, other tools print them."""
+"""Fuzz targets for the file formats that `secret import` reads."""
 
 from collections.abc import Callable
 from functools import partial

@@ -1,4 +1,4 @@
-"""Examples of messages and records: something in every field, `CANARY` wherever a text fits."""
+"""Builds example messages and records, with every field set and `CANARY` in every string."""
 
 import enum
 import types
@@ -32,7 +32,7 @@ def filled(kind: type[msgspec.Struct]) -> bytes:
 
 
 def example(kind: type[msgspec.Struct]) -> msgspec.Struct:
-    """Return an example."""
+    """Return an instance of `kind` with every field set."""
     return kind(**{field.name: _value(field.type) for field in msgspec.structs.fields(kind)})
 
 
@@ -46,7 +46,7 @@ def _value(annotation: Any) -> object:
     if origin is typing.Literal:
         return arguments[0]
     if origin in {typing.Union, types.UnionType}:
-        return _value(next(one for one in arguments if one is not type(None)))
+        return _value(next(argument for argument in arguments if argument is not type(None)))
     if origin is tuple:
         return (_value(arguments[0]),) if Ellipsis in arguments else tuple(map(_value, arguments))
     if origin is dict:

@@ -15,7 +15,7 @@ _EDGES = (
 
 @st.composite
 def changed(draw: st.DrawFn, target: Target) -> bytes:
-    """Return a seed of the target after one to four changes, the canary among them."""
+    """Return one of the target's seeds after one to four random edits."""
     data = draw(st.sampled_from(target.seeds))
     for _ in range(draw(st.integers(1, 4))):
         data = _change(draw, target, data)
@@ -43,7 +43,7 @@ def _change(draw: st.DrawFn, target: Target, data: bytes) -> bytes:
 
 
 def inputs(target: Target) -> st.SearchStrategy[bytes]:
-    """Return everything that a target is tried with."""
+    """Return the strategy for a target's inputs: edited seeds, random bytes and random text."""
     noise = st.binary(max_size=300)
     text = st.text(max_size=120).map(lambda letters: letters.encode("utf-8", "surrogatepass"))
     return st.one_of(changed(target), changed(target), changed(target), noise, text)

@@ -1,4 +1,4 @@
-"""Decoders of what comes over a network or a local socket."""
+"""Fuzz targets for data that arrives over a network or a local socket."""
 
 import asyncio
 import base64
@@ -72,12 +72,12 @@ DER_WORDS: Final = (
 
 
 def text(parse: Callable[[str], object]) -> Callable[[bytes], object]:
-    """Return a decoder of bytes for one of texts."""
+    """Wrap a parser of strings so that it accepts bytes."""
     return lambda data: parse(data.decode("utf-8", "replace"))
 
 
 def _bundle(data: bytes) -> None:
-    """Take a server's list of authorities, pinned by the true root's digest."""
+    """Parse a server's trust bundle, and verify it against the real root's digest."""
     try:
         content = msgspec.json.decode(data)
     except UNDECODABLE:
@@ -95,7 +95,7 @@ def _own_leaf(data: bytes) -> None:
 
 
 def _return(data: bytes) -> None:
-    """Take a signature that should be an old key's over a request."""
+    """Verify the data as the signature with which a node renews an expired certificate."""
     csr.verify_return_request(KEY.public_key(), REQUEST, data)
 
 
@@ -169,17 +169,17 @@ def _vault_value(data: bytes) -> None:
     assert isinstance(json.loads(kv._as_object(SecretBytes(data))), dict)
 
 
-def _answer(data: bytes) -> None:
-    """Read what an impostor answers on a socket, as the command line and joining agents do."""
+def _manager_response(data: bytes) -> None:
+    """Read a fake manager's HTTP response, as the command line and joining agents do."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
 
-        def answer() -> None:
+        def respond() -> None:
             with contextlib.suppress(OSError):
                 theirs.sendall(data)
                 theirs.shutdown(socket.SHUT_WR)
 
-        sender = threading.Thread(target=answer)
+        sender = threading.Thread(target=respond)
         sender.start()
         try:
             exchange = https_client._Exchange(ours, Deadline(10, None), safe=True)
@@ -232,7 +232,7 @@ def _provider_keys(data: bytes) -> None:
     read_keys(provider._read(data, list[dict[str, object]]))
 
 
-def _browser_answer(data: bytes) -> None:
+def _browser_redirect(data: bytes) -> None:
     if flows.parse_redirect(data.decode("latin-1"), "s") is None:
         raise InvalidRequest
 
@@ -257,7 +257,7 @@ TARGETS: Final = (
         "provider-url", text(provider.https_target), (b"https://c4n4ry77:1/?a", b"https://[::1]")
     ),
     Target(
-        "browser-answer", _browser_answer, (b"/signed-on?state=s&code=c4n4ry77", b"//[?state=s")
+        "browser-answer", _browser_redirect, (b"/signed-on?state=s&code=c4n4ry77", b"//[?state=s")
     ),
     Target(
         "proxy-url",
@@ -306,7 +306,7 @@ TARGETS: Final = (
         ),
         declared=(h11.ProtocolError,),
         words=(b"\r\n", b"Transfer-Encoding: chunked"),
-        may_echo=True,  # nothing of the error is logged or answered
+        may_echo=True,  # nothing of the error is logged or sent back
     ),
     Target(
         "docker-service-spec",
@@ -347,5 +347,10 @@ TARGETS: Final = (
         declared=(ValueError, call.Refused),
         may_echo=True,  # the agent is who the application trusts
     ),
-    Target("manager-answer", _answer, _HTTP, words=(b"\r\n", b"chunked", b"HTTP/1.1 200 OK\r\n")),
+    Target(
+        "manager-answer",
+        _manager_response,
+        _HTTP,
+        words=(b"\r\n", b"chunked", b"HTTP/1.1 200 OK\r\n"),
+    ),
 )

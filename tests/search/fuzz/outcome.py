@@ -1,4 +1,4 @@
-"""What one run of libFuzzer showed. A run that reached no instrumented code showed nothing."""
+"""The result of one libFuzzer run. A run that reached no instrumented code counts as failed."""
 
 import re
 from dataclasses import dataclass
@@ -6,7 +6,7 @@ from typing import Final, Self
 
 _PROGRESS: Final = re.compile(r"^#(\d+)\s+\w+\s+(?:cov: (\d+))?", re.MULTILINE)
 _EXPECTED_WARNING: Final = 'WARNING: Failed to find function "__sanitizer_'
-"""Printed at every start: Python is built without the sanitizers of C."""
+"""A warning that libFuzzer prints at every start, because Python has no C sanitizers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,7 +20,7 @@ class Outcome:
 
     @classmethod
     def of(cls, exit_code: int, printed: str) -> Self:
-        """Return the outcome by what libFuzzer printed."""
+        """Build an Outcome from libFuzzer's exit code and output."""
         inputs, branches = (_PROGRESS.findall(printed) or [("0", "")])[-1]
         warnings = tuple(
             line
@@ -31,11 +31,11 @@ class Outcome:
 
     @property
     def held(self) -> bool:
-        """Whether the product's code ran under guidance and no input broke it."""
+        """Whether the run reached instrumented code and found no failing input."""
         return self.exit_code == 0 and self.branches > 0
 
     def describe(self) -> str:
-        """Return it for a terminal, each warning on a line of its own."""
+        """Return a summary for a terminal, with each warning on its own line."""
         verdict = "held" if self.held else "BROKEN" if self.exit_code else "NOT INSTRUMENTED"
         summary = f"{verdict}  {self.inputs} inputs, {self.branches} branches"
         return "\n  ".join([summary, *self.warnings])

@@ -1,4 +1,4 @@
-"""Decoders of signing keys and of the signatures of images.
+"""Fuzz targets for signing keys and image signatures.
 
 Base64 hides the inner formats from mutations, so each also has a target that encodes its input.
 """
@@ -14,12 +14,12 @@ from tests.harness.clients.signing import VECTORS
 from tests.search.fuzz.target import CANARY, Target
 
 _PEM: Final = VECTORS["cosign"]["public_key"].encode()
-_LINES: Final = tuple(one["public_key"].encode() for one in VECTORS["ssh"].values())
+_LINES: Final = tuple(vector["public_key"].encode() for vector in VECTORS["ssh"].values())
 _KEY_BLOBS: Final = tuple(base64.b64decode(line.split()[1]) for line in _LINES)
 _KEYS: Final = tuple(parse_signing_key(text) for text in (_PEM, *_LINES))
 _BUNDLE: Final = VECTORS["cosign"]["bundle"].encode()
 _PAYLOAD: Final = json.loads(_BUNDLE)["dsseEnvelope"]["payload"].encode()
-_DOCUMENTS: Final = tuple(one["document"].encode() for one in VECTORS["ssh"].values())
+_DOCUMENTS: Final = tuple(vector["document"].encode() for vector in VECTORS["ssh"].values())
 _STATEMENT: Final = _DOCUMENTS[0].partition(BEGIN)[0]
 _WORDS: Final = (b"\xff", b"[" * 3000, b"9" * 5000, b"null", b"{}", b'"\\ud800"', b'"payload":"",')
 

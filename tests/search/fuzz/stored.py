@@ -1,4 +1,4 @@
-"""Decoders of what lies on a disk or in the store, and of what is typed."""
+"""Fuzz targets for files on disk, records in the store, and command-line arguments."""
 
 import argparse
 import contextlib
@@ -56,7 +56,7 @@ VECTORS: Final = Path(__file__).parents[2] / "vectors"
 
 @contextlib.contextmanager
 def file_of(data: bytes, name: str) -> Iterator[Path]:
-    """Give a file with this content, alone in a directory."""
+    """Yield the path of a temporary file with this content, alone in its directory."""
     with tempfile.TemporaryDirectory(prefix="sr-fuzz-") as directory:
         path = Path(directory) / name
         path.parent.mkdir(exist_ok=True)
@@ -66,7 +66,7 @@ def file_of(data: bytes, name: str) -> Iterator[Path]:
 
 
 def on_file(read: Callable[[Path], object], name: str = "file") -> Callable[[bytes], object]:
-    """Return a decoder of bytes for one of files."""
+    """Wrap a reader of files so that it accepts bytes."""
 
     def run(data: bytes) -> None:
         with file_of(data, name) as path:
@@ -107,7 +107,7 @@ def _keyring(data: bytes) -> None:
 
 
 def _records(data: bytes) -> None:
-    """Decode as every kind, and last as a link of the audit."""
+    """Decode the data as every kind of record, and finally as an audit record."""
     for kind in Kind:
         with contextlib.suppress(OpenFailed):
             codec.decode(kind, data)
@@ -142,7 +142,7 @@ def _export_piece(data: bytes) -> None:
 
 
 def _audit_export(path: Path) -> None:
-    for _link in ExportReader(path, EXPORT_KEY).links():
+    for _record in ExportReader(path, EXPORT_KEY).read_records():
         pass
 
 
@@ -150,13 +150,13 @@ def _audit_export(path: Path) -> None:
 
 
 class Planted:
-    """Stands for a given volume whose manifest another container wrote."""
+    """A fake volume whose manifest was written by another container."""
 
     def __init__(self, content: bytes) -> None:
         self._content = content
 
     def manifest(self) -> bytes:
-        """Return what lies there."""
+        """Return the planted manifest."""
         return self._content
 
 
@@ -195,7 +195,7 @@ def _stored_identity() -> bytes:
 
 
 class WrongExitError(AssertionError):
-    """The parser ended the process in another way than by its usage line or its help."""
+    """The argument parser exited with a code other than success or a usage error."""
 
 
 def _words(data: bytes) -> list[str]:
@@ -203,7 +203,7 @@ def _words(data: bytes) -> list[str]:
 
 
 def _operator_arguments(data: bytes) -> None:
-    """Parse what was typed as the command does, and do nothing of it."""
+    """Parse the data as a `strongroom` command line, without running the command."""
     words, given = _words(data), argparse.Namespace(context=None)
     try:
         if words[0] not in operator_command.COMMANDS:
@@ -297,7 +297,7 @@ TARGETS: Final = (
     ),
     Target("audit-export", on_file(_audit_export), (bytes.fromhex(EXPORT["file"]),)),
     Target("manifest", _manifest, (filled(wire.ServiceAssignment),)),
-    # What follows is root's or the operator's own, and may be named to them.
+    # The following inputs come from root or the operator, so errors may quote them.
     Target(
         "manager-settings", on_file(_manager_settings), (_MANAGER_TOML,), may_echo=True,
         words=_TOML_WORDS,

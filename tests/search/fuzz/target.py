@@ -1,7 +1,7 @@
-"""A decoder under fuzzing, and the property that holds for it whatever it is given.
+"""A fuzz target: a decoder, and the property that it must satisfy for any input.
 
-Only the declared errors come out, and what a log could show of them (text, cause, context) holds
-nothing of the input. The input's part that must not be seen is `CANARY`: every mutation carries it.
+The decoder may raise only its declared errors. Their text, cause and context must not quote the
+input, because they may be logged. Inputs contain `CANARY`, so that a quotation can be detected.
 """
 
 import contextlib
@@ -14,11 +14,14 @@ from typing import Final
 from strongroom.cluster.protocol.errors import ClusterError
 
 CANARY: Final = b"c4n4ry77"
-"""As short as a bad password, and letters that every text format takes in a name or a value."""
+"""The marker that stands for a secret in inputs, and must never appear in an error.
+
+It is as short as a weak password, and valid as a name or value in every text format.
+"""
 
 
 class EchoedError(AssertionError):
-    """An error repeats what it was given."""
+    """A decoder's error quotes its input."""
 
 
 @dataclass(frozen=True)
@@ -30,12 +33,15 @@ class Target:
     seeds: tuple[bytes, ...]
     declared: tuple[type[BaseException], ...] = (ClusterError,)
     may_echo: bool = False
-    """For what a person typed at their own terminal, or root wrote in a file of settings."""
+    """Whether errors may quote the input, as for a user's own arguments or settings."""
     words: tuple[bytes, ...] = field(default=())
-    """What mutations insert: the format's own vocabulary."""
+    """Keywords of the format, which mutations insert."""
 
     def check(self, data: bytes) -> bool:
-        """Return whether the data was taken; raise whatever it must not come to."""
+        """Return whether the decoder accepts the data.
+
+        Raises any undeclared error, and EchoedError if a declared error quotes the input.
+        """
         try:
             with (
                 contextlib.redirect_stdout(io.StringIO()),

@@ -1,4 +1,4 @@
-"""The reader of what the forms of `strongroom ui --edit` send."""
+"""The fuzz target for the form data that `strongroom ui --edit` receives."""
 
 from typing import Final
 

@@ -24,7 +24,10 @@ MOST_SURVIVORS: Final = 5
 
 
 def try_mutants(mutants: list[Mutant], seed: int, wall_s: float) -> Iterator[tuple[Mutant, str]]:
-    """Yield each mutant with what killed it, or "". Raises CannotJudge before the first."""
+    """Yield each mutant with the test that killed it, or "" if it survived.
+
+    Raises CannotJudge if the tests do not pass on the unchanged code.
+    """
     with contextlib.ExitStack() as stack:
         copy = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="sr-mutants-")))
         python = plant_tree([], copy)
@@ -65,7 +68,7 @@ def main(arguments: list[str]) -> int:
     asked = parser.parse_args(arguments)
     mutants = targets.list_all_mutants()
     if asked.names:
-        mutants = [one for one in mutants if any(text in one.name for text in asked.names)]
+        mutants = [mutant for mutant in mutants if any(text in mutant.name for text in asked.names)]
         if not mutants:
             parser.error("no mutant has such a name; a name begins with the file's path")
     else:

@@ -35,7 +35,7 @@ class Mutant:
 
     file: str
     scope: str
-    """The function or class that contains it; empty at the top of the module."""
+    """The function or class that contains the change; empty at module level."""
     change: str
     """`old => new`, with a number if the scope has that change more than once."""
     line: int
@@ -44,7 +44,7 @@ class Mutant:
 
     @property
     def name(self) -> str:
-        """Identifies it without a line number, so edits elsewhere do not rename it."""
+        """The mutant's name, which has no line number, so that edits elsewhere keep it."""
         return f"{self.file}::{self.scope}: {self.change}"
 
     def apply(self, source: str) -> str:
@@ -87,7 +87,7 @@ def _is_one_line(node: ast.AST) -> bool:
 
 
 def _walk(parent: ast.AST, scope: str) -> Iterator[tuple[str, ast.AST, ast.AST]]:
-    """Yield the nodes that may change, each after its scope and its parent."""
+    """Yield (scope, parent, node) for each AST node that may be mutated."""
     if isinstance(parent, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
         scope = f"{scope}.{parent.name}".lstrip(".")
     for field, value in ast.iter_fields(parent):
@@ -128,7 +128,7 @@ def _change_condition(node: ast.AST) -> Iterator[Change]:
         case ast.match_case(guard=ast.expr() as guard):
             yield guard, "True"
         case ast.BoolOp(op=operator, values=operands):
-            yield from ((one, str(isinstance(operator, ast.And))) for one in operands)
+            yield from ((term, str(isinstance(operator, ast.And))) for term in operands)
         case ast.UnaryOp(op=ast.Not(), operand=operand):
             yield node, f"bool({ast.unparse(operand)})"
 

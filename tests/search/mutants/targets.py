@@ -80,20 +80,24 @@ TESTS: Final = {
         "unit/agent/workload/test_server_attestation.py",
     ),
 }
-"""Groups of patterns below `tests/`, nearest first. A group is collected only for a mutant that has
-survived those before it."""
+"""The tests for each file, as groups of patterns below `tests/`, the most specific first.
+
+A group runs only for a mutant that has survived the earlier groups.
+"""
 FUNCTIONS: Final = {
     "cluster/control/operations/services.py": {"_usable", "check_reach"},
     "cluster/api/listener.py": {"bind_admin"},
 }
-"""The files of which the trusted base names only some functions. The rest is not changed."""
+"""The only functions to mutate in files that are just partly in the trusted base."""
 
 
 def list_test_groups(file: str) -> list[list[str]]:
-    """Return the test files of each group; a file counts only in its first one."""
+    """Return the test files of each group, without those that an earlier group has."""
     groups: list[list[str]] = []
     for patterns in TESTS[file]:
-        paths = [path for one in patterns.split() for path in sorted((ROOT / "tests").glob(one))]
+        paths = [
+            path for pattern in patterns.split() for path in sorted((ROOT / "tests").glob(pattern))
+        ]
         names = [path.relative_to(ROOT).as_posix() for path in paths]
         groups.append([name for name in names if not any(name in group for group in groups)])
     return groups
@@ -110,11 +114,14 @@ def list_all_mutants() -> list[Mutant]:
 
 
 def draw(mutants: list[Mutant], seed: int, count: int) -> list[Mutant]:
-    """Return `count` of the mutants, in their order.
+    """Return a seeded sample of `count` mutants, in their original order.
 
-    Each has its own lot, so a seed draws nearly the same ones after the code was edited.
+    Mutants are ranked by a hash of the seed and their name, so a seed selects nearly the same
+    sample after the code was edited.
     """
-    lots = sorted(mutants, key=lambda one: hashlib.sha256(f"{seed} {one.name}".encode()).digest())
+    lots = sorted(
+        mutants, key=lambda mutant: hashlib.sha256(f"{seed} {mutant.name}".encode()).digest()
+    )
     drawn = set(lots[:count])
     return [mutant for mutant in mutants if mutant in drawn]
 

@@ -1,4 +1,4 @@
-"""`make mutants`: names survive edits, and a verdict can be believed."""
+"""`make mutants` gives mutants stable names, and correctly reports which are killed."""
 
 import sys
 from pathlib import Path
@@ -39,7 +39,9 @@ def mutants() -> list[Mutant]:
 def test_names_are_unique_and_stay_when_other_lines_change(mutants: list[Mutant]) -> None:
     assert len({mutant.name for mutant in mutants}) == len(mutants)
     edited = "def other(uses):\n    return uses > 0\n" + GUARD.replace("None:", "None:  # why")
-    before, after = ({one.name for one in list_mutants("x.py", text)} for text in (GUARD, edited))
+    before, after = (
+        {mutant.name for mutant in list_mutants("x.py", text)} for text in (GUARD, edited)
+    )
     assert "x.py::admits: uses > 0 => uses >= 0" in before
     assert before < after
 
@@ -59,7 +61,7 @@ def test_six_survivors_fail_unless_one_is_harmless(mutants: list[Mutant]) -> Non
 
 
 def trial_of(place: Path, test: str):
-    """Open the trial of a small project that has the checkout's layout."""
+    """Create a tiny project with the checkout's layout, and open a Trial for it."""
     (place / "strongroom").mkdir()
     (place / "strongroom/__init__.py").touch()
     (place / "strongroom/guard.py").symlink_to("../guard.py")

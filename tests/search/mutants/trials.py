@@ -17,8 +17,11 @@ from tests.search.mutants.worker import COLLECT_ONLY, Job, Outcome
 
 PROCESSOR_S: Final = 30.0
 WALL_S: Final = 300.0
-"""For one test, of which the slowest takes about a second. A mutant that loops reaches the first
-limit, however busy the machine is. Only one that waits for ever reaches the second."""
+"""The wall-time limit for one test; the slowest test takes about a second.
+
+A mutant that loops reaches `PROCESSOR_S` instead, however busy the machine is. Only a mutant that
+blocks for ever reaches this limit.
+"""
 
 
 class CannotJudge(Exception):  # noqa: N818
@@ -27,7 +30,7 @@ class CannotJudge(Exception):  # noqa: N818
 
 @dataclass(slots=True)
 class Trial:
-    """A file of the copy, with the worker that runs its tests."""
+    """A source file to mutate in the copied checkout, and the worker that runs its tests."""
 
     path: Path
     groups: list[list[str]]
@@ -37,7 +40,7 @@ class Trial:
     _order: dict[str, float] = field(default_factory=dict)
 
     def check_unmutated(self) -> None:
-        """Raise CannotJudge unless every test runs and passes, in a fork like a mutant's."""
+        """Raise CannotJudge unless every test runs and passes on the unchanged file."""
         for files in self.groups:
             self._run([COLLECT_ONLY, *files])
         for files in self.groups:
@@ -49,7 +52,7 @@ class Trial:
             self._order |= outcome.durations_s
 
     def find_killer(self, mutant: Mutant) -> str:
-        """Return the first test that fails with the mutant, or how else they end; else ""."""
+        """Return the failing test or other failure that kills the mutant; "" if it survives."""
         source = self.path.read_text()
         changed = mutant.apply(source)
         ast.parse(changed, mutant.name)  # a syntax error must not count as a kill
@@ -100,7 +103,7 @@ def open_trial(
     seed: int,
     wall_s: float = WALL_S,
 ) -> Iterator[Trial]:
-    """Give the trial of a file of the copy, whose `python` imports the copy."""
+    """Start a worker and yield a Trial for `file`; `python` must import the code in `copy`."""
     module = "strongroom." + file.removesuffix(".py").replace("/", ".")
     ours = {"PYTEST_ADDOPTS", "PYTHONDONTWRITEBYTECODE"}
     inherited = {name: value for name, value in os.environ.items() if name not in ours}

@@ -25,9 +25,9 @@ import pytest
 
 OPTIONS: Final = ("-x", "-q", "--assert=plain", "-p", "no:cacheprovider", "-m", "not long")
 COLLECT_ONLY: Final = "--collect-only"
-"""Among a job's files: run no test, and import for later jobs what these files need."""
+"""The pytest flag that makes a job run no test, and only preload imports for later jobs."""
 LARGEST_BYTES: Final = {resource.RLIMIT_DATA: 2 * 2**30, resource.RLIMIT_FSIZE: 2**28}
-"""A mutant may allocate or write without end."""
+"""The limits on memory and file size, because a mutant may allocate or write without end."""
 LIMITS: Final = {signal.SIGPROF: "processor time", signal.SIGALRM: "wall time"}
 
 
@@ -37,10 +37,10 @@ class Job:
 
     files: list[str]
     directory: str
-    """For the tests' temporary files."""
+    """The directory for the tests' temporary files."""
     processor_s: float
     wall_s: float
-    """Both limits hold for the collection, and again for each test."""
+    """The wall-time limit; like `processor_s`, it applies to collection and to each test."""
     order: dict[str, float]
     """Tests with lower numbers run first."""
     log: str = ""
@@ -56,7 +56,7 @@ class Outcome:
     skipped: list[str] = field(default_factory=list)
     durations_s: dict[str, float] = field(default_factory=dict)
     modules: list[str] = field(default_factory=list)
-    """Those that the fork had to import."""
+    """The modules that the forked process had to import."""
 
 
 class _Plugin:
@@ -104,7 +104,7 @@ class _Barrier:
 
 
 def preload(modules: list[str], mutated: str) -> None:
-    """Import those of `modules` that do not import `mutated`. Tests are pytest's to import."""
+    """Import the modules that do not depend on `mutated`; leave test modules to pytest."""
     barrier = _Barrier(mutated)
     sys.meta_path.insert(0, barrier)
     for name in modules:

@@ -30,14 +30,17 @@ _WITHOUT_EFFECT: Final = (
     *("stat", "lstat", "fstat", "list", "scandir", "read", "access", "get", "sysconf"),
     *("urandom", "fspath", "_path", "open", "close", "fsync", "major", "minor"),
 )
-"""Prefixes of calls. A death before one leaves no other state than one before the next write."""
+"""The name prefixes of system calls that are not counted as points to kill the agent.
+
+A kill before such a call leaves the same state as a kill before the next write.
+"""
 _MOUNT_CALLS: Final = {
     function.__code__ for function in (linux.attach_mount, linux.clone_mount, linux.unmount)
 }
 
 
 class SharedClock(Clock):
-    """Counts that move only when they are told to, also in forked processes."""
+    """A clock that is shared with forked processes, and moves only when `advance` is called."""
 
     def __init__(self) -> None:
         self._seconds = memoryview(mmap.mmap(-1, 8)).cast("d")
@@ -82,7 +85,7 @@ class _Countdown:
             os.kill(os.getpid(), signal.SIGKILL)
 
 
-class _PipeLinks(ManagerConnections):
+class _PipeConnections(ManagerConnections):
     def __init__(self, pipe: Connection, countdown: _Countdown, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._pipe, self._countdown, self._done = pipe, countdown, Turn()
@@ -90,11 +93,11 @@ class _PipeLinks(ManagerConnections):
     def open(self, delay_s: float = 0.0) -> None:
         self._done.opened_after_s.append(delay_s)
 
-    async def send(self, link: int, message: wire.FromAgent) -> None:
-        self._done.sent.append((link, message))
+    async def send(self, connection: int, message: wire.FromAgent) -> None:
+        self._done.sent.append((connection, message))
 
-    async def close(self, link: int) -> None:
-        self._done.closed.append(link)
+    async def close(self, connection: int) -> None:
+        self._done.closed.append(connection)
 
     async def next_event(self, _within_s: float) -> Event | None:
         done, self._done = self._done, Turn()
@@ -111,14 +114,14 @@ class _PipeLinks(ManagerConnections):
 
 
 def serve(config: AgentConfig, clock: Clock, calls: int, pipe: Connection) -> None:
-    """Run the agent. `calls`: it dies before the system call with this number; 0: never."""
+    """Run the agent, and kill it before system call number `calls`, unless that is 0."""
     os.umask(0o077)  # as under its unit
     countdown = _Countdown()
     loop = asyncio.SelectorEventLoop()
     with (
         mock.patch.object(loop, "time", clock.monotonic_s),
         mock.patch.object(
-            main, "ManagerConnections", lambda *given: _PipeLinks(pipe, countdown, *given)
+            main, "ManagerConnections", lambda *given: _PipeConnections(pipe, countdown, *given)
         ),
     ):
         agent = main.Agent(config, clock, SeededEntropy(), features=_FEATURES)

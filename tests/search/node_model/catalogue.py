@@ -1,4 +1,4 @@
-"""What the operator has asked for: secrets, and two services that refer to them.
+"""The desired state of the node: some secrets, and two services that refer to them.
 
 It is described twice, as assignments for the agent and as files for the model. An edit that a
 manager would refuse does nothing, so every part of a list of steps can be played.
@@ -19,9 +19,9 @@ TARGETS: Final = ("x", "y", "z")
 TEMPLATES: Final = ("env", "ini")
 CERTIFICATE_MODES: Final = {"tls.key": 0o400, "tls.crt": 0o440, "ca.crt": 0o440}
 PEM: Final = "PEM"
-"""Stands for the content of a certificate's files, which the node chooses."""
+"""The placeholder for the content of certificate files, which the model cannot predict."""
 MARK: Final = "secret-"
-"""Is in every value."""
+"""The text that every secret value contains, so that a leak can be recognised."""
 NODE_LEASE_S: Final = 60.0
 LEASES_S: Final = {"none": inf, "30s": 30.0, "default": NODE_LEASE_S, "90s": 90.0}
 
@@ -30,7 +30,7 @@ LEASES_S: Final = {"none": inf, "30s": 30.0, "default": NODE_LEASE_S, "90s": 90.
 class Reference:
     secret: str = ""
     inserts: tuple[str, ...] = ()
-    """For a template: the targets of its secrets."""
+    """The file names of the secrets that a template inserts; empty for a plain secret."""
     uid: int | None = None
     gid: int | None = None
     mode: int = 0o440
@@ -71,7 +71,7 @@ class Catalogue:
             self.attach(service, target, secret, lease)
 
     def detach(self, service: str, target: str) -> None:
-        """Templates that insert the file are replaced by ones that do not."""
+        """Remove a file from a service, and from the templates that insert it."""
         references = self.get_references(service)
         references.pop(target, None)
         for name in TEMPLATES:

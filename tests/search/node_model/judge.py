@@ -85,7 +85,11 @@ def _judge_owed(place: Place, account: str, texts: Mapping[str, str]) -> Iterato
 
 
 def _judge_socket(node: Node, place: Place, account: str) -> Iterator[Violation]:
-    """A volume's socket is for those who may read its files, and a mount's for the service."""
+    """Check which secrets an account gets from a workload socket.
+
+    A volume's socket serves every account that may read its files. A mount's socket serves only the
+    service.
+    """
     model = node.places[place.service].model
     is_admitted = account == place.service
     if place.volume_access:
@@ -118,7 +122,10 @@ def _judge_socket(node: Node, place: Place, account: str) -> Iterator[Violation]
 def _judge_descriptors(
     node: Node, place: Place, contents: dict[Inode, bytes]
 ) -> Iterator[Violation]:
-    """Also fills `contents`: under a write lease, only its holder can say what a file has."""
+    """Check what programs can read through the files that they hold open.
+
+    It also fills `contents`, because only the holder of a write lease can read that file.
+    """
     for held in place.descriptors:
         content, inode, names = node.run_as(held.account, witnesses.read_descriptor, held.fd)
         contents[inode], text = content, _as_text(content)

@@ -32,7 +32,7 @@ _EDITS: Final = {
     "lease": 2,
     "previous": 1,
 }
-"""With their weights."""
+"""The kinds of edits to a service, with their relative frequencies."""
 
 
 class _Ended(Exception):  # noqa: N818  # no error
@@ -85,7 +85,7 @@ class NodeMachine(stateful.RuleBasedStateMachine):
     @stateful.rule(count=strategies.integers(1, 2))
     def change(self, count: int) -> None:
         for _ in range(count):
-            self._go_on(self._draw_service())
+            self._change_and_disturb(self._draw_service())
 
     @stateful.rule()
     def change_while_template_fails(self) -> None:
@@ -93,20 +93,20 @@ class NodeMachine(stateful.RuleBasedStateMachine):
         target = self._draw_target(service, TARGETS)
         if reference := self._node.catalogue.get_references(service).get(target):
             self._play(f"template {service} ini {target} + spoil {reference.secret}")
-            self._go_on(service, f"rotate {reference.secret}")
+            self._change_and_disturb(service, f"rotate {reference.secret}")
 
     @stateful.rule()
     def change_without_space(self) -> None:
         service, resource = self._draw_service(), self._pick("pages", "pages", "inodes")
         self._play(f"fill {self._draw_place(service)} {resource} {self._pick(0, 0, 1, 2, 6)}")
-        self._go_on(service, "free", "wait 20")
+        self._change_and_disturb(service, "free", "wait 20")
 
     @stateful.rule()
     def change_while_files_are_held(self) -> None:
         service = self._draw_service()
         for _ in range(self._pick(1, 2, 3)):
             self._hold_file(service)
-        self._go_on(service, "release", "wait 20")
+        self._change_and_disturb(service, "release", "wait 20")
 
     @stateful.rule()
     def die_during_a_change(self) -> None:
@@ -123,8 +123,8 @@ class NodeMachine(stateful.RuleBasedStateMachine):
         if not self._node.is_online:
             self._lose_the_managers()
 
-    def _go_on(self, service: str, *repair: str) -> None:
-        """Change a service and let something happen to it; in most cases, then `repair` it."""
+    def _change_and_disturb(self, service: str, *repair: str) -> None:
+        """Change a service, add a random event, and usually play the `repair` steps."""
         if self._pick(True, False, False, False):
             self._hold_file(service)
             repair = "release", *repair

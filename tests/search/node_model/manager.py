@@ -1,4 +1,4 @@
-"""The scripted peer, with the catalogue's values and certificates for services."""
+"""A fake manager that sends the catalogue's values and issues certificates for services."""
 
 from datetime import timedelta
 from typing import Final
@@ -22,7 +22,7 @@ class Manager(TlsPeer):
         super().__init__()
         self.lease_s, self.notified = NODE_LEASE_S, []
         self.leaves: dict[str, bytes] = {}
-        """By service name: its newest certificate, as PEM."""
+        """The newest certificate of each service as PEM, by service name."""
         self._catalogue = catalogue
 
     def follow_catalogue(self) -> None:
@@ -30,11 +30,11 @@ class Manager(TlsPeer):
         if services != list(self.services.values()):
             self.assign(*services)
 
-    def receive(self, link: int, message: wire.FromAgent) -> list[wire.FromManager]:
+    def receive(self, connection: int, message: wire.FromAgent) -> list[wire.FromManager]:
         if isinstance(message, wire.Ack):
-            self._sent[link].versions.update(*(result.mounted for result in message.services))
+            self._sent[connection].versions.update(*(result.mounted for result in message.services))
         if not isinstance(message, wire.ServiceSigningRequest):
-            return super().receive(link, message)
+            return super().receive(connection, message)
         if (service := self.services.get(message.service_id)) is None:
             return [wire.ServiceCertificateRefused(message.service_id, "permission_denied")]
         signer, entropy = self.authority.workload, self.authority.entropy
@@ -45,9 +45,9 @@ class Manager(TlsPeer):
         anchors = (trust_anchor(signer, entropy).public_bytes(Encoding.DER),)
         return [wire.ServiceCertificate(service.service_id, chain, anchors, _LIFE.total_seconds())]
 
-    def _values(self, link: int, services: tuple[wire.ServiceAssignment, ...]) -> wire.Values:
-        """As a real manager, send a value with each change until it is reported as mounted."""
-        sent = self._sent[link]
+    def _values(self, connection: int, services: tuple[wire.ServiceAssignment, ...]) -> wire.Values:
+        """Return the values to send; like a real manager, resend each until it is mounted."""
+        sent = self._sent[connection]
         needed = {key for service in services for key in versions_of(service)}
         values = [
             (key, SecretBytes(self._catalogue.get_value(key.secret_id, key.version).encode()))

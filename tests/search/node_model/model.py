@@ -34,7 +34,7 @@ class File:
         return self.source, self.target
 
     def permits(self, account: int) -> bool:
-        """Each account has one number, as its uid and its only gid."""
+        """Return whether the file's mode lets `account`, used as uid and gid, read it."""
         bit = 0o400 if account == self.uid else 0o040 if account == self.gid else 0o004
         return bool(self.mode & bit)
 
@@ -42,18 +42,18 @@ class File:
 @dataclass
 class Model:
     members: Collection[int]
-    """Who gets into the directory without being named: the service, or a container's users."""
+    """The accounts that may always enter the directory: the service, or a container's users."""
     assigned: Collection[File] = ()
     allowed: dict[File, float] = field(default_factory=dict)
-    """Until when each file may be readable; without end if it may be the current one."""
+    """The time until which each file may be readable; infinite if it may be current."""
     owed: set[str] = field(default_factory=set)
-    """The names under which a current file must be."""
+    """The file names that must exist with a current value."""
     replaced: dict[File, float] = field(default_factory=dict)
     """Until when each old file must stay."""
     leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """By reference. There are several if it is open which of them counts."""
+    """The possible leases of each (source, target); several if it is uncertain which applies."""
     swapped_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """Those that each reference had when it was swapped out."""
+    """The leases that each (source, target) had when its file was replaced."""
     ended: dict[File, str] = field(default_factory=dict)
     """Why a file is no longer allowed."""
 
@@ -71,14 +71,14 @@ class Model:
         return (account in self.members or is_named) and is_permitted
 
     def may_lapse(self, file: File, silence_s: float) -> bool:
-        """`silence_s`: the time since a manager last renewed the node's lease."""
+        """Return whether the file's lease may have expired, `silence_s` after its renewal."""
         return any(silence_s >= min(self.leases[part.reference]) for part in file.parts)
 
     def must_lapse(self, file: File, silence_s: float) -> bool:
         return any(silence_s >= max(self.leases[part.reference]) for part in file.parts)
 
     def assign(self, files: Collection[File]) -> None:
-        """The node has this assignment. Detaching and new leases count even if the update fails."""
+        """Record a new assignment; detaching and new leases apply even if the update fails."""
         staying = {file.source for file in self.current() if _is_continued(file, files)}
         detached = {file.source for file in self.current() if not file.inserts} - staying
         self._release_unassigned(files)
@@ -97,7 +97,7 @@ class Model:
             self.leases[file.reference] = {file.lease_s}
 
     def update(self, now_s: float, silence_s: float) -> None:
-        """The assigned files are in place, and those before them have one more minute."""
+        """Record that the assigned files are in place; replaced files stay for one minute."""
         files = [file for file in self.assigned if not self.must_lapse(file, silence_s)]
         old = [file for file in self.current() if file not in files]
         certain = [f for f in old if f.target in self.owed and self.current(f.target) == [f]]
@@ -107,25 +107,25 @@ class Model:
         self.owed = {file.target for file in files}
 
     def update_perhaps(self, files: Collection[File]) -> None:
-        """Each name may have its old file or its new one."""
+        """Record an uncertain update, after which each name may have its old or its new file."""
         self._release_unassigned(files)
         self.allowed |= dict.fromkeys(files, inf)
         self._offer_leases(files)
 
     def release_swapped(self) -> None:
-        """A volume that cannot be updated may lose a secret that its service has replaced."""
+        """Stop requiring replaced secrets, which a volume may lose if it cannot be updated."""
         references = {file.reference for file in self.assigned}
         for file in self.allowed:
             if any(part.reference not in references for part in file.parts):
                 self._release(file)
 
     def restart(self, now_s: float) -> None:
-        """A new agent counts each minute anew."""
+        """Record an agent's restart, which starts each replaced file's minute again."""
         self.allowed = {file: max(end_s, now_s + MINUTE_S) for file, end_s in self.allowed.items()}
         self._offer_swapped_leases(unless=self.current())
 
     def pass_time(self, now_s: float, silence_s: float) -> None:
-        """What has expired is no longer owed. With a lease, all old files may go."""
+        """Stop requiring expired files, and all replaced files if any lease may have expired."""
         self.replaced = {file: end_s for file, end_s in self.replaced.items() if now_s < end_s}
         files = *self.current(), *self.assigned  # a new lease counts for the name at once
         self.owed -= {file.target for file in files if self.may_lapse(file, silence_s)}
@@ -133,7 +133,7 @@ class Model:
             self.replaced.clear()
 
     def sweep(self, now_s: float, silence_s: float) -> None:
-        """The agent has run, so what has expired is gone."""
+        """Record that the agent has run, so that expired files must now be gone."""
         for file, until_s in list(self.allowed.items()):
             if self.must_lapse(file, silence_s):
                 self._end(file, "lapsed")
@@ -141,7 +141,10 @@ class Model:
                 self._end(file, "replaced")
 
     def _offer_leases(self, files: Collection[File]) -> None:
-        """A swapped file may end with its successor's lease, but never outlives its own."""
+        """Add the leases of `files` to the leases that may apply.
+
+        A replaced file may expire with its successor's lease, but never outlives its own.
+        """
         for file in files:
             self.leases.setdefault(file.reference, set())
             for (source, target), leases in self.leases.items():
@@ -149,7 +152,10 @@ class Model:
                     leases.add(file.lease_s)
 
     def _offer_swapped_leases(self, unless: Collection[File]) -> None:
-        """A swapped secret's lease under another name counts only while `unless` has that name."""
+        """Let the old leases of replaced secrets apply again, except for secrets in `unless`.
+
+        The lease that such a secret has under another name counts only while it is assigned there.
+        """
         sources = {file.source for file in unless}
         for reference in self.swapped_leases.keys() - {file.reference for file in self.current()}:
             if reference[0] not in sources:

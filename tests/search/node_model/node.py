@@ -1,4 +1,4 @@
-"""One node: carries messages between the agent and its manager, and tells the models of them."""
+"""The node under test: relays messages between agent and manager, and updates the models."""
 
 import json
 import socket
@@ -48,7 +48,7 @@ class Node:
         self.agent: Child | None = None
         self.is_online = True
         self.calls_left = 0
-        """The agent dies before the system call with this number; 0: it does not."""
+        """The number of the system call before which the agent is killed; 0 for never."""
         self.deaths = 0
         self._events: deque[Event | None] = deque()
         self._connections: list[int] = []
@@ -82,7 +82,10 @@ class Node:
         return self._receive(self._witnesses[account])
 
     def is_hindered(self, place: Place) -> bool:
-        """A volume is a copy of its service's mount, and so shares that one's troubles."""
+        """Return whether the agent may be unable to update a mount or volume.
+
+        A volume is copied from its service's mount, so the mount's obstacles apply to it too.
+        """
         mount = self.places[place.service]
         if place is not mount and (mount.is_unreadable or place.is_hindered(self.now_s)):
             return True
@@ -197,7 +200,7 @@ class Node:
         self._connections = [number for number in self._connections if number not in turn.closed]
 
     def _expect_acknowledged(self, ack: wire.Ack) -> None:
-        """What the agent reports as done must be so, also where it had an excuse."""
+        """Require the files of each service that the agent acknowledged without an error."""
         names = (
             result.service_id.rstrip("0123456789") for result in ack.services if not result.error
         )
@@ -239,7 +242,7 @@ class Node:
         )
 
     def _add_volume(self, service: str) -> None:
-        """Do what a container engine does; all four accounts are users of the container."""
+        """Create and mount a volume as a container engine does, for all four accounts."""
         name, given = f"{service}-volume", _VOLUME_OPTIONS[service]
         options = {"service": service, "socket": "true", "allow-empty": "true", "wait": "0"}
         self._call_plugin("Create", Name=name, Opts=options | given)

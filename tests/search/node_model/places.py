@@ -1,4 +1,4 @@
-"""A service's mount or volume: its paths, its model, and what hinders the agent in it."""
+"""A service's mount or volume: its paths, its model, and any obstacles to updating it."""
 
 import os
 from collections.abc import Iterable, Iterator
@@ -13,7 +13,7 @@ from tests.search.node_model.witnesses import Inode
 
 @dataclass
 class Descriptor:
-    """A file that a program holds."""
+    """A file that a program holds open."""
 
     account: str
     fd: int
@@ -21,11 +21,11 @@ class Descriptor:
     target: str
     inode: Inode
     unchanged: File | None
-    """The file, for as long as it has certainly stayed the current one."""
+    """The model's file, or None once it may have been replaced."""
     is_busy: bool = False
-    """Whether it had a lease during the agent's last sweep."""
+    """Whether a program held a kernel lease on the file during the agent's last sweep."""
     is_orphaned: bool = False
-    """Whether an agent died while it was busy and had no name, so that no other can find it."""
+    """Whether the agent died while the file was busy and deleted, so no agent can find it."""
 
 
 @dataclass
@@ -35,15 +35,19 @@ class Place:
     socket: Path
     model: Model
     second_path: Path
-    """Of a mount: the view of a program whose service was removed. Of a volume: the host's view."""
+    """Another path to the files.
+
+    For a mount, it is the view that a program keeps after its service was removed. For a volume, it
+    is the path on the host.
+    """
     volume_access: tuple[int, int, int] | None = None
     """The uid, gid and mode of all files, if this is a volume."""
     descriptors: list[Descriptor] = field(default_factory=list)
     is_full: bool = False
     saved_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """The leases since the mount was full. A restarted agent may go back to any of them."""
+    """Every lease since the mount became full; a restarted agent may use any of them."""
     retry_at_s: float = 0.0
-    """When the agent must have noticed that nothing hinders it any more."""
+    """The time by which the agent must have retried after an obstacle was removed."""
 
     @property
     def is_unreadable(self) -> bool:
@@ -51,7 +55,10 @@ class Place:
         return any(descriptor.grip == "write-lease" for descriptor in self.descriptors)
 
     def is_hindered(self, now_s: float) -> bool:
-        """A manager can send a busy file's value again, but not that of a certificate's file."""
+        """Return whether a full tmpfs, a busy certificate or a pending retry delays updates.
+
+        Other busy files are no obstacle, because a manager can send their values again.
+        """
         busy = {held.target for held in self.descriptors if held.grip == "write-lease"}
         return self.is_full or not busy.isdisjoint(CERTIFICATE_MODES) or now_s < self.retry_at_s
 
@@ -68,7 +75,7 @@ class Place:
         return [replace(file, uid=uid, gid=gid, mode=mode) for file in files]
 
     def list_paths(self) -> list[str]:
-        """Return every path to a file. Root lists them: an account could guess the names."""
+        """Return the path of every file, as listed by root, since an account could guess it."""
         return [
             path for top in (self.path, self.second_path) if top.exists() for path in _walk(top)
         ]

@@ -106,7 +106,7 @@ _RARE_BUGS: Final = {
         "self.busy.append(os.dup(file)); os.chown(name, 0, -1, dir_fd=directory)",
     ),
 }
-"""A search can take long to reach these, so the recorded steps must find them."""
+"""The bugs that a random search rarely reaches; the steps in `regressions` must find them."""
 BUGS.update(_RARE_BUGS)
 
 

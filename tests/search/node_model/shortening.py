@@ -9,7 +9,7 @@ from tests.search.node_model.violations import Violation
 def shorten(
     steps: list[str], violation: Violation, kinds: Collection[str], replays: int
 ) -> tuple[list[str], Violation]:
-    """Leave out actions, from the end, for as long as the same kind of violation remains."""
+    """Remove actions, starting at the end, as long as the same kind of violation still occurs."""
     for size in (16, 6, 2, 1, 1):
         end = len(list(_list_actions(steps)))
         while end > 0 and replays > 0:

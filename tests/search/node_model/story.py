@@ -22,7 +22,7 @@ RETRY_S: Final = 15 + TICK_S
 
 class Story:
     def __init__(self, cleanup: ExitStack, kinds: Collection[str]) -> None:
-        """`kinds`: the violations to raise. An agent that blocks or fails always raises one."""
+        """Start a node; `kinds` are the violations to raise, beside a stuck or failed agent."""
         self.node = Node(cleanup)
         self.steps: list[str] = []
         self._kinds = kinds
@@ -43,7 +43,7 @@ class Story:
     # --- actions --------------------------------------------------------------------------------
 
     def remove(self, service: str) -> None:
-        """A running program keeps its view of the mount."""
+        """Remove a service, but keep a view of its mount, as a running program would."""
         place = self.node.places[service]
         if place.path.is_mount():
             bind(place.path, place.second_path)
@@ -54,7 +54,10 @@ class Story:
             self.suspend(str(min(left_s, TICK_S)))
 
     def suspend(self, seconds: str) -> None:
-        """Let time pass without a tick. If a lease ends, programs ask before the agent's next."""
+        """Let time pass while the agent is suspended, then run the agent.
+
+        If a lease expires meanwhile, files and sockets are checked before the agent's next tick.
+        """
         node = self.node
         owed = [len(place.model.owed) for place in node.places.values()]
         node.pass_time(int(seconds))
@@ -85,7 +88,7 @@ class Story:
                 self._raise_first([Violation("wrong-content", f"{place.path.name}/tls.crt is old")])
 
     def die(self, call: str) -> None:
-        """Kill the agent before the system call with this number, if the step has so many."""
+        """Kill the agent before system call number `call`, if the step makes that many."""
         self.node.calls_left = int(call)
 
     def kill(self) -> None:

@@ -1,6 +1,6 @@
-"""What a process of one account does on request: it reads, asks sockets, and holds files.
+"""The functions that run as a test account to read files, query sockets and hold files open.
 
-Only the kernel and the agent decide what it gets.
+Only the kernel and the agent decide what the account gets.
 """
 
 import fcntl
@@ -17,7 +17,7 @@ ACCOUNTS: Final = {"web": 63_901, "other": 63_902, "owner": 63_903, "nobody": 65
 LEASES: Final = {"read-lease": fcntl.F_RDLCK, "write-lease": fcntl.F_WRLCK}
 GRIPS: Final = ("open", "lock", *LEASES)
 PATIENCE_S: Final = 120.0
-"""Of real time, for a process that hangs. No other verdict depends on real time."""
+"""The real-time timeout for a process that hangs; no other check depends on real time."""
 _FLAGS: Final = os.O_RDONLY | os.O_NONBLOCK
 
 Inode = tuple[int, int]
@@ -31,7 +31,7 @@ def serve(pipe: Connection) -> None:
 
 
 def read_paths(paths: Iterable[str]) -> dict[str, bytes | Inode]:
-    """Return the content of each readable path; the inode if only a lease is in the way."""
+    """Return the content of each readable path, or its inode if a file lease blocks the read."""
     found: dict[str, bytes | Inode] = {}
     for path in paths:
         try:
@@ -57,7 +57,10 @@ def ask_socket(path: str, names: Iterable[str]) -> dict[str, bytes]:
 
 
 def hold(path: str, grip: str) -> tuple[int, str] | None:
-    """Return a descriptor, and the grip that the kernel granted; None if the file does not open."""
+    """Open a file, and try to take the lock or lease that `grip` names.
+
+    Returns the descriptor and the grip that the kernel granted, or None if the file does not open.
+    """
     try:
         fd = os.open(path, _FLAGS)
     except OSError:

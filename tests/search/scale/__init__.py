@@ -1,1 +1,1 @@
-"""Scale as a fault: thousands of simulated agents against one real manager."""
+"""The scale test: thousands of simulated agents against one real manager."""

@@ -1,4 +1,4 @@
-"""Many calls at once over kept connections: how a fleet joins, and how the store is filled."""
+"""Sends many concurrent requests over persistent connections, to join agents or fill the store."""
 
 import asyncio
 import re
@@ -9,7 +9,7 @@ from typing import Final
 
 _LENGTH: Final = re.compile(rb"\r\ncontent-length: (\d+)\r\n", re.IGNORECASE)
 _CONNECT_S: Final = 30.0
-_ANSWER_S: Final = 60.0
+_RESPONSE_S: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,7 @@ class Call:
 
 
 class Caller:
-    """One kept connection to one listener."""
+    """A persistent HTTPS connection to one listener."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -36,14 +36,14 @@ class Caller:
             return cls(*await asyncio.open_connection(host, int(port), ssl=context))
 
     async def ask(self, call: Call) -> bytes:
-        """Send a request and return the body of its answer, or raise AssertionError."""
+        """Send a request and return the response's body, or raise AssertionError."""
         head = f"{call.method} {call.target} HTTP/1.1\r\nhost: manager\r\n"
         self._writer.write(f"{head}content-length: {len(call.body)}\r\n\r\n".encode() + call.body)
-        async with asyncio.timeout(_ANSWER_S):
-            answer = await self._reader.readuntil(b"\r\n\r\n")
-            found = _LENGTH.search(answer)
+        async with asyncio.timeout(_RESPONSE_S):
+            response_head = await self._reader.readuntil(b"\r\n\r\n")
+            found = _LENGTH.search(response_head)
             content = await self._reader.readexactly(int(found.group(1))) if found else b""
-        status = int(answer[9:12])
+        status = int(response_head[9:12])
         if not 200 <= status < 300:
             raise AssertionError(f"{call.method} {call.target}: {status} {content[:200]!r}")
         return content

@@ -1,7 +1,7 @@
-"""What happens to a cluster during a run: rotations, updates, agents that leave and return, drains.
+"""The random changes during a scale run: rotations, updates, agent restarts and drains.
 
-All draws come from the seed. Values follow from seed, name and version, so that every file can be
-judged by whoever knows the records.
+All choices come from the seed. Each value is derived from the seed, name and version, so the
+expected content of every file can be computed from the records.
 """
 
 import random
@@ -21,10 +21,10 @@ from tests.search.scale.processes import cpu_s
 EVERYWHERE: Final = "everywhere"
 EVERYWHERE_UID: Final = 59_999
 GROUP: Final = 100
-"""Nodes that the service on every node is updated on at once, as an operator would have it."""
+"""The number of nodes that a rollout of the global service updates at once."""
 FIRST_UID: Final = 20_000
 AWAY_S: Final = 4.0
-"""Shorter than a manager waits before it calls a node down."""
+"""How long agents stay stopped: less than a manager waits before it marks a node as down."""
 _PATIENCE_S: Final = 300.0
 
 
@@ -61,8 +61,8 @@ class Churn:
         self._started_s = time.monotonic()
         self._versions: Counter[str] = Counter()
 
-    def run(self, until_s: float, tell: Callable[[str], None]) -> None:
-        """Make changes until a moment of CLOCK_MONOTONIC; put back what was taken away."""
+    def run(self, until_s: float, report_progress: Callable[[str], None]) -> None:
+        """Make random changes until the monotonic time `until_s`, then undo any drain."""
         actions = (
             [self._rotate] * 12 + [self._update] * 3 + [self._leave] * 2
             + [self._drain] * 2 + [self._rotate_everywhere]
@@ -72,13 +72,13 @@ class Churn:
             action()
             self._counts[action.__name__.strip("_")] += 1
             self._findings.changes = dict(self._counts)
-            tell(self._progress())
+            report_progress(self._progress())
         self._undrain()
 
     def _progress(self) -> str:
         last = self._findings.rotations[-1] if self._findings.rotations else None
-        told = f", last rotation {last.acked_s * 1_000:.0f} ms" if last else ""
-        return f"{sum(self._counts.values())} changes{told}"
+        suffix = f", last rotation {last.acked_s * 1_000:.0f} ms" if last else ""
+        return f"{sum(self._counts.values())} changes{suffix}"
 
     # --- changes --------------------------------------------------------------------------------
 
@@ -95,8 +95,8 @@ class Churn:
         manager = self._cluster.managers[0].pid
         calendar_s = time.time() - time.monotonic()
         cpu_before_s, started_s = cpu_s(manager), time.monotonic()
-        answer = self._cluster.ok("POST", f"/v1/secrets/{secret}/versions", value)
-        version = int(answer["version"])
+        response = self._cluster.ok("POST", f"/v1/secrets/{secret}/versions", value)
+        version = int(response["version"])
         assert version == 1 + self._versions[secret], "a version that this run did not make"
         taken = self._fleet.wait_applied(secret, version, started_s, _PATIENCE_S)
         self._findings.rotations.append(
@@ -105,11 +105,11 @@ class Churn:
                 secret=secret,
                 version=version,
                 agents=len(taken),
-                written_s=max((one.written_s for one in taken.values()), default=0.0),
-                acked_s=max((one.acked_s for one in taken.values()), default=0.0),
+                written_s=max((latency.written_s for latency in taken.values()), default=0.0),
+                acked_s=max((latency.acked_s for latency in taken.values()), default=0.0),
                 manager_cpu_s=cpu_s(manager) - cpu_before_s,
                 behind_s=self._longest_behind_s(
-                    answer.get("rollout"), taken, started_s + calendar_s
+                    response.get("rollout"), taken, started_s + calendar_s
                 ),
             )
         )
@@ -117,14 +117,16 @@ class Churn:
     def _longest_behind_s(
         self, rollout: str | None, taken: Mapping[str, Latency], started_s: float
     ) -> float:
-        """Return how long an agent lacked at most what the records wanted there.
+        """Return the longest time that any agent lacked the version assigned to it.
 
-        `started_s`: when the rotation was asked for, on the calendar.
+        `started_s` is the Unix time at which the rotation was requested.
         """
         shown = self._cluster.ok("GET", f"/v1/rollouts/{rollout}")["targets"] if rollout else []
-        released_s = {one["node"]: _unix_s(one["released_at"]) for one in shown}
+        released_s = {target["node"]: _unix_s(target["released_at"]) for target in shown}
         return behind_s(
-            {agent: started_s + one.acked_s for agent, one in taken.items()}, released_s, started_s
+            {agent: started_s + latency.acked_s for agent, latency in taken.items()},
+            released_s,
+            started_s,
         )
 
     def _update(self) -> None:
@@ -148,7 +150,7 @@ class Churn:
         self._findings.returns.append(Returned(started_s - self._started_s, len(away), taken_s))
 
     def _drain(self) -> None:
-        """Drain a node, and let the one before have tasks again."""
+        """Drain a random node, after activating the previously drained node."""
         self._undrain()
         self._drained = self._draw.choice(self._fleet.running)
         self._availability(self._drained, "drain")

@@ -1,8 +1,8 @@
-"""The fleet's one tmpfs, and directories of it in the place of each service's own mount.
+"""Gives simulated agents directories on one shared tmpfs, instead of a mount for each service.
 
-A mount a service and agent would be thousands, and every one makes the kernel's table of mounts
-longer for all. So an agent of the fleet has *given* volumes that are directories of one tmpfs,
-which is proven once. All else is the agent's own code: plans, generations, swaps, wipes.
+Thousands of mounts would lengthen the kernel's mount table for every process. So the agents use
+directories as their *given* volumes, and the tmpfs is verified only once. Planning, publishing and
+wiping files still use the agent's own code.
 """
 
 import os
@@ -23,18 +23,18 @@ from strongroom.cluster.pki.node_envelope import NodeKeys, SealedValue
 from strongroom.cluster.protocol.wire import ServiceAssignment, VersionKey
 
 SWEEP_EVERY_S: Final = 5.0
-"""An agent of its own looks twice a second; thousands in one process need not."""
+"""How often a simulated agent sweeps its mounts; a real agent does so twice a second."""
 PREFIX: Final = "sr-fleet-"
-"""Of a fleet's directory; the process id that owns it follows."""
+"""The prefix of a fleet's directory name, which the owner's process id follows."""
 MOUNT: Final = "m"
-"""Below it: the tmpfs. Short, because a unix socket's path takes 107 bytes."""
+"""The name of the tmpfs in a fleet's directory; short, as socket paths have only 107 bytes."""
 _OPTIONS: Final = {"size": "4g", "nr_inodes": "4000000", "mode": "0700"}
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 @contextmanager
 def mounted_tmpfs(path: Path) -> Iterator[MountProof]:
-    """Mount a tmpfs at `path`, prove it as the agent would, and take it away afterwards."""
+    """Mount a tmpfs at `path`, verify it as the agent would, and unmount it afterwards."""
     path.mkdir(parents=True, exist_ok=True)
     try:
         made = linux.new_tmpfs("fleet", {**_OPTIONS, "noswap": None}, linux.ATTR_CLOSED)
@@ -61,7 +61,7 @@ def mounted_tmpfs(path: Path) -> Iterator[MountProof]:
 
 
 def remove_abandoned(parent: Path) -> None:
-    """Take away what fleets left that were killed: memory that nobody would give back."""
+    """Remove the tmpfs mounts of killed fleets, which would otherwise occupy memory for ever."""
     for base in parent.glob(f"{PREFIX}*-*"):
         owner = base.name.removeprefix(PREFIX).partition("-")[0]
         if not owner.isdecimal() or Path(f"/proc/{owner}").exists():
@@ -72,7 +72,7 @@ def remove_abandoned(parent: Path) -> None:
 
 
 class DirectoryMount(ServiceMount):
-    """A directory of the fleet's tmpfs, used as a given volume is."""
+    """A directory on the fleet's tmpfs that acts as a service's volume."""
 
     @classmethod
     def of(cls, path: Path, service: str, proof: MountProof) -> "DirectoryMount":
@@ -90,7 +90,7 @@ class DirectoryTable(MountTable):
     """An agent's mount table over directories of the fleet's tmpfs."""
 
     def __init__(self, config: AgentConfig, proof: MountProof, written: Callable[[], None]) -> None:
-        """`written`: called when files were written, before anything is acknowledged."""
+        """Create the table; `written` is called after files are written and before the ack."""
         super().__init__(config)
         self._fleet_proof = proof
         self._written = written

@@ -3,8 +3,8 @@
     python -m tests.search.scale.filling DATA_DIRECTORY ENGINE FIRST COUNT SEED TEAMS < UNLOCK_KEY
 
 The records are the API's own, written through the manager's own store in larger transactions than
-callers make: a hundred thousand creations over the API take minutes of two processes. A process of
-its own: what it seals and opens is gone with it.
+callers make: a hundred thousand creations over the API take minutes of two processes. It runs as a
+separate process, so that the records it holds in memory are freed afterwards.
 """
 
 import asyncio
@@ -41,22 +41,23 @@ _WRITES_AT_ONCE: Final = 16
 
 
 def value_of(seed: int, name: str, version: int) -> bytes:
-    """Return the value that a version has in a run: whoever knows the seed can check a file."""
+    """Return a version's value, derived from the seed so that any file can be checked."""
     return hashlib.sha256(f"{seed}/{name}/{version}".encode()).hexdigest().encode()
 
 
 def name_of(number: int) -> str:
-    """Return the name of the run's secret of a number."""
+    """Return the name of the secret with this number."""
     return f"secret-{number:06}"
 
 
 def fill(
     manager: ManagerProcess, unlock_key: str, first: int, count: int, seed: int, teams: int = 0
 ) -> None:
-    """Write secrets into the store of a manager: on SQLite of one that does not run, on etcd of one
-    that does, as its engine runs with it.
+    """Write secrets directly into a manager's store.
 
-    `teams`: the secrets get as many different labels `team=tN`, and different times of change.
+    With SQLite the manager must be stopped. With etcd it must be running, because it runs the
+    engine. If `teams` is not 0, the secrets get that many different labels `team=tN`, and different
+    times of their last change.
     """
     data = manager.base / "data"
     engine = engine_socket(manager) if manager.running else data / "engine" / SQLITE_FILE
@@ -133,6 +134,8 @@ def _steps(number: int, seed: int, now_s: float, teams: int) -> list[Step]:
 
 
 if __name__ == "__main__":
-    program, told_dir, told_engine, *told = sys.argv
-    told_key = sys.stdin.buffer.read().strip()
-    asyncio.run(_fill(Path(told_dir), Path(told_engine), told_key, *map(int, told)))
+    program, data_argument, engine_argument, *number_arguments = sys.argv
+    key_input = sys.stdin.buffer.read().strip()
+    asyncio.run(
+        _fill(Path(data_argument), Path(engine_argument), key_input, *map(int, number_arguments))
+    )

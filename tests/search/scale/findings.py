@@ -1,4 +1,4 @@
-"""What a run found, and the judgement of it. Pure: figures in, faults out."""
+"""The measurements of a scale run, and the checks that turn them into faults. No I/O."""
 
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
@@ -7,12 +7,17 @@ from typing import Final
 
 FLAT: Final = 1.05
 FLAT_KB: Final = 8_192
-"""What memory may grow by from the middle third to the last: a share, and in kB."""
+"""The memory growth in kB that is tolerated from a run's middle third to its last third.
+
+Growth is a fault only if it exceeds both this and the factor `FLAT`.
+"""
 RECEIPT_KB: Final = 2
-"""What a manager keeps for each receipt: it is on record for as long as its version is, so this
-much growth for each delivery is what was asked for, and no leak."""
+"""The memory that a manager needs for each receipt.
+
+A receipt is retained as long as its version, so this much growth per delivery is not a leak.
+"""
 LONG_ENOUGH_S: Final = 240.0
-"""Shorter runs are still filling caches: their memory is shown and not judged."""
+"""The minimum run length for checking memory; shorter runs are still filling caches."""
 _NAMED: Final = 5
 
 Files = Mapping[tuple[str, str], Mapping[str, bytes]]
@@ -21,26 +26,28 @@ Files = Mapping[tuple[str, str], Mapping[str, bytes]]
 
 @dataclass(frozen=True, slots=True)
 class Rotated:
-    """One rotation, with how long each running agent that it concerned took, in seconds."""
+    """The timing of one rotation across the running agents that have the secret."""
 
     at_s: float
     secret: str
     version: int
     agents: int
     written_s: float
-    """Until the last of them had the new bytes."""
+    """The time until the last agent had written the new value."""
     acked_s: float
-    """Until the last of them had acknowledged."""
+    """The time until the last agent had acknowledged the new value."""
     manager_cpu_s: float
-    """What the manager's process took meanwhile, for whatever it did."""
+    """The manager's total CPU time during the rotation."""
     behind_s: float
-    """The longest that one of them lacked what the records wanted there: a rollout in groups holds
-    the others at the version before."""
+    """The longest time that any agent lacked the version assigned to it.
+
+    The time that an agent waits for its group in a staged rollout does not count.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Returned:
-    """Agents that came back, with how long the slowest took to be in session."""
+    """A batch of restarted agents, and how long the slowest took to synchronise."""
 
     at_s: float
     agents: int
@@ -49,20 +56,20 @@ class Returned:
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """What the processes took at one moment."""
+    """The resource usage of the manager and the simulator at one moment."""
 
     at_s: float
     manager_kb: int
     simulator_kb: int
-    """RssAnon."""
+    """The simulator's anonymous resident memory (RssAnon)."""
     manager_fds: int
     simulator_fds: int
     manager_cpu_s: float
     simulator_cpu_s: float
     simulator_lag_s: float
-    """The longest that the fleet's event loop was late since the sample before."""
+    """The longest delay of the fleet's event loop since the previous sample."""
     manager_answer_s: float
-    """The longest that the manager took to answer `/healthz` since the sample before."""
+    """The manager's longest response time for `/healthz` since the previous sample."""
     load: float
 
 
@@ -71,7 +78,7 @@ class Findings:
     """All that a run measured."""
 
     phases: dict[str, dict[str, float]] = field(default_factory=dict)
-    """Of the time before the churn: wall and CPU seconds."""
+    """The wall and CPU seconds of each set-up phase."""
     rotations: list[Rotated] = field(default_factory=list)
     returns: list[Returned] = field(default_factory=list)
     samples: list[Sample] = field(default_factory=list)
@@ -82,7 +89,10 @@ class Findings:
 
 
 def memory_faults(samples: Sequence[Sample], rotations: Sequence[Rotated]) -> list[str]:
-    """Return what memory is not flat: the last third against the middle third, less receipts."""
+    """Return a fault for each process whose memory keeps growing, not counting receipts.
+
+    The last third of the run is compared with the middle third.
+    """
     if len(samples) < 9 or samples[-1].at_s - samples[0].at_s < LONG_ENOUGH_S:
         return []
     return [
@@ -97,7 +107,7 @@ def memory_faults(samples: Sequence[Sample], rotations: Sequence[Rotated]) -> li
 
 
 def without_receipts_kb(sample: Sample, rotations: Sequence[Rotated]) -> int:
-    """Return a manager's memory less the receipts that the rotations before left in it."""
+    """Return the manager's memory, minus the estimated size of earlier rotations' receipts."""
     receipts = sum(rotated.agents for rotated in rotations if rotated.at_s < sample.at_s)
     return sample.manager_kb - receipts * RECEIPT_KB
 
@@ -109,22 +119,23 @@ def _thirds(sizes: Sequence[int]) -> tuple[float, float]:
 
 def late_faults(rotations: Sequence[Rotated], behind_s: float) -> list[str]:
     """Return the rotations that left a running agent behind for too long."""
-    late = [one for one in rotations if one.behind_s > behind_s]
-    return _named(
-        f"{one.secret} {one.version}: one of {one.agents} agents was behind for "
-        f"{one.behind_s:.2f} s"
-        for one in late
+    late = [rotation for rotation in rotations if rotation.behind_s > behind_s]
+    return _truncate(
+        f"{rotation.secret} {rotation.version}: one of {rotation.agents} agents was behind for "
+        f"{rotation.behind_s:.2f} s"
+        for rotation in late
     )
 
 
 def behind_s(
     acked_s: Mapping[str, float], released_s: Mapping[str, float | None], asked_s: float
 ) -> float:
-    """Return the longest that an agent was behind. All are moments of one calendar.
+    """Return the longest time that any agent took to acknowledge a change.
 
-    `acked_s`: when each agent had acknowledged; `released_s`: when a rollout released the change to
-    its node; `asked_s`: when it was asked for. The first group counts from there, and so does every
-    agent of a rollout without groups: a manager that is slow to begin is behind.
+    All arguments are times on the same clock. `acked_s` is when each agent acknowledged,
+    `released_s` when a rollout released the change to its node, and `asked_s` when the change was
+    requested. The first group, or every agent if there are no groups, is timed from the request, so
+    that a manager's slow start counts too.
     """
     first_s = min((moment for moment in released_s.values() if moment is not None), default=asked_s)
     later_s = {agent: moment for agent, moment in released_s.items() if moment and moment > first_s}
@@ -135,7 +146,7 @@ def behind_s(
 
 
 def file_faults(wanted: Files, found: Files) -> list[str]:
-    """Return where agents' files are not what the records want. Values are not told."""
+    """Return the differences between the expected and the actual files, without any values."""
     faults = []
     for place in sorted(wanted.keys() | found.keys()):
         agent, service = place
@@ -145,10 +156,10 @@ def file_faults(wanted: Files, found: Files) -> list[str]:
         shared = sorted(want.keys() & have.keys())
         faults += [f"{agent} has other bytes in {t} of {service}" for t in shared
                    if want[t] != have[t]]  # fmt: skip
-    return _named(faults)
+    return _truncate(faults)
 
 
-def _named(faults: Iterable[str]) -> list[str]:
+def _truncate(faults: Iterable[str]) -> list[str]:
     """Return the first faults, and how many more there are."""
     found = list(faults)
     more = len(found) - _NAMED

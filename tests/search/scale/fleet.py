@@ -43,24 +43,23 @@ T = TypeVar("T")
 
 PATIENCE_S: Final = 120.0
 STARTS_AT_ONCE: Final = 32
-"""Agents that are started and have not synced: as many handshakes as end in time on a busy
-machine."""
+"""How many agents may be starting at once, so that handshakes finish on a busy machine."""
 AGENTS_OF_A_PART: Final = 10_000
 _LOOK_S: Final = 0.05
 _LAG_LOOK_S: Final = 0.1
 _DESCRIPTORS_LEFT: Final = 512
 _DESCRIPTORS_EACH: Final = 2
-"""Of an agent: its connection and its lock; each service in place has one more."""
+"""The descriptors of one agent: its connection and its lock. Each service adds one more."""
 
 
 @dataclass(frozen=True, slots=True)
 class Latency:
-    """How long one agent took, in seconds since the moment that was asked for."""
+    """How long one agent took to apply a version, in seconds since a given start time."""
 
     written_s: float
-    """Until the new bytes were in its files."""
+    """The time until the agent had written the new value."""
     acked_s: float
-    """Until its ack was on its way."""
+    """The time until the agent had sent its ack."""
 
 
 @dataclass(slots=True)
@@ -88,8 +87,11 @@ class SimulatedFleet:
         seed: int = 0,
         part: int = 0,
     ) -> None:
-        """`new_token`: returns a worker's join token that admits so many. `part`: tells the names
-        and addresses of fleets apart that are in different processes."""
+        """Create a fleet without agents.
+
+        `new_token(n)` returns a worker's join token with n uses. `part` keeps the names and
+        addresses of fleets in different processes distinct.
+        """
         self._join_addresses = tuple(join_addresses)
         self._new_token = new_token
         self._prefix = prefix
@@ -103,7 +105,7 @@ class SimulatedFleet:
         self._base: Path
         self._lags_s: list[float] = []
         self.failures: list[str] = []
-        """Agents that ended by themselves."""
+        """The errors of agents that crashed."""
 
     @classmethod
     def of(cls, cluster: RunningCluster, *, prefix: str = "fleet", seed: int = 0) -> Self:
@@ -113,7 +115,9 @@ class SimulatedFleet:
             made = cluster.ok("POST", "/v1/tokens", {"role": "worker", "uses": uses})
             return str(made["token"])
 
-        return cls([one.join for one in cluster.managers], new_token, prefix=prefix, seed=seed)
+        return cls(
+            [manager.join for manager in cluster.managers], new_token, prefix=prefix, seed=seed
+        )
 
     def __enter__(self) -> Self:
         _raise_descriptor_limit()
@@ -151,24 +155,24 @@ class SimulatedFleet:
     @property
     def running(self) -> tuple[str, ...]:
         """Every agent that runs."""
-        return tuple(name for name, one in self._members.items() if one.task is not None)
+        return tuple(name for name, member in self._members.items() if member.task is not None)
 
     def join(self, count: int) -> None:
-        """Join so many more agents, which do not run yet."""
+        """Join `count` more agents, without starting them."""
         first = self._part * AGENTS_OF_A_PART + len(self._members)
         new = [self._new_member(number) for number in range(first, first + count)]
         callers = min(CALLERS, count)
         tokens = [self._new_token(count) for _ in range(callers)]
-        places = {one.name: one.base / "data" for one in new}
+        places = {member.name: member.base / "data" for member in new}
         joining = join_all(self._join_addresses, tokens, places, self._part * CALLERS)
         self._call(joining, PATIENCE_S + count)
-        self._members |= {one.name: one for one in new}
+        self._members |= {member.name: member for member in new}
 
     def start(self, count: int, patience_s: float = PATIENCE_S) -> None:
-        """Have `count` agents run in all, joining what lacks; return once each has synced."""
+        """Join and start agents until `count` are running, and wait until they are synced."""
         if (missing := count - len(self._members)) > 0:
             self.join(missing)
-        resting = [name for name, one in self._members.items() if one.task is None]
+        resting = [name for name, member in self._members.items() if member.task is None]
         self.return_(resting[: max(count - len(self.running), 0)], patience_s)
 
     def return_(self, names: Collection[str], patience_s: float = PATIENCE_S) -> dict[str, float]:
@@ -176,12 +180,11 @@ class SimulatedFleet:
         return self._call(self._start(list(names), patience_s), patience_s * 2)
 
     def leave(self, names: Collection[str]) -> None:
-        """Stop agents; their files stay as an agent's death leaves them."""
+        """Stop the named agents, and leave their files in place."""
         self._call(self._stop(list(names)), PATIENCE_S)
 
     def cut(self, names: Collection[str] = ()) -> None:
-        """Cut the connections of agents (of none named: all) without a word; return once each has
-        opened another and is synced."""
+        """Abort the connections of the named agents, or of all; wait until they are synced."""
         self._call(self._cut(list(names or self.running)), PATIENCE_S * 2)
 
     def stop(self) -> None:
@@ -193,7 +196,7 @@ class SimulatedFleet:
     def wait_applied(
         self, secret: str, version: int, since_s: float, patience_s: float = PATIENCE_S
     ) -> dict[str, Latency]:
-        """Return what each running agent that has a file of `secret` took to have `version`.
+        """Wait until the running agents with `secret` have `version`; return their latencies.
 
         `since_s`: a moment of CLOCK_MONOTONIC. Raises AssertionError, naming agents, if some do
         not have it, or have not acknowledged it, after `patience_s` seconds.
@@ -217,7 +220,9 @@ class SimulatedFleet:
 
     def holders(self, secret: str) -> tuple[str, ...]:
         """Return the agents, running or not, that have a file of a secret."""
-        return tuple(name for name, one in self._members.items() if secret in one.witness.held)
+        return tuple(
+            name for name, member in self._members.items() if secret in member.witness.held
+        )
 
     def read(self, name: str, service: str) -> dict[str, bytes]:
         """Return the files that an agent has for a service, by target."""
@@ -228,7 +233,7 @@ class SimulatedFleet:
             return {}
 
     def take_lags(self) -> list[float]:
-        """Return how late the event loop was at each look since the last call, in seconds."""
+        """Return the event loop's delays, in seconds, that were measured since the last call."""
         lags, self._lags_s = self._lags_s, []
         return lags
 
@@ -243,8 +248,8 @@ class SimulatedFleet:
         return Credential.of_node(self._members[name].base / "data")
 
     def in_place(self) -> int:
-        """Return how many services the running agents have files of, in all, as they know it."""
-        agents = [one.agent for one in self._members.values()]
+        """Return the total number of services that the running agents have mounted."""
+        agents = [member.agent for member in self._members.values()]
         return sum(agent.services_in_place for agent in agents if agent is not None)
 
     def services(self, name: str) -> frozenset[str]:
@@ -256,13 +261,13 @@ class SimulatedFleet:
     # --- within the loop ------------------------------------------------------------------------
 
     async def _start(self, names: list[str], patience_s: float) -> dict[str, float]:
-        """Start agents, so many at once, and return what each took."""
+        """Start agents, `STARTS_AT_ONCE` at a time; return how long each took to sync."""
         taken: dict[str, float] = {}
         began_s: dict[str, float] = {}
         waiting = iter(names)
 
         def lacking() -> list[str]:
-            # One look at all that are under way: a look of each at itself costs their square.
+            # Poll all starting agents together; a poll by each agent would have quadratic cost.
             now_s = time.monotonic()
             open_ones = self._unsynced(began_s)
             for name in began_s.keys() - set(open_ones):
@@ -284,9 +289,9 @@ class SimulatedFleet:
         member.agent = SimulatedAgent(member.base, self._proof, member.witness, Clock(), entropy)
         member.stop = asyncio.Event()
         member.task = asyncio.get_running_loop().create_task(member.agent.run(member.stop))
-        member.task.add_done_callback(lambda task: self._ended(member, task))
+        member.task.add_done_callback(lambda task: self._note_exit(member, task))
 
-    def _ended(self, member: _Member, task: asyncio.Task[None]) -> None:
+    def _note_exit(self, member: _Member, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             self.failures.append(f"{member.name}: {error!r}")
         member.task = member.agent = member.stop = None
@@ -302,12 +307,14 @@ class SimulatedFleet:
             await asyncio.wait(tasks)
 
     async def _cut(self, names: list[str]) -> None:
-        opened = {name: self.agent(name).links_opened for name in names}
+        opened = {name: self.agent(name).connections_opened for name in names}
         for name in names:
             self.agent(name).cut()
 
         def away() -> list[str]:
-            returned = [one for one in opened if self.agent(one).links_opened > opened[one]]
+            returned = [
+                name for name in opened if self.agent(name).connections_opened > opened[name]
+            ]
             for name in set(returned) - set(self._unsynced(returned)):
                 del opened[name]
             return list(opened)
@@ -316,7 +323,9 @@ class SimulatedFleet:
 
     def _unsynced(self, names: Collection[str] | None = None) -> list[str]:
         members = [self._members[name] for name in (self.running if names is None else names)]
-        return [one.name for one in members if one.agent is None or not one.agent.is_synced]
+        return [
+            member.name for member in members if member.agent is None or not member.agent.is_synced
+        ]
 
     async def _until(self, lacking: Callable[[], list[str]], what: str, patience_s: float) -> None:
         deadline_s = time.monotonic() + patience_s
@@ -344,7 +353,7 @@ class SimulatedFleet:
 
     def _run_loop(self) -> None:
         asyncio.set_event_loop(self._loop)
-        self._loop.set_exception_handler(_handle)
+        self._loop.set_exception_handler(_handle_loop_error)
         try:
             self._loop.run_forever()
         finally:
@@ -359,8 +368,8 @@ class SimulatedFleet:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(patience_s)
 
 
-def _handle(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Pass over handshakes that were cut: uvloop tells of each, and the agents tell by retrying."""
+def _handle_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Report event loop errors, except interrupted handshakes, which the agents retry anyway."""
     message = str(context.get("message", ""))
     cut = isinstance(context.get("exception"), ConnectionError)
     if not (cut or message.startswith("Fatal error on SSL protocol")):

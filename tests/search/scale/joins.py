@@ -1,7 +1,7 @@
-"""How a fleet joins: each agent by the API, with a key of its own, from an address of its own.
+"""Joins a fleet's agents through the API, each with its own key.
 
-The join listener takes five requests a second of one address after the first fifty, so each of the
-callers changes its address before that. Keys and certificates are stored as the agent stores them.
+After fifty requests from one address, the join listener accepts only five a second, so each caller
+changes its address before that. Keys and certificates are stored as the agent stores them.
 """
 
 import asyncio
@@ -21,20 +21,23 @@ from tests.search.scale.calls import Call, Caller
 from tests.search.scale.sources import address_of, source_address
 
 CALLERS: Final = 16
-"""A connection that waits for its turn longer than 5 s is closed, and all share one processor."""
+"""The number of concurrent joins.
+
+They share one processor, and a connection that waits for more than 5 s is closed.
+"""
 _PER_ADDRESS: Final = 40
 _JOIN_ADDRESSES: Final = 2_000_000
-"""Addresses of joiners are counted from here; the agents' own from 0."""
+"""The index of the first source address for joining; running agents' addresses start at 0."""
 _ADDRESSES_OF_A_CALLER: Final = 1_000
 
 
 async def join_all(
     managers: Sequence[str], tokens: Sequence[str], places: dict[str, Path], first: int = 0
 ) -> None:
-    """Join every agent of `places` (name -> its data directory), each once.
+    """Join every agent in `places`, which maps names to data directories.
 
-    `tokens`: one for each of the callers, so that they do not wait for each other's count.
-    `first`: the number of the first caller, by which they have their addresses.
+    Each concurrent caller gets one of `tokens`, so that callers do not contend for a token's use
+    count. `first` is the number of the first caller, which determines the source addresses.
     """
     token = JoinToken.parse(tokens[0])
     cluster = await asyncio.to_thread(ProvenCluster.prove, managers, token.root_digest)
@@ -71,7 +74,7 @@ class _Joiner:
         data.prepare()
         pending = data.pending_request()
         asked = {"token": self._token, "csr": b64encode(pending.csr).decode(), "name": name}
-        caller = await self._connected()
+        caller = await self._ensure_connection()
         content = await caller.ask(Call("POST", "/v1/join", msgspec.json.encode(asked)))
         reply, bundle = read_reply(msgspec.json.decode(content))
         bundle.verify(self._digest)
@@ -86,7 +89,7 @@ class _Joiner:
         )
         save_new_identity(data, identity)
 
-    async def _connected(self) -> Caller:
+    async def _ensure_connection(self) -> Caller:
         if self._caller is None or self._left == 0:
             if self._caller is not None:
                 await self._caller.close()

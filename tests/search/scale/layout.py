@@ -1,4 +1,4 @@
-"""How a cluster of many nodes is laid out: unit costs that were measured, times how many there are.
+"""Estimates what a large cluster needs, by multiplying measured unit costs.
 
     python -m tests.search.scale.layout [--nodes 10000] [--secrets 10000] [--publish]
 
@@ -20,32 +20,35 @@ PAGE: Final = Path(__file__).parents[3] / "docs" / "design" / "sizing.md"
 SECTION: Final = "layout"
 MANAGERS: Final = (3, 5)
 RENEWED_AT: Final = 0.65
-"""Of a certificate's life, on average: it is renewed after a random half to four fifths of it."""
+"""The average fraction of its lifetime at which a certificate is renewed (0.5 to 0.8)."""
 CERTIFICATE_S: Final = 24 * 3600
 
 
 @dataclass(frozen=True, slots=True)
 class UnitCosts:
-    """What one of each takes of a manager: memory in KB, processor time in milliseconds."""
+    """A manager's cost per item: memory in KB, and processor time in milliseconds."""
 
     manager_kb: float = 86_000
-    """A manager that serves one agent."""
+    """The memory of a manager that serves one agent."""
     session_kb: float = 140
     record_kb: float = 1.0
-    """Of the view, for each record: a secret has three and takes 2.9."""
+    """The memory for each record; a secret has three records and takes 2.9 KB."""
     receipt_kb: float = 2.1
-    """Of the view, for a receipt: it is looked up by node, by secret and by service."""
+    """The memory for each receipt, including its indexes by node, secret and service."""
     node_kb: float = 14
-    """What a node that joined leaves in a manager's memory."""
+    """The memory that a manager needs for each node that has joined."""
     sealed_kb: float = 0.5
-    """In the engine, for a receipt: computed from its key and its content, sealed and padded."""
+    """A receipt's size in the engine, computed from its key and its sealed, padded content."""
     session_ms_each_s: float = 0.08
-    """A session, in a run with 5,000 agents and churn: all processor time, divided by them."""
+    """The processor time per session and second, from a run with 5,000 agents and churn."""
     join_ms: float = 8.0
     first_session_ms: float = 8.5
     delivery_ms: float = 3.8
-    """One agent's part of a rotation: receipt, value, report. From `make bench ARGS=groups`: the
-    time of three managers, times the growth from 500 to 5,000 agents."""
+    """The processor time to deliver a rotation to one agent: receipt, value and report.
+
+    It is the time of three managers in `make bench ARGS=groups`, multiplied by the growth from 500
+    to 5,000 agents.
+    """
 
 
 MEASURED: Final = UnitCosts()
@@ -53,7 +56,7 @@ MEASURED: Final = UnitCosts()
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """What `nodes` agents ask of each of some managers."""
+    """The estimated load on each manager of a cluster of a given size."""
 
     nodes: int
     managers: int
@@ -62,7 +65,7 @@ class Layout:
 
     @property
     def lost(self) -> int:
-        """Managers that may be down while a majority is up."""
+        """The number of managers that may be down while a majority is up."""
         return (self.managers - 1) // 2
 
     def sessions(self, down: int = 0) -> int:
@@ -71,8 +74,10 @@ class Layout:
 
     @property
     def memory_mb(self) -> float:
-        """With as many managers down as may be. Each node has a service's task with its status, and
-        one receipt."""
+        """A manager's memory while the largest possible minority is down.
+
+        It assumes one task, one task status and one receipt for each node.
+        """
         costs = self.costs
         each_kb = costs.node_kb + 2 * costs.record_kb + costs.receipt_kb
         worst_kb = costs.session_kb * self.sessions(self.lost)
@@ -81,29 +86,28 @@ class Layout:
 
     @property
     def cores(self) -> float:
-        """That sessions and their churn take, all managers up."""
+        """The cores that a manager needs for sessions and churn while all managers are up."""
         return self.costs.session_ms_each_s * self.sessions() / 1_000
 
     @property
     def everywhere_s(self) -> float:
-        """Of one core, to rotate a secret that is on every node."""
+        """A manager's CPU time for rotating a secret that is on every node."""
         return self.costs.delivery_ms * self.sessions() / 1_000
 
     @property
     def return_s(self) -> float:
-        """Of one core, until the agents of one manager that died are served by the others."""
+        """A manager's CPU time for taking over its share of a dead manager's agents."""
         moved = self.sessions(1) - self.sessions()
         return self.costs.first_session_ms * moved / 1_000
 
     @property
     def renewals_each_s(self) -> float:
-        """Of nodes' certificates, in all."""
+        """The number of node certificates that the whole cluster renews per second."""
         return self.nodes / (CERTIFICATE_S * RENEWED_AT)
 
     @property
     def version_mb(self) -> tuple[float, float]:
-        """What one more version of a secret on every node leaves as receipts: in the engine, and in
-        each manager's memory."""
+        """The size of one version's receipts for all nodes: in the engine, and in memory."""
         return (
             self.costs.sealed_kb * self.nodes / 1_000,
             self.costs.receipt_kb * self.nodes / 1_000,
@@ -112,21 +116,25 @@ class Layout:
 
 def as_table(layouts: Sequence[Layout]) -> str:
     """Return the layouts side by side, as Markdown."""
-    head = " | ".join(f"{one.managers} managers" for one in layouts)
+    head = " | ".join(f"{layout.managers} managers" for layout in layouts)
     rows = [
-        ("agents of each manager", [f"{one.sessions():,}" for one in layouts]),
+        ("agents of each manager", [f"{layout.sessions():,}" for layout in layouts]),
         (
             "agents of each, with the largest minority down",
-            [f"{one.sessions(one.lost):,} ({one.lost} down)" for one in layouts],
+            [f"{layout.sessions(layout.lost):,} ({layout.lost} down)" for layout in layouts],
         ),
-        ("memory of a manager then", [f"{one.memory_mb:,.0f} MB" for one in layouts]),
-        ("its share of a core for sessions and churn", [f"{one.cores:.2f}" for one in layouts]),
-        ("CPU time of a rotation to every node", [f"{one.everywhere_s:.0f} s" for one in layouts]),
-        ("CPU time to take over from a dead manager", [f"{one.return_s:.0f} s" for one in layouts]),
-        ("CPU time to join all nodes", [f"{_joining_s(one):.0f} s" for one in layouts]),
-        ("renewals of certificates, in all", [f"{one.renewals_each_s:.2f} a second"
-                                              for one in layouts]),
-        ("one more version on every node: engine, memory", [_version(one) for one in layouts]),
+        ("memory of a manager then", [f"{layout.memory_mb:,.0f} MB" for layout in layouts]),
+        ("its share of a core for sessions and churn",
+         [f"{layout.cores:.2f}" for layout in layouts]),
+        ("CPU time of a rotation to every node",
+         [f"{layout.everywhere_s:.0f} s" for layout in layouts]),
+        ("CPU time to take over from a dead manager",
+         [f"{layout.return_s:.0f} s" for layout in layouts]),
+        ("CPU time to join all nodes", [f"{_joining_s(layout):.0f} s" for layout in layouts]),
+        ("renewals of certificates, in all", [f"{layout.renewals_each_s:.2f} a second"
+                                              for layout in layouts]),
+        ("one more version on every node: engine, memory",
+         [_version(layout) for layout in layouts]),
     ]  # fmt: skip
     lines = [f"| {what} | {' | '.join(values)} |" for what, values in rows]
     return "\n".join([f"| what | {head} |", f"|---|{'--:|' * len(layouts)}", *lines])
@@ -142,7 +150,7 @@ def _version(layout: Layout) -> str:
 
 
 def table_of(nodes: int, secrets: int) -> str:
-    """Return the table for the numbers of managers that are offered."""
+    """Return the sizing table for three and for five managers."""
     return as_table([Layout(nodes, managers, secrets) for managers in MANAGERS])
 
 

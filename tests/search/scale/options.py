@@ -13,7 +13,7 @@ BEHIND_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What a run is told."""
+    """The command-line options of a scale run."""
 
     agents: int
     secrets: int
@@ -22,7 +22,7 @@ class Options:
     engine: str
     seed: int
     behind_s: float
-    """How long a running agent may lack what was rotated."""
+    """How long a running agent may take to get a rotated value."""
     output: Path
 
     @property
@@ -50,16 +50,16 @@ def parse(arguments: Sequence[str]) -> Options:
     parser.add_argument("--seed", type=int, default=0, help="0: drawn")
     parser.add_argument("--behind", type=float, default=BEHIND_S, help="seconds; see the judgement")
     parser.add_argument("--output", type=Path, default=OUTPUT)
-    told = parser.parse_args(arguments)
-    if told.services >= told.secrets or told.agents < 2:
+    parsed = parser.parse_args(arguments)
+    if parsed.services >= parsed.secrets or parsed.agents < 2:
         parser.error("it takes two agents, and more secrets than services")
     return Options(
-        agents=told.agents,
-        secrets=told.secrets,
-        services=told.services,
-        minutes=told.minutes,
-        engine=told.engine,
-        seed=told.seed or secrets.randbelow(10**6) + 1,
-        behind_s=told.behind,
-        output=told.output,
+        agents=parsed.agents,
+        secrets=parsed.secrets,
+        services=parsed.services,
+        minutes=parsed.minutes,
+        engine=parsed.engine,
+        seed=parsed.seed or secrets.randbelow(10**6) + 1,
+        behind_s=parsed.behind,
+        output=parsed.output,
     )

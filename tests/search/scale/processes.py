@@ -1,4 +1,4 @@
-"""What processes take, as the kernel tells it."""
+"""Reads a process's memory, CPU time and open descriptors from /proc."""
 
 import os
 import re
@@ -10,7 +10,7 @@ _RSS_ANON: Final = re.compile(r"^RssAnon:\s+(\d+) kB$", re.MULTILINE)
 
 
 def anonymous_kb(pid: int) -> int:
-    """Return a process's anonymous resident memory in kB: what is its own."""
+    """Return a process's anonymous resident memory (RssAnon) in kB."""
     found = _RSS_ANON.search(Path(f"/proc/{pid}/status").read_text())
     return int(found.group(1)) if found else 0
 

@@ -1,4 +1,4 @@
-"""What a run leaves behind: `latest.json`, and a table for people."""
+"""Writes the results of a scale run as `latest.json` and as a Markdown table."""
 
 import json
 import platform
@@ -23,29 +23,29 @@ def as_table(options: Options, findings: Findings) -> str:
 
 
 def save(options: Options, findings: Findings, directory: Path) -> Path:
-    """Write everything as JSON and return where."""
+    """Write the results as JSON, and return the file's path."""
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / "latest.json"
-    told = {
+    report = {
         "replay": options.replay(),
         "python": platform.python_version(),
         "kernel": platform.release(),
         **asdict(findings),
     }
-    path.write_text(json.dumps(told, indent=1) + "\n")
+    path.write_text(json.dumps(report, indent=1) + "\n")
     return path
 
 
 def _rows(findings: Findings) -> Iterator[tuple[str, str]]:
     for name, taken in findings.phases.items():
         yield name, ", ".join(f"{what} {value:.1f} s" for what, value in taken.items())
-    everywhere = [one for one in findings.rotations if one.secret == name_of(0)]
-    few = [one for one in findings.rotations if one.secret != name_of(0)]
+    everywhere = [rotation for rotation in findings.rotations if rotation.secret == name_of(0)]
+    few = [rotation for rotation in findings.rotations if rotation.secret != name_of(0)]
     yield from _rotation_rows("a service's secret", few)
     yield from _rotation_rows(f"the secret that is {EVERYWHERE}", everywhere)
     if findings.returns:
-        slowest = max(one.synced_s for one in findings.returns)
-        count = sum(one.agents for one in findings.returns)
+        slowest = max(batch.synced_s for batch in findings.returns)
+        count = sum(batch.agents for batch in findings.returns)
         yield f"{count} agents that returned, the slowest batch", f"{slowest:.2f} s"
     samples = findings.samples
     if samples:
@@ -58,7 +58,7 @@ def _rows(findings: Findings) -> Iterator[tuple[str, str]]:
             "simulator, RssAnon half way and at the end",
             _megabytes(middle.simulator_kb, last.simulator_kb),
         )
-        yield "manager, most descriptors", str(max(one.manager_fds for one in samples))
+        yield "manager, most descriptors", str(max(sample.manager_fds for sample in samples))
         yield (
             "manager, longest wait for /healthz",
             f"{max(s.manager_answer_s for s in samples):.2f} s",
@@ -78,10 +78,10 @@ def _rows(findings: Findings) -> Iterator[tuple[str, str]]:
 def _rotation_rows(what: str, rotations: Sequence[Rotated]) -> Iterator[tuple[str, str]]:
     if not rotations:
         return
-    acked = sorted(one.acked_s * 1_000 for one in rotations)
+    acked = sorted(rotation.acked_s * 1_000 for rotation in rotations)
     p50, p99 = acked[len(acked) // 2], acked[min(len(acked) - 1, int(0.99 * len(acked)))]
-    agents = max(one.agents for one in rotations)
-    cpu = sorted(one.manager_cpu_s * 1_000 / max(one.agents, 1) for one in rotations)
+    agents = max(rotation.agents for rotation in rotations)
+    cpu = sorted(rotation.manager_cpu_s * 1_000 / max(rotation.agents, 1) for rotation in rotations)
     yield (
         f"rotation of {what}, last ack of up to {agents} agents (n = {len(acked)})",
         f"p50 {p50:.0f}, p99 {p99:.0f}, max {acked[-1]:.0f} ms",

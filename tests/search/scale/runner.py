@@ -1,4 +1,4 @@
-"""One run: found, fill, join, place, churn, judge.
+"""Performs one scale run: builds a large cluster, changes it at random, and checks the result.
 
 Exit 0: everything held. Exit 1: something did not; the faults, the seed and the replay command are
 printed.
@@ -32,16 +32,16 @@ from tests.search.scale.sources import SourceLoop
 
 CALLERS: Final = 32
 FILLED_DIRECTLY: Final = 2_000
-"""From so many secrets on they are written into the store itself, where that can be done."""
+"""The number of secrets from which a SQLite store is filled directly, bypassing the API."""
 JUDGE_AGAIN_S: Final = 5.0
-"""Reading thousands of files keeps the agents of this process from their work."""
+"""The pause between checks of all files, which slow down the agents in this process."""
 _PATIENCE_S: Final = 900.0
 
 
 def run(options: Options) -> int:
     """Run, report, and return the exit code."""
     findings = Findings()
-    _tell(options.replay())
+    _report(options.replay())
     try:
         with running_cluster(engine=options.engine) as cluster:
             _fill(cluster, options, findings)
@@ -56,11 +56,11 @@ def run(options: Options) -> int:
     findings.faults += memory_faults(findings.samples, findings.rotations)
     path = save(options, findings, options.output)
     sys.stdout.write(as_table(options, findings))
-    _tell(f"written to {path}")
+    _report(f"written to {path}")
     for fault in findings.faults:
-        _tell(f"FAULT: {fault}")
+        _report(f"FAULT: {fault}")
     if findings.faults:
-        _tell(f"replay: {options.replay()}")
+        _report(f"replay: {options.replay()}")
     return 1 if findings.faults else 0
 
 
@@ -74,7 +74,7 @@ def _fill(cluster: RunningCluster, options: Options, findings: Findings) -> None
         findings.phases["fill"] = {"wall": time.monotonic() - started_s}
     else:
         with _phase(cluster, findings, "create the secrets"):
-            _ask(
+            _send_all(
                 cluster,
                 (
                     Call(
@@ -89,7 +89,7 @@ def _fill(cluster: RunningCluster, options: Options, findings: Findings) -> None
     manager.start()
     with _phase(cluster, findings, "unlock to serving"):
         manager.unlock(cluster.unlock_key)
-    _tell(f"{options.secrets} secrets, manager {anonymous_kb(manager.pid) // 1_000} MB")
+    _report(f"{options.secrets} secrets, manager {anonymous_kb(manager.pid) // 1_000} MB")
 
 
 def _populate(
@@ -104,7 +104,7 @@ def _populate(
     with _phase(cluster, findings, "create the services"):
         calls = (Call("POST", "/v1/services", json.dumps(d).encode()) for d in drafts)
         last = Call("POST", "/v1/services", json.dumps(everywhere_draft()).encode())
-        _ask(cluster, iter([*calls, last]))
+        _send_all(cluster, iter([*calls, last]))
     with _phase(cluster, findings, "until every service is in place"):
         wanted = options.services * options.replicas + options.agents
         wait_until(
@@ -126,7 +126,9 @@ def _churn(
     try:
         started_s = time.monotonic()
         churn = Churn(cluster, fleet, options, findings)
-        churn.run(started_s + length_s, _every(10.0, lambda: time.monotonic() - started_s))
+        churn.run(
+            started_s + length_s, _throttle_progress(10.0, lambda: time.monotonic() - started_s)
+        )
     finally:
         sampler.stop()
 
@@ -134,11 +136,11 @@ def _churn(
 def _judge_files(
     cluster: RunningCluster, fleet: SimulatedFleet, options: Options, findings: Findings
 ) -> None:
-    """Compare every file of every agent with what the records want, once all is quiet."""
+    """Wait until every agent's files match the records, and record any differences that stay."""
     names = [EVERYWHERE, *(service_name(n) for n in range(1, options.services + 1))]
 
     def lacking() -> list[str]:
-        wanted = _wanted(cluster, names, options.seed)
+        wanted = _fetch_expected_files(cluster, names, options.seed)
         found = {
             (agent, service): fleet.read(agent, service)
             for agent in fleet.names
@@ -153,21 +155,23 @@ def _judge_files(
     findings.faults += faults
 
 
-def _wanted(
+def _fetch_expected_files(
     cluster: RunningCluster, names: list[str], seed: int
 ) -> dict[tuple[str, str], dict[str, bytes]]:
-    """Return the files that the records want, by agent and service."""
+    """Return the files that the records assign, by agent and service."""
     wanted: dict[tuple[str, str], dict[str, bytes]] = {}
     for service in names:
         for task in cluster.ok("GET", f"/v1/services/{service}/tasks")["tasks"]:
             wanted[task["node"], service] = {
-                one["target"]: value_of(seed, one["source"], one["version_desired"])
-                for one in task["references"]
+                reference["target"]: value_of(
+                    seed, reference["source"], reference["version_desired"]
+                )
+                for reference in task["references"]
             }
     return wanted
 
 
-def _ask(cluster: RunningCluster, calls: Iterator[Call]) -> None:
+def _send_all(cluster: RunningCluster, calls: Iterator[Call]) -> None:
     assert cluster.operator is not None
     context = cluster.operator.context()
     with asyncio.Runner(loop_factory=SourceLoop) as runner:
@@ -176,7 +180,7 @@ def _ask(cluster: RunningCluster, calls: Iterator[Call]) -> None:
 
 @contextmanager
 def _phase(cluster: RunningCluster, findings: Findings, name: str) -> Iterator[None]:
-    """Note what a phase took, of the clock and of both processes."""
+    """Record a phase's wall time, and the CPU time of the manager and the simulator."""
     pid = cluster.managers[0].pid
     started_s, manager_s, own_s = time.monotonic(), cpu_s(pid), time.process_time()
     yield
@@ -185,23 +189,23 @@ def _phase(cluster: RunningCluster, findings: Findings, name: str) -> Iterator[N
         "manager CPU": cpu_s(pid) - manager_s,
         "simulator CPU": time.process_time() - own_s,
     }
-    told = ", ".join(f"{what} {value:.1f} s" for what, value in findings.phases[name].items())
-    _tell(f"{name}: {told}")
+    summary = ", ".join(f"{what} {value:.1f} s" for what, value in findings.phases[name].items())
+    _report(f"{name}: {summary}")
 
 
-def _every(period_s: float, passed_s: Callable[[], float]) -> Callable[[str], None]:
-    """Return a way to tell progress, now and then."""
+def _throttle_progress(period_s: float, passed_s: Callable[[], float]) -> Callable[[str], None]:
+    """Return a function that prints a progress line at most once every `period_s`."""
     next_s = 0.0
 
-    def tell(text: str) -> None:
+    def report_if_due(text: str) -> None:
         nonlocal next_s
         if passed_s() >= next_s:
             next_s = passed_s() + period_s
-            _tell(f"{passed_s():.0f} s: {text}")
+            _report(f"{passed_s():.0f} s: {text}")
 
-    return tell
+    return report_if_due
 
 
-def _tell(text: str) -> None:
+def _report(text: str) -> None:
     sys.stderr.write(f"{text}\n")
     sys.stderr.flush()

@@ -1,7 +1,7 @@
-"""Takes samples of manager and simulator while a run goes on, in a thread of its own.
+"""Samples the resource usage of the manager and the simulator during a run, in the background.
 
-How late the manager's event loop is shows from outside as how long it takes to answer `/healthz`,
-which does no work, over a connection that is kept.
+The delay of the manager's event loop is measured from outside, as the response time of `/healthz`
+over a persistent connection. That route does no work.
 """
 
 import http.client
@@ -34,19 +34,19 @@ class Sampler:
         self._every_s = every_s
         self._started_s = time.monotonic()
         self._done = threading.Event()
-        self._answers_s: list[float] = []
+        self._response_times_s: list[float] = []
         self._threads = [
             threading.Thread(target=self._sample, name="sampler", daemon=True),
             threading.Thread(target=self._probe, name="probe", daemon=True),
         ]
 
     def start(self) -> None:
-        """Begin."""
+        """Start the sampling threads."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> None:
-        """End, with a last sample."""
+        """Stop the threads, and take a last sample."""
         self._done.set()
         for thread in self._threads:
             thread.join(_TIMEOUT_S)
@@ -58,7 +58,7 @@ class Sampler:
 
     def _take(self) -> None:
         lags = self._fleet.take_lags()
-        answers, self._answers_s = self._answers_s, []
+        response_times_s, self._response_times_s = self._response_times_s, []
         own = os.getpid()
         self.samples.append(
             Sample(
@@ -70,7 +70,7 @@ class Sampler:
                 manager_cpu_s=cpu_s(self._pid),
                 simulator_cpu_s=cpu_s(own),
                 simulator_lag_s=max(lags, default=0.0),
-                manager_answer_s=max(answers, default=0.0),
+                manager_answer_s=max(response_times_s, default=0.0),
                 load=os.getloadavg()[0],
             )
         )
@@ -80,15 +80,15 @@ class Sampler:
         while not self._done.wait(_LOOK_S):
             started_s = time.monotonic()
             try:
-                ask = ask or _asking(self._address, unverified_context())
+                ask = ask or _open_health_probe(self._address, unverified_context())
                 ask()
             except (OSError, http.client.HTTPException):
                 ask = None
                 continue
-            self._answers_s.append(time.monotonic() - started_s)
+            self._response_times_s.append(time.monotonic() - started_s)
 
 
-def _asking(address: str, context: ssl.SSLContext) -> Callable[[], None]:
+def _open_health_probe(address: str, context: ssl.SSLContext) -> Callable[[], None]:
     host, _, port = address.rpartition(":")
     connection = http.client.HTTPSConnection(host, int(port), context=context, timeout=_TIMEOUT_S)
 

@@ -1,8 +1,7 @@
-"""One agent of a fleet: the agent as it ships, less the sockets that nobody of the fleet calls.
+"""One agent of a fleet: the real agent without its control socket and workload sockets.
 
-Session, links, certificates, mount table and loop are `agent.main`'s. What is left out are the
-control socket and the workload sockets; what is added is a note of when each version was written
-and acknowledged.
+Its session, connections, certificates, mount table and loop are those of `agent.main`. In addition
+it records when each version was written and acknowledged.
 """
 
 import asyncio
@@ -19,7 +18,7 @@ from strongroom.cluster.host.system import Clock, Entropy
 from tests.search.scale.directories import DirectoryTable
 
 TICK_S: Final = 1.0
-"""The longest that the session core allows; of thousands of agents most turns are ticks."""
+"""The tick interval: the longest that the session allows, as ticks dominate a fleet's work."""
 
 
 @dataclass(slots=True)
@@ -33,7 +32,7 @@ class HeldVersion:
 
 
 class Witness:
-    """What an agent has had in its files, by the name of the secret; outlives its process."""
+    """Records which version of each secret an agent has, and since when, across its restarts."""
 
     def __init__(self) -> None:
         self.held: dict[str, HeldVersion] = {}
@@ -51,11 +50,11 @@ class Witness:
                 self.held[name] = HeldVersion(version, now_s)
 
     def acked(self) -> None:
-        """Note that all of it was acknowledged."""
+        """Record that all current versions were acknowledged."""
         now_s = time.monotonic()
-        for one in self.held.values():
-            if one.acked_s is None:
-                one.acked_s = now_s
+        for held in self.held.values():
+            if held.acked_s is None:
+                held.acked_s = now_s
 
 
 class SimulatedAgent(Agent):
@@ -70,24 +69,24 @@ class SimulatedAgent(Agent):
 
     @property
     def is_synced(self) -> bool:
-        """Whether it is in session and has had its assignments."""
+        """Whether the agent has a session and has received its assignments."""
         session = getattr(self, "_session", None)
         return session is not None and session.is_synced
 
     @property
     def services_in_place(self) -> int:
-        """How many services it has files of."""
+        """The number of services whose files the agent has."""
         return len(self._table._entries)
 
     @property
-    def links_opened(self) -> int:
+    def connections_opened(self) -> int:
         """How many connections it has opened since it started."""
         return self._connections._count
 
     def cut(self) -> None:
-        """Lose every connection without a word, as by a fault of the network."""
-        for link in self._connections._connections.values():
-            link.websocket.transport.abort()
+        """Abort every connection, as a network fault would."""
+        for opened in self._connections._connections.values():
+            opened.websocket.transport.abort()
 
     async def _serve(self, stop: asyncio.Event) -> None:
         await self._carry_out(self._session.on_tick(self._clock.boottime_s()))

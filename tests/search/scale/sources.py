@@ -1,8 +1,8 @@
-"""Who calls from where: an event loop whose connections leave from the address of their task.
+"""An event loop that gives each task's connections their own source address.
 
-A manager bounds what one address may do before it has shown a certificate, so thousands of agents
-of one process call from as many addresses of 127.0.0.0/8, as nodes do from their own. The address
-is inherited by every task that an agent starts. Nothing of the agent's own code knows of it.
+A manager limits the unauthenticated requests from each address. So the thousands of agents in one
+process connect from different addresses in 127.0.0.0/8. Every task that an agent starts inherits
+its address, without any change to the agent's code.
 """
 
 from contextvars import ContextVar
@@ -12,10 +12,10 @@ import uvloop
 
 _PER_BYTE: Final = 250
 _FIRST: Final = 10
-"""127.0.0.1 is the manager's, and what lies near it is other tests'."""
+"""The second byte of the first address; the manager and other tests use lower addresses."""
 
 source_address: ContextVar[str] = ContextVar("source_address", default="")
-"""Where connections of this task leave from; empty: where the kernel likes."""
+"""The source address of this task's connections; if empty, the kernel chooses."""
 
 
 class SourceLoop(uvloop.Loop):
@@ -30,7 +30,7 @@ class SourceLoop(uvloop.Loop):
 
 
 def address_of(number: int) -> str:
-    """Return the loopback address of one of the many, counted from 0."""
+    """Return a distinct loopback address for each number from 0."""
     high, low = divmod(number, _PER_BYTE)
     higher, high = divmod(high, _PER_BYTE)
     return f"127.{_FIRST + higher}.{high + 1}.{low + 1}"

@@ -1,7 +1,7 @@
-"""`SpreadFleet`: the agents of a fleet, spread over several processes.
+"""`SpreadFleet`: simulated agents, spread over several processes.
 
-An interpreter uses one processor at a time, so a measurement would wait for a fleet that has only
-one. Each process has a `SimulatedFleet`, whose methods these are.
+One interpreter uses one processor, so a fleet in a single process would be the bottleneck of a
+measurement. Each process has a `SimulatedFleet`, to which the methods here forward.
 """
 
 import itertools
@@ -23,14 +23,13 @@ from tests.search.scale.fleet import AGENTS_OF_A_PART, PATIENCE_S, Latency, Simu
 from tests.search.scale.joins import CALLERS
 
 _part = ExitStack()
-"""Of a process of the fleet: ends its agents."""
+"""The exit stack that stops a worker process's agents."""
 _agents: list[SimulatedFleet] = []
-"""Of a process of the fleet: its one part."""
+"""A list with the single `SimulatedFleet` of a worker process."""
 
 
 class SpreadFleet:
-    """Many agents in some processes, by default one for each processor. Use it as a context
-    manager."""
+    """A context manager that runs agents in several processes, by default one per processor."""
 
     def __init__(
         self, cluster: RunningCluster, processes: int | None = None, prefix: str = "fleet"
@@ -42,7 +41,7 @@ class SpreadFleet:
         self._joined = [0] * self._count
 
     def __enter__(self) -> Self:
-        joins = [one.join for one in self._cluster.managers]
+        joins = [manager.join for manager in self._cluster.managers]
         draft = {"role": "worker", "uses": AGENTS_OF_A_PART}
         for part in range(self._count):
             tokens = [
@@ -59,7 +58,7 @@ class SpreadFleet:
         trace: TracebackType | None,
     ) -> None:
         for process in self._processes:
-            with suppress(BrokenProcessPool):  # what broke it is told already
+            with suppress(BrokenProcessPool):  # the cause was already reported
                 process.submit(_end)
         for process in self._processes:
             process.shutdown()
@@ -71,9 +70,9 @@ class SpreadFleet:
         for part, process in enumerate(self._processes):
             # One after the other: a connection that waits 5 s for a processor is closed.
             if (missing := shares[part] - self._joined[part]) > 0:
-                process.submit(_answer, methodcaller("join", missing)).result()
+                process.submit(_call_on_fleet, methodcaller("join", missing)).result()
                 self._joined[part] = shares[part]
-        self._ask([methodcaller("start", one, patience_s) for one in shares])
+        self._ask([methodcaller("start", size, patience_s) for size in shares])
 
     def cut(self) -> None:
         """Cut every agent's connection; return once each has opened another and is synced."""
@@ -82,7 +81,7 @@ class SpreadFleet:
     def wait_applied(
         self, secret: str, version: int, since_s: float, patience_s: float = PATIENCE_S
     ) -> dict[str, Latency]:
-        """Return what each agent took to have `version`."""
+        """Wait until the agents have `version`, and return each agent's latency."""
         found = self._ask_all("wait_applied", secret, version, since_s, patience_s)
         return {name: latency for part in found for name, latency in part.items()}
 
@@ -91,22 +90,22 @@ class SpreadFleet:
         return tuple(itertools.chain(*self._ask_all("holders", secret)))
 
     def in_place(self) -> int:
-        """Return how many services the agents have files of, in all."""
+        """Return the total number of services that the agents have mounted."""
         return sum(self._ask_all("in_place"))
 
     def longest_lag_s(self) -> float:
-        """Return how late an event loop of the fleet was at most since the last call."""
+        """Return the longest delay of any of the event loops since the last call."""
         return max(itertools.chain((0.0,), *self._ask_all("take_lags")))
 
     def _ask_all(self, method: str, *arguments: object) -> list[Any]:
         return self._ask([methodcaller(method, *arguments)] * self._count)
 
     def _ask(self, calls: Sequence[Callable[[SimulatedFleet], Any]]) -> list[Any]:
-        asked = [
-            process.submit(_answer, call)
+        futures = [
+            process.submit(_call_on_fleet, call)
             for process, call in zip(self._processes, calls, strict=True)
         ]
-        return [answer.result() for answer in asked]
+        return [future.result() for future in futures]
 
 
 def _begin(join_addresses: list[str], tokens: list[str], prefix: str, part: int) -> None:
@@ -121,5 +120,5 @@ def _end() -> None:
     _part.close()
 
 
-def _answer(call: Callable[[SimulatedFleet], Any]) -> Any:
+def _call_on_fleet(call: Callable[[SimulatedFleet], Any]) -> Any:
     return call(_agents[0])

@@ -1,4 +1,4 @@
-"""The judgement of a run can fail, and fails for what it should."""
+"""The checks of a scale run detect growing memory, late agents and wrong files."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -34,12 +34,12 @@ def test_memory_that_goes_on_growing_is_a_fault() -> None:
     assert "the manager's memory grew" in fault
 
 
-def test_receipts_are_kept_and_nothing_else_may_grow() -> None:
+def test_memory_may_grow_only_by_receipts() -> None:
     taken = samples(*range(100_000, 190_000, 10_000))
-    between = [(one.at_s + two.at_s) / 2 for one, two in pairwise(taken)]
+    between = [(earlier.at_s + later.at_s) / 2 for earlier, later in pairwise(taken)]
     explained = [Rotated(at_s, "db", 1, 5_000, 1.0, 1.0, 0.1, 0.1) for at_s in between]
     assert memory_faults(taken, explained) == []
-    assert memory_faults(taken, [replace(one, agents=1_000) for one in explained])
+    assert memory_faults(taken, [replace(rotation, agents=1_000) for rotation in explained])
 
 
 def test_the_simulator_is_judged_too() -> None:

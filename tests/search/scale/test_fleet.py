@@ -1,4 +1,4 @@
-"""The fleet itself: its agents are real, and what it says of them can be wrong."""
+"""The simulated fleet's agents act as real nodes, and its waits fail if they fall behind."""
 
 import asyncio
 import os
@@ -101,7 +101,9 @@ def test_a_rotation_reaches_every_agent_and_latencies_are_counted_from_its_start
     taken_s = time.monotonic() - started_s
     latencies = fleet.wait_applied(SECRET, version, since_s=started_s)
     assert set(latencies) == set(fleet.running)
-    assert all(0 < one.written_s <= one.acked_s <= taken_s for one in latencies.values())
+    assert all(
+        0 < latency.written_s <= latency.acked_s <= taken_s for latency in latencies.values()
+    )
     assert all(fleet.read(name, SERVICE) == {SECRET: b"second"} for name in fleet.names)
 
 
@@ -128,12 +130,14 @@ def test_an_agent_that_left_keeps_its_files_and_has_the_newest_when_it_returns(
 
 def test_agents_that_are_cut_come_back(fleet: SimulatedFleet) -> None:
     agents = [fleet.agent(name) for name in fleet.running]
-    before = [agent.links_opened for agent in agents]
+    before = [agent.connections_opened for agent in agents]
     fleet.cut()
-    assert all(a.links_opened > b and a.is_synced for a, b in zip(agents, before, strict=True))
+    assert all(
+        a.connections_opened > b and a.is_synced for a, b in zip(agents, before, strict=True)
+    )
 
 
-def test_a_fleet_of_several_processes_answers_as_one(cluster: RunningCluster) -> None:
+def test_a_fleet_of_several_processes_acts_as_one(cluster: RunningCluster) -> None:
     with SpreadFleet(cluster, processes=2, prefix="spread") as fleet:
         fleet.start(3)
         wait_until(lambda: len(fleet.holders(SECRET)) == 3, "every agent has the file")
@@ -149,7 +153,7 @@ def test_a_fleet_of_several_processes_answers_as_one(cluster: RunningCluster) ->
 
 def test_a_fleet_uses_certificates_of_its_agents(fleet: SimulatedFleet) -> None:
     credentials = [fleet.credential(name) for name in fleet.names]
-    assert len({node_id_of(one) for one in credentials}) == len(fleet.names)
+    assert len({node_id_of(credential) for credential in credentials}) == len(fleet.names)
 
 
 def test_what_a_killed_fleet_left_is_taken_away_and_nothing_else(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""A layout follows from unit costs, and the page shows the one that follows from today's."""
+"""The sizing estimates follow from the unit costs, and the published table is up to date."""
 
 from dataclasses import replace
 

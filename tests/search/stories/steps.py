@@ -81,7 +81,7 @@ def draw_steps(
     names = [name for name in names if name not in without]
     weights = [table[name] * (4 if name in theme else 1) for name in names]
     preferred = draws.choice(("db", "db", "db", "cache", "cache", "api-key", "cookie"))
-    # The draws alone lead to that in one of a hundred stories, and real processes play only dozens.
+    # By chance, only one story in a hundred stores a stolen value again; a run plays only dozens.
     stores_stolen_value = table is ON_PROCESSES and seed % 3 == 0 and "rotate_by_hand" in names
     if "toggle_lease" in names:
         yield from parse_steps("toggle_lease secret=api-key")  # so that most faults meet a lease
