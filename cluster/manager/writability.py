@@ -82,11 +82,11 @@ class Writability:
         """Test repeatedly until cancelled."""
         while True:
             began_s = self.clock.monotonic_s()
-            await self.look()
+            await self.check_once()
             await slow_writes.note(self.clock.monotonic_s() - began_s, is_written=not self.reason)
             await asyncio.sleep(WRITE_TEST_S)
 
-    async def look(self) -> None:
+    async def check_once(self) -> None:
         """Test once, and log a changed result."""
         began_s = self.clock.monotonic_s()
         reason = await self._run_test()

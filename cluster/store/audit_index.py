@@ -1,9 +1,9 @@
 """An index of all audit records in commit order, which turns the chains into one list.
 
-An audit record belongs to one engine transaction, so that revision orders it among the audit
-records of all chains, independent of clocks. The index is in memory (20 bytes per audit record, for
-audit records after the checkpoint). This module opens audit records, but does not check who may see
-them; `start_check` verifies whole chains. Source: ADR 0011.
+Each audit record is written by one engine transaction, so revisions order the records of all
+chains, independent of clocks. The index is in memory, with 20 bytes for each record after the
+checkpoint. This module decrypts audit records, but does not check who may see them, and
+`start_check` verifies whole chains. Source: ADR 0011.
 """
 
 import asyncio

@@ -258,8 +258,7 @@ class AuditTrim:
                     raise errors.OutcomeUnknown
 
     async def _unregister(self, head: audit.TrimmedHead, guards: Guards) -> None:
-        """Remove the registration of a finished chain, unless it has new audit records after
-        all."""
+        """Remove the registration of a finished chain, unless it has grown after all."""
         stored = self.store.view.audit_streams.get(head.stream)
         prefix = self.store.keyring.stream_prefix(head.stream)
         if stored is None or (await self.store.engine.list_page(prefix, limit=1)).entries:

@@ -136,12 +136,12 @@ class ManagerCertificate:
             self._woken.clear()
             try:
                 with self.store.view.suspensions.skip_if_damaged():
-                    await self.look()
+                    await self.refresh()
             except ClusterError as error:
                 log.warning("certificate.renewal_postponed", code=error.code)
                 await asyncio.sleep(RETRY_S)
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Renew the certificate if it is due, and reload the TLS contexts if anything changed."""
         await self._renew_authorities()
         await self._record_addresses()

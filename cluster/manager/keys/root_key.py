@@ -69,7 +69,7 @@ class RootKeyShares:
 
     async def _follow(self) -> reconcile_loop.Pause:
         try:
-            await self.look()
+            await self.exchange_keys()
         except (errors.ClusterError, OSError) as error:
             log.warning(
                 "root_key.postponed", error=type(error).__name__, reason=_describe_error(error)
@@ -77,7 +77,7 @@ class RootKeyShares:
             return reconcile_loop.Pause(RETRY_S)
         return reconcile_loop.Pause(RECHECK_S)
 
-    async def look(self) -> None:
+    async def exchange_keys(self) -> None:
         """Update the seal file, then request, save or pass on the new root key as needed."""
         async with self._changing:
             root_key = self.store.root_key

@@ -128,7 +128,7 @@ class UnlockKeyFollower:
             while True:
                 changed.clear()
                 try:
-                    await self.look()
+                    await self.sync_keys()
                 except (ClusterError, OSError) as error:
                     log.warning(
                         "unlock_keys.postponed",
@@ -168,7 +168,7 @@ class UnlockKeyFollower:
             self._source_key_id = self._source_key_id or self._file.seal_key.opener.id
         self._source_read_for = names
 
-    async def look(self) -> None:
+    async def sync_keys(self) -> None:
         """Reseal the seal file if the cluster's unlock keys changed, and record which open it."""
         if self._store.view.format < FORMAT_2:
             return

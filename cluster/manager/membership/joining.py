@@ -297,7 +297,7 @@ async def _request_learner(
     )
 
 
-async def promoted(
+async def wait_for_promotion(
     joiner: Joiner,
     admitted: Admitted,
     started: engine_start.StartedEngine,
@@ -328,8 +328,9 @@ async def promoted(
 
 
 def require_joined(config: Config, contents: unlock.SealFileContents) -> None:
-    """Raise Conflict if the join stopped before the engine had data, and IntegrityError if the
-    engine's data are gone: started without them, etcd would create a new cluster.
+    """Raise Conflict if the join is unfinished, and IntegrityError if the engine's data are gone.
+
+    Started without its data, etcd would create a new cluster.
     """
     if contents.pending and not (contents.manager_id and engine_start.has_engine_log(config)):
         raise _make_incomplete_error()
@@ -339,11 +340,12 @@ def require_joined(config: Config, contents: unlock.SealFileContents) -> None:
         )
 
 
-async def completed(
+async def finish_interrupted_join(
     config: Config, contents: unlock.SealFileContents, started: engine_start.StartedEngine
 ) -> unlock.SealFileContents:
-    """Return the seal file's contents for a manager that crashed after it became a voter, but
-    before the seal file said so.
+    """Return the seal file's contents with the join marked complete, if the member is a voter.
+
+    This is for a manager that crashed after its promotion, before it updated its seal file.
 
     It must start without asking the others, because they may need its vote for a quorum. Raises
     Conflict for a learner, whose join has to be repeated.

@@ -60,8 +60,7 @@ UNREADABLE_KEYRING: Final = (
 )
 KEYRING_POLL_S: Final = 0.2
 OWN_VIEW_S: Final = 30.0
-"""Time limit for this manager's own member, which responds at once unless the machine is
-overloaded."""
+"""How long to wait for this manager's own member, which is slow only under overload."""
 POLL_S: Final = 0.2
 UNKNOWN: Final = frozenset({"", "0"})
 """The cluster ids of a member that does not respond, or does not know its cluster yet."""

@@ -56,6 +56,6 @@ async def settle(*managers: Manager, rounds: int = 8) -> None:
     for _ in range(rounds):
         for one in managers:
             await one.store.barrier()
-            await one.shares.look()
+            await one.shares.exchange_keys()
         await managers[0].duty.round()
         await managers[0].audit.look()

@@ -226,7 +226,7 @@ def looking(stores: StoreLab, store: SealedStore, engine: Failing, tmp_path: Pat
 
 async def look_writes(looking: Writability) -> bool:
     before = (await looking.engine.status()).revision
-    await looking.look()
+    await looking.check_once()
     assert looking.reason == ""
     return (await looking.engine.status()).revision > before
 
@@ -250,7 +250,7 @@ async def test_idle_manager_writes_rarely(stores: StoreLab, looking: Writability
 async def test_every_test_writes_while_the_disk_has_little_room(
     looking: Writability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await looking.look()
+    await looking.check_once()
     monkeypatch.setattr(space_estimates, "ROOM_BYTES", 1 << 60)
     assert await look_writes(looking)
     assert await look_writes(looking)
@@ -261,7 +261,7 @@ async def test_write_that_failed_makes_the_next_test_write(
     stores: StoreLab, store: SealedStore, looking: Writability
 ) -> None:
     """A quota or a disk error does not show in the free space."""
-    await looking.look()
+    await looking.check_once()
     stores.engine._file.quota_pages = (await stores.engine.status()).size_bytes // 4096 + 20
     record = RequestRecord(
         id="large", caller="", digest="", status=200, answer=bytes(500_000), expires_at=0.0
@@ -276,10 +276,10 @@ async def test_write_that_failed_makes_the_next_test_write(
 async def test_idle_manager_notices_at_once_that_it_is_cut_off(
     store: SealedStore, engine: Failing, looking: Writability
 ) -> None:
-    await looking.look()
+    await looking.check_once()
     store.majority.record(is_lost=True)
     engine.outcome = OutcomeUnknown("lost")
-    await looking.look()
+    await looking.check_once()
     assert looking.reason == writability.NO_QUORUM
 
 
@@ -304,34 +304,34 @@ async def test_store_that_reads_but_does_not_write_is_reported(
     """A barrier still succeeds."""
     engine.outcome, engine.alarms = outcome, alarms
     await store.barrier()
-    await looking.look()
+    await looking.check_once()
     assert looking.reason == reason
     engine.outcome, engine.alarms = None, ()
-    await looking.look()
+    await looking.check_once()
     assert looking.reason == ""
 
 
 async def test_full_disk_is_not_reported_as_a_lost_quorum(engine, looking, monkeypatch):
     monkeypatch.setattr(space_estimates, "ROOM_BYTES", 1 << 60)
     engine.outcome = OutcomeUnknown("etcd has ended")
-    await looking.look()
+    await looking.check_once()
     assert looking.reason == writability.DISK_FULL.format(looking.directory)
 
 
 async def test_duties_are_given_up_only_after_a_while(
     stores: StoreLab, engine: Failing, looking: Writability
 ) -> None:
-    await looking.look()
+    await looking.check_once()
     stores.clock.advance(writability.IDLE_WRITE_S)
     assert not looking.is_lost()
     engine.outcome = OutcomeUnknown("lost")
-    await looking.look()
+    await looking.check_once()
     assert looking.is_lost()
     engine.outcome = None
-    await looking.look()
+    await looking.check_once()
     assert not looking.is_lost()
     engine.alarms = ("no space",)
-    await looking.look()
+    await looking.check_once()
     assert looking.reason
     assert not looking.is_lost()
 
@@ -340,7 +340,7 @@ async def test_view_that_lags_behind_writes_is_reported(
     looking: Writability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The engine accepts writes, but the manager's watch has ended."""
-    await looking.look()
+    await looking.check_once()
     assert looking.reason == ""
     await looking.store.close()
     await looking.engine.transact(bytes(16), (), (Put(b"of another manager", b""),))
@@ -348,7 +348,7 @@ async def test_view_that_lags_behind_writes_is_reported(
     # `look` waits for its whole limit, but on a busy disk the write alone can miss a short one.
     for limit_s in (0.3, 3.0, PATIENCE_S):
         monkeypatch.setattr(writability, "SLOW_TEST_S", limit_s)
-        await looking.look()
+        await looking.check_once()
         if looking.reason != writability.NO_QUORUM:
             break
     assert looking.reason == writability.BEHIND

@@ -27,12 +27,12 @@ async def test_rare_write_is_as_large_as_those_that_it_replaces(tmp_path, seed, 
             before = used_bytes(tmp_path), await member.engine.barrier()
             for _ in range(int(writability.IDLE_WRITE_S / writability.WRITE_TEST_S)):
                 lab.clock.advance(writability.WRITE_TEST_S)
-                await tester.look()
+                await tester.check_once()
                 assert tester.reason == ""
             return used_bytes(tmp_path) - before[0], await member.engine.barrier() - before[1]
 
         try:
-            await tester.look()
+            await tester.check_once()
             idle_bytes, idle_writes = await run_period()
             monkeypatch.setattr(space_estimates, "ROOM_BYTES", 1 << 60)  # every test writes
             busy_bytes, busy_writes = await run_period()

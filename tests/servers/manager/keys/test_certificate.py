@@ -52,7 +52,7 @@ async def test_young_certificate_is_kept(founded: Founded) -> None:
     await certificate.ensure_fresh()
     before = shown(certificate.api_context)
     founded.clock.advance(timedelta(days=40))
-    await certificate.look()
+    await certificate.refresh()
     assert certificate.contents is founded.founding.contents
     assert shown(certificate.api_context) is before
 
@@ -62,7 +62,7 @@ async def test_certificate_is_renewed_in_time_and_served_at_once(founded: Founde
     await certificate.ensure_fresh()
     old, joining = shown(certificate.api_context), shown(certificate.join_context)
     founded.clock.advance(timedelta(days=80))
-    await certificate.look()
+    await certificate.refresh()
     leaf = leaf_of(certificate.contents.tls_certificate_chain)
     assert leaf.not_valid_after_utc > founded.clock.now() + timedelta(days=89)
     assert shown(certificate.api_context) is not old
@@ -75,7 +75,7 @@ async def test_renewed_certificate_survives_a_restart(founded: Founded) -> None:
     certificate = certificate_of(founded)
     await certificate.ensure_fresh()
     founded.clock.advance(timedelta(days=80))
-    await certificate.look()
+    await certificate.refresh()
     contents, _ = open_seal_file(founded.config.seal_file, founded.unlock_key)
     assert contents.tls_certificate_chain == certificate.contents.tls_certificate_chain
     assert contents.tls_key == certificate.contents.tls_key
@@ -109,7 +109,7 @@ async def test_certificate_that_cannot_be_recorded_is_not_used(founded: Founded)
     founded.clock.advance(timedelta(days=80))
     await founded.store.close()
     with pytest.raises(Unavailable):
-        await certificate.look()
+        await certificate.refresh()
     assert shown(certificate.api_context) is before
     contents, _ = open_seal_file(founded.config.seal_file, founded.unlock_key)
     assert contents.tls_certificate_chain == founded.founding.contents.tls_certificate_chain
@@ -124,7 +124,7 @@ async def test_certificate_from_a_clock_that_was_ahead_is_replaced_at_once(
     leaf = leaf_of(certificate.contents.tls_certificate_chain)
     assert leaf.not_valid_before_utc <= founded.clock.now() < leaf.not_valid_after_utc
     founded.clock.jump(founded.clock.now() - timedelta(hours=5))
-    await certificate.look()
+    await certificate.refresh()
     leaf = leaf_of(certificate.contents.tls_certificate_chain)
     assert leaf.not_valid_before_utc <= founded.clock.now()
 
@@ -138,9 +138,9 @@ async def test_certificate_that_cannot_be_served_does_not_hold_up_its_renewal(
     before = shown(certificate.api_context)
     founded.clock.jump(datetime.now(UTC) + timedelta(hours=5))
     with pytest.raises(InvalidRequest):
-        await certificate.look()
+        await certificate.refresh()
     founded.clock.jump(datetime.now(UTC))
-    await certificate.look()
+    await certificate.refresh()
     leaf = leaf_of(certificate.contents.tls_certificate_chain)
     assert leaf.not_valid_before_utc <= founded.clock.now()
     assert shown(certificate.api_context) is not before
@@ -165,7 +165,7 @@ async def test_new_address_is_recorded_and_named_in_the_certificate(founded: Fou
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.DNSName) == ["m1.example"]
     kept = certificate.contents
-    await certificate.look()
+    await certificate.refresh()
     assert certificate.contents is kept
 
 
@@ -175,12 +175,12 @@ async def test_the_record_says_what_unlocks_the_manager(founded: Founded) -> Non
     await certificate.ensure_fresh()
     assert founded.store.view.revision == before
     certificate.config = replace(founded.config, unlock_command=("/bin/key",))
-    await certificate.look()
+    await certificate.refresh()
     stored = founded.store.view.managers.get(founded.founding.contents.manager_id)
     assert stored is not None
     assert stored.record.unlocked_by == "command"
     certificate.config = founded.config
-    await certificate.look()
+    await certificate.refresh()
     stored = founded.store.view.managers.get(founded.founding.contents.manager_id)
     assert stored is not None
     assert stored.record.unlocked_by == ""
@@ -211,9 +211,9 @@ async def test_certificate_follows_the_rotation_of_the_authority(founded: Founde
     await rotate(founded)
     for authorities in (2, 2, 1):
         before = certificate.contents
-        await certificate.look()
+        await certificate.refresh()
         after = certificate.contents
-        await certificate.look()
+        await certificate.refresh()
         assert after is certificate.contents is not before
         assert len(certificate._in_force[1]) == authorities
         await end_step(founded)

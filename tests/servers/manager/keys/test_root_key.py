@@ -315,7 +315,7 @@ async def replaced(directory: Path, key: UnlockKey) -> bytes:
         async with started(engine, directory / "data" / "seal", key, boot) as manager:
             while (await manager.rotation())["step"] != DROPPING:
                 await manager.duty.round()
-                await manager.shares.look()
+                await manager.shares.exchange_keys()
             return manager.store.root_key.reveal()
     finally:
         await engine.close()

@@ -62,16 +62,16 @@ async def test_seal_file_follows_the_list(founded: Founded) -> None:
     path, following = founded.config.seal_file, follower(founded)
     (first,) = founded.store.cluster.unlock_keys
     before = path.read_bytes()
-    await following.look()
+    await following.sync_keys()
     assert path.read_bytes() == before
     assert described(founded.store.view)["waiting"] == []
     await change_list(founded.store, first, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
     assert described(founded.store.view)["waiting"] == ["m1"]
-    await following.look()
+    await following.sync_keys()
     assert opens(path, BOB)
     assert opens(path, founded.unlock_key)
     await change_list(founded.store, unlock_key_entry("bob", BOB.half, 0.0, "ada"))
-    await following.look()
+    await following.sync_keys()
     assert opens(path, BOB)
     assert not opens(path, founded.unlock_key)
     assert open_seal_file(path, BOB)[0] == founded.founding.contents
@@ -81,7 +81,7 @@ async def test_key_of_an_upgraded_cluster_begins_the_list(founded: Founded) -> N
     """Release 0.1.0 stored only a verifier; the manager was unlocked with the key itself."""
     (first,) = founded.store.cluster.unlock_keys
     await change_list(founded.store)
-    await follower(founded).look()
+    await follower(founded).sync_keys()
     (found,) = founded.store.cluster.unlock_keys
     assert (found.name, found.public_key, found.verifier) == (
         "first",
@@ -120,7 +120,7 @@ async def reopened(directory: Path, key: UnlockKey) -> AsyncIterator[UnlockKeyFo
 
 async def look(directory: Path, key: UnlockKey) -> list[str]:
     async with reopened(directory, key) as following:
-        await following.look()
+        await following.sync_keys()
         waiting: list[str] = described(following._store.view)["waiting"]  # type: ignore[assignment]
         return waiting
 

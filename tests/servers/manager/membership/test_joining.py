@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from strongroom.cluster.manager.membership.admission import JOIN_PURPOSE, JoinSecrets
-from strongroom.cluster.manager.membership.joining import Admitted, Joiner, promoted
-from strongroom.cluster.manager.storage.engine_start import engine_answers, start_engine
+from strongroom.cluster.manager.membership.joining import Admitted, Joiner, wait_for_promotion
+from strongroom.cluster.manager.storage.engine_start import start_engine, wait_for_engine
 from strongroom.cluster.pki.ca import new_engine_authority
 from strongroom.cluster.pki.join_token import JoinToken
 from strongroom.cluster.pki.tls import server_context
@@ -147,9 +147,11 @@ async def test_join_ends_soon_if_etcd_ends_at_every_start(
     started = await start_engine(config, "etcd", contents, clock, entropy)
     try:
         with pytest.raises(Unavailable, match=r"ends at every start; .*/m1\.log"):
-            await promoted(Behind(config, entropy, ETCD), admitted, started, asyncio.Event())
+            await wait_for_promotion(
+                Behind(config, entropy, ETCD), admitted, started, asyncio.Event()
+            )
         with pytest.raises(Unavailable, match=r"ends at every start; .*/m1\.log"):
-            await engine_answers(started)
+            await wait_for_engine(started)
     finally:
         await started.stop()
 
