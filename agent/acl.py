@@ -16,10 +16,13 @@ USER: Final = 0x02
 OWNING_GROUP: Final = 0x04
 GROUP: Final = 0x08
 MASK: Final = 0x10
-"""The most that USER, OWNING_GROUP and GROUP entries grant. Required with a USER or GROUP entry."""
+"""The tag of the entry that limits the rights of USER, OWNING_GROUP and GROUP entries.
+
+An ACL with a USER or GROUP entry must have one.
+"""
 OTHERS: Final = 0x20
 NO_ID: Final = 0xFFFFFFFF
-"""The id of every entry except USER and GROUP."""
+"""The placeholder id in entries that name no user or group."""
 
 Entries = dict[tuple[int, int], int]
 """The rwx bits for each tag and id."""
@@ -39,7 +42,7 @@ def from_mode(mode: int) -> Entries:
 
 
 def load(descriptor: int) -> Entries:
-    """Return a file's entries; those of its mode if it, or its file system, has no ACL."""
+    """Return a file's ACL entries, or the equivalent of its mode if it has no ACL."""
     try:
         packed = os.getxattr(descriptor, _ATTRIBUTE)[len(_HEADER) :]
     except OSError as error:

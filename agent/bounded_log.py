@@ -13,7 +13,7 @@ import structlog
 log = structlog.get_logger(__name__)
 
 MAX_LINES: Final = 20
-"""For each event, in one period."""
+"""The most lines that are logged for each event in one period."""
 PERIOD_S: Final = 60.0
 
 
@@ -28,12 +28,12 @@ class BoundedLog:
         self._counts: Counter[str] = Counter()
 
     def info(self, event: str, **fields: str) -> None:
-        """Log an event, or only count it."""
+        """Log an event, or only count it if it has reached its limit."""
         if self._admit(event):
             log.info(event, **self._context, **fields)
 
     def warning(self, event: str, **fields: str) -> None:
-        """Log an event as a warning, or only count it."""
+        """Log an event as a warning, or only count it if it has reached its limit."""
         if self._admit(event):
             log.warning(event, **self._context, **fields)
 

@@ -12,7 +12,7 @@ class Counters:
     """Counts since the agent's start. Times are CLOCK_BOOTTIME seconds."""
 
     connected: int = 0
-    """Opened links, including the second link after a certificate renewal."""
+    """Opened connections, including the second connection after a certificate renewal."""
     lost: int = 0
     """Sessions that were lost or could not be opened."""
     lapsed: int = 0
@@ -43,7 +43,7 @@ class AgentState:
     files_lapsed: int
     """Files that were wiped because their lease ended."""
     lease_left_s: float | None
-    """Of the node's own lease; negative after its end."""
+    """The seconds left of the node's own lease; negative after its end."""
     certificate_left_s: float
     certificate_faults: int
     """Services whose certificate is missing or could not be renewed."""

@@ -1,4 +1,4 @@
-"""What features may add to a running agent, and what they get from it. Source: ADR 0031."""
+"""The interfaces between a running agent and its optional features. Source: ADR 0031."""
 
 import asyncio
 import socket
@@ -33,7 +33,7 @@ class AgentParts:
     may_serve: MayServe
     get_connection_failure: Callable[[], str]
     plugin_socket: socket.socket | None
-    """Kept open by the supervisor for the container engine."""
+    """The Docker plugin's listening socket, if the agent's supervisor has passed one."""
 
 
 class VolumeDriver:
@@ -49,7 +49,7 @@ class VolumeDriver:
         """Remember why services failed when the assignments were last applied."""
 
     def follow(self) -> None:
-        """Give the volumes what their services have now."""
+        """Update each volume to the present files of its service."""
 
     async def wait_for_image_checks(self) -> None:
         """Wait briefly until changed signing policies have reached the volumes."""
@@ -76,7 +76,7 @@ class VolumeDriver:
         return set()
 
     def find_containers(self, _is_wanted: Callable[[str], bool], /) -> Iterable[tuple[str, str]]:
-        """Return service name and id of the running containers with volumes of wanted services."""
+        """Return (service name, container id) for the wanted services' running containers."""
         return ()
 
 
@@ -107,7 +107,7 @@ BuildMetricsListener = Callable[[str, Counters, Callable[[], AgentState]], Liste
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Features:
-    """What the features add to an agent. None: this build lacks that feature."""
+    """The components that features add to an agent. A field is None if its feature is absent."""
 
     handle_http: ServiceHttpHandler | None = None
     build_log_reader: BuildLogReader | None = None

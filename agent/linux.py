@@ -33,7 +33,7 @@ MOUNT_ATTR_NOSUID = 0x02
 MOUNT_ATTR_NODEV = 0x04
 MOUNT_ATTR_NOEXEC = 0x08
 ATTR_CLOSED = MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC
-"""For a mount that has only data: no setuid, no devices, and nothing can be executed."""
+"""The attributes of a mount that holds only data: no setuid, no devices, no execution."""
 
 MS_BIND = 0x1000
 MS_REC = 0x4000
@@ -302,11 +302,11 @@ class MountEntry(NamedTuple):
     source: str
     super_options: frozenset[str]
     shared: bool = False
-    """Whether what is mounted below it appears in other mount namespaces."""
+    """Whether new mounts below this one propagate to other mount namespaces."""
     parent_id: int = 0
-    """The mount in which it is mounted."""
+    """The id of the parent mount."""
     device: int = 0
-    """As `st_dev` of its files."""
+    """The device number, equal to `st_dev` of the mount's files."""
 
 
 _ESCAPE = re.compile(r"\\([0-7]{3})")

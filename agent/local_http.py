@@ -20,7 +20,7 @@ class Request:
 
 
 def server_side() -> h11.Connection:
-    """Return the state of one connection."""
+    """Return a new h11 state machine for the server's side of one connection."""
     return h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_LIMIT)
 
 
@@ -53,5 +53,5 @@ def encoded_response(http: h11.Connection, status: int, content_type: str, conte
     head = http.send(h11.Response(status_code=status, headers=headers)) or b""
     try:
         return head + (http.send(h11.Data(data=content)) or b"")
-    except h11.LocalProtocolError:  # the answer to HEAD has no body
+    except h11.LocalProtocolError:  # the response to HEAD has no body
         return head

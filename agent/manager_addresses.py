@@ -16,7 +16,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 class ReachedAddresses:
-    """The join address that an operator gave last, and the API address that served last."""
+    """Stores the last join address that an operator gave, and the last working API address."""
 
     def __init__(self, data: DataDirectory) -> None:
         self._joined = data.path / "join-address"

@@ -51,7 +51,7 @@ def log_to_stderr() -> None:
 
 
 def code_of(refusal: str) -> int:
-    """Return the exit code for the stable code of a refusal."""
+    """Return the exit code for the error code with which the agent refused a request."""
     return NOT_FOUND_OR_NOT_PERMITTED if refusal in _NOT_YOURS else FAILED
 
 

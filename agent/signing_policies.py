@@ -1,7 +1,7 @@
 """The signing policies of this node's services.
 
 A mount's manifest names only the designated teams, so it always describes the files beside it. The
-digests are kept here: they are many, they change without the files, and a withdrawal must take
+digests are stored here: they are many, they change without the files, and a withdrawal must take
 effect even if the files cannot be replaced. They are saved on disk, so that after a reboot the
 agent knows which volumes may not start empty before it reaches a manager.
 """
@@ -21,7 +21,7 @@ class SigningPolicies:
     """The policies by service name. Used on the agent's event loop only."""
 
     def __init__(self, config: AgentConfig, table: MountTable, *, has_plugin_socket: bool) -> None:
-        """`has_plugin_socket`: whether a supervisor has passed one."""
+        """Load the saved policies. `has_plugin_socket`: whether systemd passed that socket."""
         self.can_enforce = (
             config.mounts is MountKind.KERNEL
             and (has_plugin_socket or config.docker_plugin is not None)
@@ -32,7 +32,7 @@ class SigningPolicies:
         saved = load_state(self._file, dict[str, wire.SigningPolicy], "signing")
         self._is_lost = saved is None
         self._known = saved or {}
-        """Also of removed services, without digests: a policy outlasts its service."""
+        """The policies by service name. Those of removed services stay, without their digests."""
 
     def find(self, name: str) -> wire.SigningPolicy | None:
         """Return the policy for the files that a service has on this node now, if there is one.
@@ -40,7 +40,9 @@ class SigningPolicies:
         It includes the teams of those files, also if a newer assignment, which could not be
         applied, designates fewer.
         """
-        mounted = next((one for one in self._table.mounted.values() if one.name == name), None)
+        mounted = next(
+            (service for service in self._table.mounted.values() if service.name == name), None
+        )
         if mounted is None:
             return None
         policy = self._known.get(name)
@@ -78,16 +80,18 @@ class SigningPolicies:
     def record(
         self, services: Iterable[wire.ServiceAssignment]
     ) -> tuple[wire.ServiceAssignment, ...]:
-        """Take the policies from all of the node's assignments; return those for the mounts."""
+        """Save the policies in the node's assignments; return the assignments to mount."""
         assigned = tuple(services)
         names = {service.name for service in assigned}
-        known = {n: _without_digests(one) for n, one in self._known.items() if n not in names}
-        known |= {one.name: one.signing for one in assigned if one.signing is not None}
+        known = {n: _without_digests(policy) for n, policy in self._known.items() if n not in names}
+        known |= {
+            service.name: service.signing for service in assigned if service.signing is not None
+        }
         if known != self._known or self._is_lost:
             self._known, self._is_lost = known, False
             save_state(self._file, known, "signing")
         # Managers send an agent no service whose policy it cannot enforce.
-        allowed = (one for one in assigned if one.signing is None or self.can_enforce)
+        allowed = (service for service in assigned if service.signing is None or self.can_enforce)
         return tuple(map(_prepare_for_mount, allowed))
 
 

@@ -1,4 +1,4 @@
-"""Small JSON files in which the agent leaves its knowledge for its next process.
+"""Small JSON files that preserve the agent's state across its restarts.
 
 A full or damaged disk must neither end the agent nor delay a withdrawal. Callers treat a missing
 file as "nothing is known", which admits no container. `area` begins the names of log events.

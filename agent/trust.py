@@ -1,4 +1,4 @@
-"""Replaces a node's key, certificate and trust bundle by a trust token, and keeps its identity.
+"""Uses a trust token to replace a node's key, certificate and trust bundle. Its id stays.
 
 The token alone proves the cluster, so the root CA and the managers' addresses may be new. The
 command never writes the identity of a running agent, which could overwrite it with a renewal of the
@@ -31,7 +31,7 @@ _SUBDIRECTORY: Final = "trust"
 
 
 class TrustHandover:
-    """The new identity on its way from `strongroom-agent trust` to the agent."""
+    """Passes a new identity from `strongroom-agent trust` to the agent."""
 
     def __init__(self, data: DataDirectory) -> None:
         self._data = data

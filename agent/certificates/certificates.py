@@ -37,27 +37,27 @@ CertificateFiles = Mapping[str, SecretBytes]
 
 RESPONSE_TIMEOUT_S: Final = 5.0
 LEAST_LIFE_S: Final = 1.0
-"""The minimum time between renewals for one service, for any life that a manager sends."""
+"""The minimum time between a service's renewals, however short its certificate's lifetime."""
 SPREAD_S: Final = 5.0
-"""Within this time a node renews early, so that all nodes do not ask at the same moment."""
+"""The period over which early renewals are spread, so that nodes do not all ask at once."""
 FAULT_AFTER: Final = 2
 """Consecutive failures before a service's certificate is reported as faulty."""
 _FIRST_RETRY_S: Final = 1.0
 _LAST_RETRY_S: Final = 60.0
 _DOUBLINGS: Final = 10
 _URGENT_RETRY_S: Final = 4.0
-"""The longest pause after a failure while a certificate is out of time."""
+"""The longest pause between retries while a certificate is overdue or not valid."""
 _CLOCK_RETRY_S: Final = 8.0
-"""The longest pause after a refusal because of the clocks, which costs a manager no write."""
+"""The longest pause after a refusal for differing clocks. Such a refusal costs no write."""
 _OVERDUE: Final = 0.85
-"""A share of a certificate's life, after the latest regular renewal."""
+"""The fraction of its lifetime after which a certificate has missed its regular renewal."""
 _JUMP_S: Final = 30.0
-"""A calendar that moves by more than this against the time since boot was set."""
+"""How far the wall clock must move against the time since boot to count as reset."""
 OTHER_TIME: Final = "the manager's clock differs from this machine's"
 
 
 class _Demand(IntEnum):
-    """What a new certificate must be by this node's calendar."""
+    """How well a new certificate's dates must fit this node's wall clock."""
 
     ANY = 0
     VALID = 1
@@ -66,15 +66,18 @@ class _Demand(IntEnum):
 
 
 _ASKED_SHARES: Final = {_Demand.VALID: LATEST, _Demand.YOUNG: 0.35}
-"""How much of its life may be over. The node accepts more, which leaves time for the response."""
+"""For each demand, the fraction of a requested certificate's lifetime that may be over.
+
+The node accepts more than it requests, which leaves time for the response.
+"""
 
 
 class WrongDates(Exception):  # noqa: N818  # names what went wrong
-    """A manager's certificate does not fit this node's calendar."""
+    """The dates of a certificate from a manager do not fit this node's clock."""
 
 
 class Dates(NamedTuple):
-    """The validity of a certificate in Unix seconds, and its life from its issue."""
+    """A certificate's validity period in Unix seconds, and its lifetime since it was issued."""
 
     begins: float
     ends: float
@@ -83,11 +86,11 @@ class Dates(NamedTuple):
     """When it was issued, as the time since boot."""
 
     def fit(self, date: float, share: float = 1.0) -> bool:
-        """Return whether it has begun at `date`, and less than `share` of its life is over."""
+        """Return whether the certificate is valid at `date`, within `share` of its lifetime."""
         return self.begins <= date < self.ends - (1 - share) * self.life_s
 
     def describe_problem(self, date: float) -> str:
-        """Return why it is out of time at `date`, or ""."""
+        """Return why the certificate is overdue or not valid at `date`, or ""."""
         if self.fit(date):
             return "" if self.fit(date, _OVERDUE) else "is overdue for renewal"
         return "is not valid yet" if date < self.begins else "has expired"
@@ -102,25 +105,25 @@ class _Renewal:
     """When the regular renewal is due, or the one that a manager asks for."""
     installed: Dates | None = None
     replaced: Dates | None = None
-    """The certificate before `installed`, which stays if that cannot be written."""
+    """The previous certificate, which stays in use if the new one cannot be written."""
     problem: str = ""
-    """Why the installed certificate is out of time."""
+    """Why the installed certificate is overdue or not valid; empty if it is neither."""
     key: ec.EllipticCurvePrivateKey | None = field(default=None, repr=False)
     asked_s: float | None = None
     demand: _Demand = _Demand.ANY
-    """That of the last request."""
+    """What the last request demanded of the certificate's dates."""
     failures: int = 0
     reason: str = ""
     retry_s: float = 0.0
     """No request is sent before this time."""
     unmet: _Demand = _Demand.YOUNG
     insist_again_s: float = 0.0
-    """No request demands as much as `unmet` before this time."""
+    """The earliest time for another request whose demand is as strict as `unmet`."""
     clock_pause_s: float = 0.0
 
 
 class Certificates:
-    """The schedule of one node. `draw` returns jitter in [0, 1]."""
+    """Schedules the certificate requests of a node's services. `draw` returns jitter in [0, 1]."""
 
     def __init__(self, trust_domain: str, draw: Callable[[], float]) -> None:
         self._trust_domain = trust_domain
@@ -128,7 +131,7 @@ class Certificates:
         self._renewals: dict[str, _Renewal] = {}
         self.dispute = ClockDispute()
         self._date = self._boot_date = 0.0
-        """The calendar's time at the last `check_dates`, and that of the boot; 0 before it."""
+        """The wall-clock times of the last `check_dates` and of the boot; 0 until it is called."""
 
     def follow(self, services: Iterable[wire.ServiceAssignment], now_s: float) -> None:
         """Manage the certificates of exactly these services; a new one is due at once."""
@@ -168,7 +171,7 @@ class Certificates:
         return changed
 
     def end_pauses(self) -> None:
-        """Let failed requests be repeated at once: there is another manager, or another date."""
+        """Allow failed requests to be retried at once, after the manager or the date changed."""
         for renewal in self._renewals.values():
             renewal.insist_again_s = 0.0
             if renewal.asked_s is None:
@@ -250,7 +253,7 @@ class Certificates:
         return dict(zip(wire.CERTIFICATE_TARGETS, map(SecretBytes, contents), strict=True))
 
     def declined(self, service_id: str, now_s: float, *, was_issued: bool) -> None:
-        """Record that a manager has no certificate that fits the calendar.
+        """Record that a manager cannot issue a certificate that fits this node's clock.
 
         One that `was_issued` has cost an audit entry, and counts against the manager's limit.
         """
@@ -295,7 +298,7 @@ class Certificates:
 
 def _pem(certificates: Iterable[bytes]) -> bytes:
     loaded = (x509.load_der_x509_certificate(der) for der in certificates)
-    return b"".join(one.public_bytes(Encoding.PEM) for one in loaded)
+    return b"".join(certificate.public_bytes(Encoding.PEM) for certificate in loaded)
 
 
 class StagedCertificates:

@@ -14,7 +14,7 @@ LONGEST_PAUSE_S: Final = 600.0
 
 
 def lengthen(pause_s: float, longest_s: float = LONGEST_PAUSE_S) -> float:
-    """Return the pause that follows `pause_s`: after none, 1, 4 and 16 seconds, and so on."""
+    """Return the next pause of a backoff: 1, 4, 16 seconds and so on, up to `longest_s`."""
     return min(max(4 * pause_s, 1.0), longest_s)
 
 
@@ -25,7 +25,7 @@ class ClockDispute:
         self.end()
 
     def end(self) -> None:
-        """Forget all: a certificate fits, or this node's clock was set."""
+        """Reset the dispute, because a certificate fits or this node's clock was set."""
         self._differing: set[str] = set()
         self._to_leave: str | None = None
         self._has_asked_all = False
@@ -33,7 +33,10 @@ class ClockDispute:
         self._pause_s = self._next_move_s = 0.0
 
     def note(self, manager_id: str, managers: int, now_s: float) -> bool:
-        """Record that one of so many `managers` has another time; return whether that is new."""
+        """Record that a manager's clock differs; return whether that is new.
+
+        `managers`: the number of managers in the cluster.
+        """
         is_new = manager_id not in self._differing
         self._differing.add(manager_id)
         self._to_leave = manager_id if managers > 1 else None
@@ -50,7 +53,7 @@ class ClockDispute:
         return True
 
     def has_searched(self, now_s: float) -> bool:
-        """Return whether no manager that agrees with this node is to be expected soon."""
+        """Return whether all managers were asked, or the time for asking them is over."""
         return self._has_asked_all or now_s >= self._search_ends_s
 
     @property

@@ -117,7 +117,7 @@ def _write_value(generation: Path, service: ServiceAssignment, name: str) -> int
             NOT_FOUND_OR_NOT_PERMITTED,
         )
     target = check_target(found[0].target)
-    texts = [one.text for one in service.templates if one.target == target]
+    texts = [template.text for template in service.templates if template.target == target]
     rest = memoryview(texts[0] if texts else (generation / target).read_bytes())
     while rest:
         rest = rest[os.write(sys.stdout.fileno(), rest) :]

@@ -93,7 +93,10 @@ def _act_as_owner(directory: Path) -> None:
 
 
 def _install(data: "DataDirectory") -> str | None:
-    """Install the new identity, or wait until the running agent has; None if it does not."""
+    """Install the new identity, or wait for the running agent to do so.
+
+    Returns a message for the operator, or None after a timeout.
+    """
     from strongroom.agent.trust import TrustHandover
     from strongroom.cluster.protocol.errors import AlreadyExists
 

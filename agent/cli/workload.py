@@ -30,7 +30,7 @@ class CallFailed(Exception):  # noqa: N818  # the message is already printed; it
 
 
 def ask(socket: str, operation: str, name: str | None = None) -> bytes:
-    """Return the agent's answer; on failure, print an error message and raise CallFailed."""
+    """Return the agent's response; on failure, print an error message and raise CallFailed."""
     try:
         return call(socket, operation, name)
     except Refused as refusal:

@@ -19,7 +19,7 @@ from pathlib import Path
 from strongroom.agent.cli.features import ZIPAPP_MODULES
 
 PYTHON = "/usr/bin/python3"
-"""The path on Debian and similar systems. `env` is not used: it would search the caller's PATH."""
+"""The default interpreter, as on Debian. `env` is avoided: it would search the caller's PATH."""
 _PACKAGE = Path(__file__).parents[2]
 MODULES = (
     "__init__.py",

@@ -1,4 +1,4 @@
-"""What the agent offers beyond its core: one folder each, which can be deleted.
+"""The agent's optional features. Each has a folder of its own, which can be deleted.
 
 Only `agent/cli/features.py` names a feature.
 """

@@ -13,14 +13,17 @@ from strongroom.agent import acl
 
 CLOSED_MODE = 0o750
 OPEN_MODE = 0o751
-"""Lets every account open files by name. Only for a tmpfs without ACLs."""
+"""The directory mode on a tmpfs without ACLs. It lets every account open files by name."""
 
 _ENTER = 0o1
 _LIST_AND_ENTER = 0o5
 
 
 def admit_owners(generation: int, service: tuple[int | None, int]) -> None:
-    """Admit the owners and groups of a generation's files. `service`: its uid and gid."""
+    """Let the owners and groups of a generation's files enter its directory.
+
+    `service`: the service's uid and gid.
+    """
     if os.fstat(generation).st_mode & stat.S_IROTH:
         return  # a volume for containers, whose users are unknown
     with os.scandir(generation) as listing:
@@ -40,7 +43,7 @@ def is_same(directory: int, generation: int) -> bool:
 
 
 def widen(directory: int, generation: int) -> None:
-    """Admit to a directory also the accounts that may enter a generation.
+    """Extend a directory's ACL by the accounts that may enter a generation.
 
     The entries that both have would not do: one may admit an account as a user and the other by a
     group, and the agent does not know who is in a group.
@@ -50,7 +53,7 @@ def widen(directory: int, generation: int) -> None:
 
 
 def copy(directory: int, generation: int) -> None:
-    """Admit to a directory exactly the accounts that may enter a generation."""
+    """Replace a directory's ACL with that of a generation."""
     _store(directory, acl.load(generation))
 
 

@@ -18,7 +18,7 @@ _MOST_RESERVED: Final = 512 * _MIB
 _LEAST_SHARE: Final = _MIB
 _UPDATE_MARGIN: Final = 8 * _MIB
 _KERNEL_BYTES_PER_FILE: Final = 2_560
-"""The inodes and directory entries of a file and its link."""
+"""The kernel's memory for the inodes and directory entries of one file and its link."""
 _KERNEL_BYTES_PER_MOUNT: Final = 32_768
 _DESCRIPTORS_PER_SERVICE: Final = 2
 _SPARE_DESCRIPTORS: Final = 64
@@ -26,14 +26,14 @@ _SPARE_DESCRIPTORS: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class NodeLimits:
-    """What the services of a node may use together."""
+    """The limits on memory and mounts that all services of a node share."""
 
     files_bytes: int
     staged_bytes: int
-    """For values that have arrived and are not in a mount yet."""
+    """The memory limit for values that have arrived and are not in a mount yet."""
     assignments_bytes: int
     services: int
-    """Limit of the mounts, by the limit of open files."""
+    """The maximum number of mounts, derived from the limit of open files."""
 
     @classmethod
     def measure(cls, budget_bytes: int | None) -> Self:
@@ -69,7 +69,7 @@ def memory_of(file_sizes: Iterable[int]) -> int:
 
 
 class MemoryBudget:
-    """The memory of each service's current files. An update that needs no more always fits.
+    """Tracks the memory of each service's files. An update that does not grow always fits.
 
     New services leave a margin, so that the files of mounted ones can grow. Superseded files do not
     count: the caller drops them when `take_surplus` names them.
@@ -84,11 +84,14 @@ class MemoryBudget:
 
     @property
     def _free_bytes(self) -> int:
-        """What the current files leave of the budget; negative after it was lowered."""
+        """The unused part of the budget; negative if the budget was lowered below its use."""
         return self._limits.files_bytes - self._current_bytes
 
     def find_refusal(self, service_id: str, size: int, promised: int = 0) -> str:
-        """Return why a service's files of `size` do not fit beside `promised` bytes; else ""."""
+        """Return why a service's files of `size` bytes do not fit, or "" if they do.
+
+        `promised`: bytes that are already set aside for other services.
+        """
         budget, before = self._limits.files_bytes, self._current.get(service_id)
         if before is None and len(self._current) >= self._limits.services:
             return (

@@ -24,10 +24,10 @@ class Eraser:
 
     def __init__(self) -> None:
         self.busy: list[int] = []
-        """O_PATH descriptors, which no file lease delays, of files that have lost their name."""
+        """Descriptors of unlinked files that are not emptied yet. O_PATH avoids the file lease."""
 
     def erase(self, directory: int, name: str) -> None:
-        """Remove a name. If it is the last, empty the file for all who have it open or mounted."""
+        """Unlink a file. If this is its last link, also empty it for all who still use it."""
         with linux.opened(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=directory) as file:
             status = os.fstat(file)
             if stat.S_ISREG(status.st_mode) and status.st_nlink == 1:
@@ -55,7 +55,7 @@ class Eraser:
         other.busy = []
 
     def close(self) -> None:
-        """Try for the last time, and close the descriptors."""
+        """Make a last attempt to empty the busy files, and close their descriptors."""
         self.retry()
         while self.busy:
             os.close(self.busy.pop())

@@ -1,4 +1,4 @@
-"""Writes a value for a file format, so that the format's readers get exactly that value.
+"""Escapes a value for a file format, so that the format's readers get exactly that value.
 
 A value that a format cannot hold, or that its common readers would read differently, is refused.
 """
@@ -48,7 +48,7 @@ def _escape_toml(value: bytes) -> bytes:
 
 
 def _quote_as_ascii(text: str) -> bytes:
-    plain = _NOT_PLAIN.sub(lambda one: f"\\U{ord(one[0]):08x}", text)
+    plain = _NOT_PLAIN.sub(lambda found: f"\\U{ord(found[0]):08x}", text)
     return f'"{plain}"'.encode()
 
 
@@ -95,7 +95,7 @@ def _escape_dotenv(value: bytes) -> bytes:
     text = _decode_text(value, "a .env file")
     if "\0" in text:
         raise Unwritable("contains a NUL byte, which an environment variable cannot hold")
-    fits_single_quotes = not any(one in text for one in ("\\\\", "\\'", "\r"))
+    fits_single_quotes = not any(text_part in text for text_part in ("\\\\", "\\'", "\r"))
     has_dollar = "$" in text
     has_variable = "}" in text.partition("${")[2]
     if text.endswith("\\") or has_variable or (has_dollar and not fits_single_quotes):
@@ -126,7 +126,7 @@ def _escape_xml(value: bytes) -> bytes:
     text = _decode_text(value, "XML")
     if _INVALID_IN_XML.search(text):
         raise Unwritable("has a control character or a Unicode noncharacter, which XML cannot hold")
-    return _SPECIAL_IN_XML.sub(lambda one: f"&#{ord(one[0])};", text).encode()
+    return _SPECIAL_IN_XML.sub(lambda found: f"&#{ord(found[0])};", text).encode()
 
 
 def _decode_text(value: bytes, where: str) -> str:

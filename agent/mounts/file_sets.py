@@ -34,7 +34,7 @@ class FileSet(NamedTuple):
     files: list[File]
     manifest: bytes
     carried: Collection[str] = ()
-    """The targets of published files that stay as they are, beside `files`."""
+    """The targets of already published files that the new set takes over unchanged."""
     directory_mode: int = CLOSED_MODE
 
     @property

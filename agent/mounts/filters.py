@@ -35,7 +35,10 @@ def apply_filter(step: Filter, value: bytes) -> bytes:
 
 
 def _select_field(value: bytes, name: str) -> bytes:
-    """Return a string's text, and any other JSON as it is written, so that no number is rounded."""
+    """Return a field of a JSON object: a string decoded, and anything else verbatim.
+
+    So no number is rounded.
+    """
     with suppress(*UNDECODABLE):
         text = value.removeprefix(codecs.BOM_UTF8).decode()
         fields = msgspec.json.decode(text, type=dict[str, msgspec.Raw])

@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.errors import StorageFull
 
 
 def reduce_service(mount: ServiceMount, service: wire.ServiceAssignment, *, complete: bool) -> None:
-    """Publish only the files of `service`, which the mount has already."""
+    """Publish a smaller set with only the files of `service`, which are all mounted already."""
     targets, earlier = detached.list_targets(service), load_contents(mount)
     texts = tuple(text for text in earlier.templates if text.target in targets) if earlier else ()
     manifest = file_sets.encode_manifest(replace(service, templates=texts))
@@ -25,7 +25,7 @@ def reduce_service(mount: ServiceMount, service: wire.ServiceAssignment, *, comp
 
 
 def reduce_set(mount: ServiceMount, file_set: file_sets.FileSet, *, complete: bool) -> None:
-    """Publish a set that has only carried files, even if the mount is full."""
+    """Publish a subset of the mounted files, erasing the others in place if the mount is full."""
     try:
         file_sets.write_set(mount, file_set, complete=complete)
     except StorageFull:

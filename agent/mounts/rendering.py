@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.wire import FileSpec, TemplateText, VersionKey
 
 MAX_RENDERED_BYTES: Final = 1_048_576
 MAX_FILTERED_BYTES: Final = 8 * 1_048_576
-"""What the filters of one template may read together: their results can be far smaller."""
+"""The most bytes that a template's filters may read in total, however small their results."""
 
 
 @contextmanager
@@ -38,7 +38,7 @@ def contents_of(
         for file in files:
             value = values[version_key(file)]
             if file.template is not None:
-                value = _rendered_file(file, value, values)
+                value = _render_file(file, value, values)
                 made.append(value)
             contents[file.target] = value
         yield contents
@@ -58,15 +58,15 @@ def texts_of(
     )
 
 
-def _rendered_file(
+def _render_file(
     file: FileSpec, text: SecretBytes, values: Mapping[VersionKey, SecretBytes]
 ) -> SecretBytes:
     secrets: dict[str, SecretBytes] = {}
     configs: dict[str, SecretBytes] = {}
-    for one in file.template or ():
-        value = values.get(VersionKey(one.secret_id, one.version))
+    for insert in file.template or ():
+        value = values.get(VersionKey(insert.secret_id, insert.version))
         if value is not None:
-            (configs if one.config else secrets)[one.name] = value
+            (configs if insert.config else secrets)[insert.name] = value
     try:
         return rendered(text, secrets, configs)
     except (InvalidRequest, MountRefused) as error:
@@ -88,7 +88,7 @@ def rendered(
     budget = _FilterBudget()
     for part in parse(text.reveal()):
         if isinstance(part, Insert):
-            pieces.append(_inserted(part, configs if part.config else secrets, budget))
+            pieces.append(_render_insert(part, configs if part.config else secrets, budget))
         else:
             pieces.append(part)
         size += len(pieces[-1])
@@ -110,7 +110,9 @@ class _FilterBudget:
             )
 
 
-def _inserted(insert: Insert, values: Mapping[str, SecretBytes], budget: _FilterBudget) -> bytes:
+def _render_insert(
+    insert: Insert, values: Mapping[str, SecretBytes], budget: _FilterBudget
+) -> bytes:
     kind = "config" if insert.config else "secret"
     if insert.name not in values:
         raise MountRefused(

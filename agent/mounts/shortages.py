@@ -14,7 +14,7 @@ _Space = tuple[int, int, int]
 
 
 class Shortages:
-    """What each failed service waits for."""
+    """Tracks the memory or tmpfs space that each failed service waits for."""
 
     def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
@@ -22,11 +22,11 @@ class Shortages:
         self._full_mounts: dict[str, tuple[Path, _Space]] = {}
 
     def await_budget(self, service_id: str, size: int) -> None:
-        """Wait until the node's budget has `size` bytes for the service."""
+        """Record that a service waits for `size` bytes of the node's budget."""
         self._needed_bytes[service_id] = size
 
     def await_space(self, service_id: str, path: Path) -> None:
-        """Wait until the service's tmpfs at `path` is larger, or has more free space."""
+        """Record that a service waits for more space in its tmpfs at `path`."""
         self._full_mounts[service_id] = path, _space_of(path)
 
     def forget(self, service_id: str) -> None:
@@ -35,7 +35,7 @@ class Shortages:
         self._full_mounts.pop(service_id, None)
 
     def keep_only(self, service_ids: Collection[str]) -> None:
-        """Stop waiting for all other services."""
+        """Forget all services except those in `service_ids`."""
         for service_id in {*self._needed_bytes, *self._full_mounts}.difference(service_ids):
             self.forget(service_id)
 

@@ -29,7 +29,7 @@ def read_value(mount: ServiceMount, file: wire.FileSpec) -> SecretBytes:
 
 
 class AvailableValues:
-    """The values for one change of the mounts, from wherever they are.
+    """Provides the values for one change of the mounts, from a manager or from a mount.
 
     `sealed`: those that a manager sent, which `open_value` decrypts. `read_mounted`: reads one from
     a mount. Either kind is in plaintext only while its service's files are written, and is wiped
@@ -52,7 +52,7 @@ class AvailableValues:
 
     @property
     def unopened(self) -> tuple[wire.VersionKey, ...]:
-        """Return the versions whose sealed value did not open."""
+        """The versions whose sealed value could not be decrypted."""
         return tuple(self._unopened)
 
     @contextmanager

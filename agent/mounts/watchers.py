@@ -19,11 +19,11 @@ from strongroom.agent import linux
 from strongroom.agent.mounts.erasing import open_at_once
 
 REMINDER_S = 2.0
-"""How long a program may take from an early event until it watches again."""
+"""The delay of the second event, which gives a program time to renew its watch."""
 
 
 class Watchers:
-    """The events that are owed for the files below `directory`, a descriptor."""
+    """Triggers inotify events for the files below `directory`, which is a descriptor."""
 
     def __init__(self, directory: int) -> None:
         self._directory = directory
@@ -33,7 +33,7 @@ class Watchers:
         """By former path: O_PATH descriptors of files that were erased before their reminder."""
 
     def wake(self, superseded: str, targets: Iterable[str]) -> None:
-        """Announce that these files of a generation were replaced, and owe a reminder of each."""
+        """Trigger events on the replaced files of a generation, and schedule their reminders."""
         for target in targets:
             path = f"{superseded}/{target}"
             # A program may watch either file by then.
@@ -51,7 +51,10 @@ class Watchers:
         return bool(paths)
 
     def hold(self, path: str) -> None:
-        """Keep hold of a file that is being erased: a watcher left on it misses later changes."""
+        """Open a file that is about to be erased, so that its reminder can still be sent.
+
+        A watcher that stayed on the erased file would miss later changes.
+        """
         if path in self._due_s and path not in self._erased:
             file = os.open(path, os.O_PATH | os.O_NOFOLLOW, dir_fd=self._directory)
             self._erased[path] = file
@@ -59,7 +62,7 @@ class Watchers:
                 self.release()  # the erasing needs descriptors too
 
     def release(self) -> None:
-        """Remind of the erased files now, which frees their inodes."""
+        """Send the reminders for erased files now, which frees their inodes."""
         for path in tuple(self._erased):
             self._touch(path)
 

@@ -29,7 +29,7 @@ def choose_user_name(service: str, uid: int) -> str:
 
 
 class AccountEntries:
-    """Adds the entries, and adds them again after `useradd` has replaced the machine's files.
+    """Adds a service's passwd and group entries, and again after `useradd` replaces those files.
 
     The kernel then removes the mounts on those files in all namespaces (mount_namespaces(7)).
     """
@@ -49,7 +49,7 @@ class AccountEntries:
         self._add_missing()
 
     def look(self, _child: int, /) -> None:
-        """Add what is missing. That fails while the program's home is full."""
+        """Add the entries again if they are missing. This fails while the home tmpfs is full."""
         with suppress(OSError):
             self._add_missing()
 
@@ -73,7 +73,7 @@ class AccountEntries:
 
 
 def _choose_home(launch: Launch) -> str:
-    """Return the HOME that the operator has set, if an entry can hold it; else the private one."""
+    """Return the operator's HOME if it is valid in /etc/passwd, else the private home."""
     home = (launch.environment or {}).get("HOME", "/")
     is_usable = home.startswith("/") and home != "/" and not {":", "\n"} & set(home)
     return home if is_usable else str(_HOME)

@@ -23,15 +23,15 @@ class _Seen:
     """What this process has seen of a failed service; times are those of `now_s`."""
 
     programs: frozenset[str] = frozenset()
-    """Its programs and containers."""
+    """The names of the service's running programs and containers."""
     same_since_s: float = math.inf
     crashed_s: float = -math.inf
     replaced_s: float = math.inf
-    """When it got other versions than those with which it failed."""
+    """When the versions with which the service failed were replaced."""
 
 
 class FailedRestarts:
-    """The services of which no program has been seen to run since one failed."""
+    """Tracks the services whose restart has failed, until one of their programs runs again."""
 
     def __init__(self, file: Path, now_s: Callable[[], float]) -> None:
         self._file = file
@@ -54,13 +54,15 @@ class FailedRestarts:
             save_state(self._file, self._failed)
 
     def add_crash(self, service: ServiceAssignment, mounted: Collection[str]) -> None:
-        """Note that a first start has failed. That counts only for a service that has failed."""
+        """Record that a program's first start has failed, if its service had failed before."""
         if service.service_id in self._failed:
             self.add(service, mounted)
             self._seen[service.service_id] = _Seen(crashed_s=self._now_s())
 
     def follow(self, service: ServiceAssignment, programs: frozenset[str], *, fails: bool) -> str:
-        """Return the notice of a failed service. `fails`: an `exec` or container shows the failure.
+        """Update a failed service's state, and return its notice for the managers.
+
+        `fails`: whether an `exec` or a container still shows the failure.
 
         A program that its unit starts again and again never stays the same for `PROOF_S`. The unit
         has `PROBATION_S` to start it with other versions, so that the next rotation is judged too.

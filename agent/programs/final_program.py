@@ -26,7 +26,7 @@ from strongroom.cluster.protocol.printable import printable
 _FIRST_SOCKET = 3
 _LONGEST_FIRST_LINE = 256
 _NO_ACCOUNT_TO_USE = (0, 65534)
-"""Root, as which no service runs, and the uid that stands for owners outside a user namespace."""
+"""The uids never suggested for `--account`: root, and unmapped owners in a user namespace."""
 _INSTALL = "install it where every account may read it, such as in /opt"
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PASSED_ENVIRONMENT = ("TERM", "LANG", "LC_ALL", "TZ")
@@ -109,7 +109,7 @@ def _explain_not_found(
 
 
 def _explain_denied(name: str, environment: Mapping[str, str], service: str) -> str:
-    """Return what keeps the service from a program or from its interpreter, or ""."""
+    """Return why the service may not execute a program or its interpreter, or ""."""
     places = [""] if "/" in name else os.get_exec_path(environment)
     candidates = [Path(place, name) for place in places]
     # A closed directory on the PATH is to blame only if no open one has the program.
@@ -126,7 +126,7 @@ def _explain_denied(name: str, environment: Mapping[str, str], service: str) -> 
 
 
 def _explain_closed(directory: Path, subject: str, service: str) -> str:
-    """Return that a directory keeps the service from `subject`, and the remedies."""
+    """Return the message that the service cannot enter a directory, with the remedies."""
     text = (
         f"the service (uid {os.getuid()}) cannot enter {printable(str(directory))} to reach "
         f"{subject}; {_INSTALL}"
@@ -155,7 +155,7 @@ def _find_closed_directory(file: Path) -> Path | None:
 
 
 def _read_interpreter(program: Path) -> list[Path]:
-    """Return the program that a script names in its first line, if it is one."""
+    """Return a list with the interpreter in a script's `#!` line; empty for other files."""
     with suppress(OSError):
         if program.is_file():
             with program.open("rb") as file:
@@ -179,8 +179,8 @@ def find_program(name: str, environment: Mapping[str, str]) -> str:
 def default_environment(inherited: Mapping[str, str], passed: Sequence[str] = ()) -> dict[str, str]:
     """Return PATH, HOME, the locale, and the variables named in `passed`."""
     names = (*_PASSED_ENVIRONMENT, *passed)
-    kept = {name: inherited[name] for name in names if name in inherited}
-    return {"PATH": DEFAULT_PATH, "HOME": "/", **kept}
+    selected = {name: inherited[name] for name in names if name in inherited}
+    return {"PATH": DEFAULT_PATH, "HOME": "/", **selected}
 
 
 def passed_sockets(inherited: Mapping[str, str]) -> int:

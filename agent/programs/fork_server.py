@@ -44,22 +44,22 @@ class Supervisor:
         self._code: int | None = None
 
     def start(self, request: Mapping[str, object]) -> None:
-        """Tell it what to run."""
+        """Send the supervisor the command to run."""
         self._writer.write(json.dumps(request).encode() + b"\n")
 
     def is_running(self) -> bool:
-        """Return whether it has not ended yet."""
+        """Return whether the supervisor is still running."""
         poller = select.poll()
         poller.register(self._pidfd, select.POLLIN)
         return not poller.poll(0)
 
     def kill(self) -> None:
-        """Send it SIGKILL, unless it has ended."""
+        """Send SIGKILL to the supervisor, unless it has ended."""
         with suppress(ProcessLookupError):
             send_pidfd_signal(self._pidfd, signal.SIGKILL)
 
     async def wait(self) -> int:
-        """Wait until it was reaped, and return its exit code; negative for a signal."""
+        """Wait for the supervisor's end, and return its exit code; negative for a signal."""
         if self._code is None:
             code = await _read_number(self._reader)
             # Without a code the server has died, and the kernel then kills its supervisors.

@@ -14,8 +14,8 @@ credential would succeed. The next check starts one interval after the previous 
 service has at most one running check. `agent.programs.service_command` limits how many commands run
 at once.
 
-Each verdict is reported once per link, because the manager of a new link may not know it. Must not
-read a clock or do any IO. Source: docs/how-to/services.md#health-checks.
+Each verdict is reported once per connection, because the manager of a new connection may not know
+it. Must not read a clock or do any IO. Source: docs/how-to/services.md#health-checks.
 """
 
 from collections.abc import Iterable
@@ -31,7 +31,7 @@ MAX_INTERVAL_S: Final = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class Basis:
-    """What a verdict applies to."""
+    """The service, spec, versions and check to which a health result applies."""
 
     service_id: str
     name: str
@@ -56,7 +56,7 @@ class _Watch:
     failures: int = 0
     verdict: Finding | None = None
     reported: tuple[int, bool] | None = None
-    """The last report: the link, and whether the service was healthy."""
+    """The last report: the connection, and whether the service was healthy."""
 
 
 def basis_of(service: wire.ServiceAssignment) -> Basis | None:
@@ -74,16 +74,14 @@ def basis_of(service: wire.ServiceAssignment) -> Basis | None:
 
 
 class HealthWatch:
-    """The watches of one node."""
+    """Tracks the schedule and the results of the health checks on one node."""
 
     def __init__(self) -> None:
         self._watches: dict[str, _Watch] = {}
         self._in_flight: set[str] = set()
 
     def follow(self, services: Iterable[wire.ServiceAssignment], now_s: float) -> tuple[str, ...]:
-        """Update the watches for the mounted services; return the ids of services whose running
-        check is obsolete.
-        """
+        """Track these mounted services; return the ids of those with an obsolete running check."""
         wanted = {b.service_id: b for s in services if (b := basis_of(s)) is not None}
         ended = [i for i, watch in self._watches.items() if wanted.get(i) != watch.basis]
         for service_id in ended:
@@ -118,13 +116,13 @@ class HealthWatch:
         if finding.healthy or watch.failures >= max(basis.check.retries, 1):
             watch.verdict = finding
 
-    def reports(self, link: int) -> tuple[wire.HealthReport, ...]:
-        """Return the verdicts not reported over `link` yet, and mark them as reported."""
+    def reports(self, connection_id: int) -> tuple[wire.HealthReport, ...]:
+        """Return the verdicts not sent on this connection yet, and mark them as sent."""
         news: list[wire.HealthReport] = []
         for watch in self._watches.values():
             verdict = watch.verdict
-            if verdict is not None and watch.reported != (link, verdict.healthy):
-                watch.reported = (link, verdict.healthy)
+            if verdict is not None and watch.reported != (connection_id, verdict.healthy):
+                watch.reported = (connection_id, verdict.healthy)
                 news.append(_report(watch.basis, verdict))
         return tuple(news)
 

@@ -38,7 +38,7 @@ _READ_SIZE = 8 * 1024
 
 
 async def fetch_status(url: LoopbackUrl) -> int | None:
-    """Return the status of a GET request, or None if the answer is not HTTP.
+    """Return the status of a GET request, or None if the response is not HTTP.
 
     Resolves no name, follows no redirect and reads no body. Raises OSError if the connection fails.
     The caller sets the time limit.
@@ -65,7 +65,7 @@ async def _connect(url: LoopbackUrl) -> tuple[asyncio.StreamReader, asyncio.Stre
 
 
 async def _read_status(reader: asyncio.StreamReader, http: h11.Connection) -> int | None:
-    heard = 0
+    received = 0
     try:
         while True:
             event = http.next_event()
@@ -73,11 +73,11 @@ async def _read_status(reader: asyncio.StreamReader, http: h11.Connection) -> in
                 return event.status_code
             if event is h11.NEED_DATA:
                 data = await reader.read(_READ_SIZE)
-                heard += len(data)
+                received += len(data)
                 http.receive_data(data)
             elif not isinstance(event, h11.InformationalResponse):
                 return None
-            if heard > ALL_HEADS_LIMIT:
+            if received > ALL_HEADS_LIMIT:
                 return None
     except h11.RemoteProtocolError:
         return None
@@ -127,17 +127,17 @@ class HealthChecks:
         for basis in self._watch.start_due(self._clock.boottime_s()):
             task = self._group.create_task(self._check(basis))
             self._tasks[basis.service_id] = task
-            task.add_done_callback(partial(self._ended, basis))
+            task.add_done_callback(partial(self._record_result, basis))
 
-    def reports(self, link: int) -> tuple[HealthReport, ...]:
-        """Return the verdicts that were not reported over `link` yet."""
-        return self._watch.reports(link)
+    def reports(self, connection_id: int) -> tuple[HealthReport, ...]:
+        """Return the verdicts that were not sent on this connection yet."""
+        return self._watch.reports(connection_id)
 
     def cancel(self) -> None:
         """Cancel all checks and start no more."""
         self.follow(())
 
-    def _ended(self, basis: Basis, task: asyncio.Task[Finding | None]) -> None:
+    def _record_result(self, basis: Basis, task: asyncio.Task[Finding | None]) -> None:
         """Record the result of a check, also if it was cancelled before it started."""
         del self._tasks[basis.service_id]
         if not task.cancelled() and (error := task.exception()):
@@ -153,7 +153,7 @@ class HealthChecks:
             if basis.check.kind == "exec" and self._commands is not None:
                 return await self._run(self._commands, basis, timeout_s)
             async with asyncio.timeout(timeout_s):
-                return await self._find(basis)
+                return await self._check_without_command(basis)
         except TimeoutError:
             return Finding(healthy=False, detail=f"timed out after {timeout_s:g} s")
         except OSError:
@@ -173,11 +173,11 @@ class HealthChecks:
             return None
         return Finding(code == 0, f"exit status {code}" if code else "")
 
-    async def _find(self, basis: Basis) -> Finding:
+    async def _check_without_command(self, basis: Basis) -> Finding:
         if basis.check.kind == WITHHELD:
             return Finding(healthy=True, detail=f"{NOT_ASKED}{basis.check.url}")
         if basis.check.kind == "http":
-            return await _ask_url(basis.check.url)
+            return await _check_url(basis.check.url)
         if basis.check.kind not in {"exec", "process"}:
             return Finding(
                 healthy=False, detail="this agent does not know this kind of check; upgrade it"
@@ -198,7 +198,7 @@ class HealthChecks:
         return Finding(found is not None, "" if found else "not running")
 
 
-async def _ask_url(url: str) -> Finding:
+async def _check_url(url: str) -> Finding:
     try:
         status = await fetch_status(parse_loopback_url(url))
     except InvalidRequest:

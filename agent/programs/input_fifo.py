@@ -58,7 +58,7 @@ def _add_entry(fifo: int, launch: Launch) -> bool:
 
 
 def _remove_entry(fifo: int, uid: int) -> None:
-    """Remove only this entry: the loans of other services may have begun or ended meanwhile."""
+    """Remove only this uid's ACL entry, because other services may have changed theirs."""
     with suppress(OSError), _locked(fifo):
         entries = acl.load(fifo)
         entries.pop((acl.USER, uid), None)
@@ -85,7 +85,7 @@ def _find_rights(fifo: int, launch: Launch) -> int:
 
 @contextmanager
 def _locked(fifo: int) -> Iterator[None]:
-    """Stop another `exec` from writing back an entry that this one removes.
+    """Lock the FIFO, so that another `exec` cannot write back a removed ACL entry.
 
     The wait is limited, because every user of the FIFO can hold its lock.
     """

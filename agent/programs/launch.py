@@ -1,4 +1,4 @@
-"""What `exec` is to run, and how it reports a failure. `agent.programs.sandbox` runs it."""
+"""Describes a program for `agent.programs.sandbox` to run, and reports failures of `exec`."""
 
 import os
 import signal
@@ -17,7 +17,7 @@ BROKEN_PIPE = 128 + signal.SIGPIPE
 
 
 class Watch(Protocol):
-    """Something that the supervisor checks regularly, and that may end the program."""
+    """A periodic check in the supervisor, which may end the program."""
 
     @property
     def period_s(self) -> float:
@@ -28,7 +28,7 @@ class Watch(Protocol):
         """Whether the next `look` can wait until a signal arrives or a mount changes."""
 
     def look(self, child: int, /) -> None:
-        """Check once. SIGTERM to `child` stops the program in order, and SIGKILL at once."""
+        """Check once. SIGTERM to `child` stops the program gracefully, and SIGKILL at once."""
 
     def note_signal(self, number: int) -> None:
         """Learn of a signal that the supervisor has received."""
@@ -43,17 +43,19 @@ class Launch(NamedTuple):
     mount_path: Path
     """The service's attached mount."""
     workload_socket: Path
-    """In a directory of its own, which is mounted, so that a restarted agent's new socket appears.
-    """
+    """The service's socket. Its directory is mounted, so a restarted agent's socket appears."""
     uid: int
     gid: int
     argv: tuple[str, ...]
     hidden: tuple[Path, ...] = ()
     """Directories to cover in addition to the parents of the mount and the socket."""
     log_socket: Path | None = None
-    """A socket that returns the last lines of the program's output; None: they are not kept."""
+    """The socket that serves the last lines of the program's output, or None for no log."""
     environment: Mapping[str, str] | None = None
-    """None: PATH, HOME and the locale only, because root's environment may contain credentials."""
+    """The program's environment.
+
+    None means only PATH, HOME and the locale, because root's environment may contain credentials.
+    """
     confirm: Callable[[], None] = lambda: None
     """Called when the mounts are open and before anything runs; raises if they may belong to
     another service.
@@ -65,16 +67,16 @@ class Launch(NamedTuple):
     groups: tuple[int, ...] = ()
     """Supplementary groups; root's own are always dropped."""
     user_name: str = ""
-    """The name to give the uid; "" if it has one."""
+    """The user name to create for the uid; "" if the uid has an account already."""
     sockets: int = 0
     """The number of listening sockets, from descriptor 3 on, that the program gets
     (sd_listen_fds(3))."""
     beside: int | None = None
     """A pidfd of the program whose pid namespace is shared; None: a new namespace."""
     watches: tuple[Watch, ...] = ()
-    """In addition to the watch on the mount. The caller closes them."""
+    """Periodic checks to run besides the one on the mount. The caller closes them."""
     is_restartable: bool = False
-    """Whether `exec` may go on after the program's end."""
+    """Whether `exec` may start the program again after it has ended."""
     note_ready: Callable[[], None] = lambda: None
     """Called in the supervisor when the program tells systemd that it is ready."""
     read_variables: Callable[[Path], Mapping[bytes, bytes]] = lambda _directory: {}

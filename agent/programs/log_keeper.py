@@ -63,23 +63,23 @@ class LineCutter:
         """Add data, and yield the lines that are complete now."""
         *ends, rest = data.split(b"\n")
         for end in ends:
-            self._take(end)
-            yield self._taken()
-        self._take(rest)
+            self._append(end)
+            yield self._pop_line()
+        self._append(rest)
 
     def rest(self) -> Iterator[bytes]:
         """Yield the last line if the stream ended without a newline."""
         if self._pending or self._overflowed:
-            yield self._taken()
+            yield self._pop_line()
 
-    def _take(self, data: bytes) -> None:
+    def _append(self, data: bytes) -> None:
         if len(self._pending) + len(data) > MAX_PENDING:
             self._overflowed = True
             self._pending.clear()
         if not self._overflowed:
             self._pending += data
 
-    def _taken(self) -> bytes:
+    def _pop_line(self) -> bytes:
         line = TOO_LONG if self._overflowed else bytes(self._pending)
         self._pending.clear()
         self._overflowed = False
@@ -113,8 +113,8 @@ class Ring:
         return [line for line in self._lines if line.at_s > at_s]
 
 
-ANSWER_BYTES: Final = 1_000_000
-"""The size limit of one answer. It is larger than a message to a manager, also with six bytes for
+MAX_RESPONSE_BYTES: Final = 1_000_000
+"""The size limit of one response. It is larger than a message to a manager, also with six bytes for
 each character and `LOG_LINES` rows, so it never limits that message."""
 _STREAMS: Final = {1: "stdout", 2: "stderr"}
 _CLIENT_TIMEOUT_S: Final = 1.0
@@ -130,7 +130,7 @@ def keep_log(launch: Launch, socket_path: Path) -> Captured:
 
 
 class Keeper:
-    """Keeps the lines that a copier passes on, and answers log requests."""
+    """Stores the last lines of a program's output, and serves log requests."""
 
     def __init__(self, socket_path: Path, mount_path: Path, clock: Clock) -> None:
         self._path = socket_path
@@ -144,7 +144,7 @@ class Keeper:
         readers = {}
         try:
             listening = self._listen()
-            readers[listening.fileno()] = lambda: self._answer(listening)
+            readers[listening.fileno()] = lambda: self._serve_request(listening)
         except OSError as error:
             complain(f"no log is kept: {error.strerror}")  # the output is still passed on
         try:
@@ -181,34 +181,35 @@ class Keeper:
             text = redacted(line.removesuffix(b"\r"), patterns)
             self._ring.add(_STREAMS[stream], text, self._clock.boottime_s(), self._clock.now_s())
 
-    def _answer(self, listening: socket.socket) -> None:
+    def _serve_request(self, listening: socket.socket) -> None:
         with suppress(OSError, ValueError):
             connection, _ = listening.accept()
             with connection:
                 connection.settimeout(_CLIENT_TIMEOUT_S)
                 with connection.makefile("rb") as stream:
-                    after_s, last = _asked(stream.readline(MAX_LINE_BYTES))
-                body = self._found(after_s, last=last)
+                    after_s, last = _parse_request(stream.readline(MAX_LINE_BYTES))
+                body = self._encode_lines(after_s, last=last)
                 header = {"v": PROTOCOL_VERSION, "ok": True, "size": len(body)}
                 connection.sendall(json.dumps(header).encode() + b"\n" + body)
 
-    def _found(self, after_s: float, *, last: bool) -> bytes:
-        """Return the lines after `after_s` that fit into one answer, as JSON: the last or the first
-        of them.
+    def _encode_lines(self, after_s: float, *, last: bool) -> bytes:
+        """Return the lines after `after_s` as JSON, as many as fit into one response.
+
+        `last`: whether to prefer the newest lines to the oldest.
         """
         lines = self._ring.after(after_s)
-        kept: list[bytes] = []
+        rows: list[bytes] = []
         size = 2
         for line in reversed(lines) if last else lines:
             row = json.dumps(asdict(line), ensure_ascii=False).encode()
             size += len(row) + 1
-            if size > ANSWER_BYTES:
+            if size > MAX_RESPONSE_BYTES:
                 break
-            kept.append(row)
-        return b"[" + b",".join(kept[::-1] if last else kept) + b"]"
+            rows.append(row)
+        return b"[" + b",".join(rows[::-1] if last else rows) + b"]"
 
 
-def _asked(line: bytes) -> tuple[float, bool]:
+def _parse_request(line: bytes) -> tuple[float, bool]:
     """Return a request's `after` and `last`. Raises ValueError if it is malformed."""
     try:
         request = json.loads(line)
@@ -228,9 +229,9 @@ SHORTEST: Final = 4
 """Shorter values are not redacted: they match too much text, and can be guessed anyway."""
 SHORTEST_LINE: Final = 8
 MAX_VALUE_LINES: Final = 200
-"""Lines of one value that are searched for: each costs time for every line of output."""
+"""The most lines of one value that are redacted. Each costs time for every line of output."""
 FORMER_VALUES: Final = 4
-"""Erased values of one file that are searched for, besides its first. Each costs time too."""
+"""How many erased values of a file are still redacted, besides its first. Each costs time."""
 _MAX_VALUE: Final = 1_048_576
 _FRAME: Final = b"-----"
 """The start of the first and last line of a PEM block, which are public."""
@@ -258,13 +259,13 @@ class Redactor:
     def patterns(self) -> Sequence[bytes] | None:
         """Return the patterns to redact; None if all output must be withheld."""
         # Read before the files, so that the next call notices files published in between.
-        current = _published(self._mount)
+        current = _identify_generation(self._mount)
         if current is None:
             self._set = None
             return None
         if current != self._set:
             try:
-                found = _files(self._mount)
+                found = _load_values(self._mount)
             except BlockingIOError:
                 return None
             if self._set is None or current[0] != self._set[0] + 1:
@@ -300,19 +301,19 @@ def patterns_of(values: Iterable[bytes]) -> list[bytes]:
     """Return the patterns for these values, the longest first: one may contain another."""
     found: set[bytes] = set()
     for value in values:
-        found.update(one for one in (value, value.strip()) if len(one.strip()) >= SHORTEST)
+        found.update(form for form in (value, value.strip()) if len(form.strip()) >= SHORTEST)
         lines = (line.strip() for line in value.splitlines())
         secret = (x for x in lines if len(x) >= SHORTEST_LINE and not x.startswith(_FRAME))
         found.update(islice(dict.fromkeys(secret), MAX_VALUE_LINES))
         line = value.strip()
         if len(line) >= SHORTEST and len(line.splitlines()) == 1:
-            found.update(_encoded(line))
+            found.update(_list_encodings(line))
         if login := split_login(line):
             found.add(login[1])
-    return sorted(found, key=lambda one: (-len(one), one))
+    return sorted(found, key=lambda pattern: (-len(pattern), pattern))
 
 
-def _encoded(value: bytes) -> set[bytes]:
+def _list_encodings(value: bytes) -> set[bytes]:
     if value.isalnum():
         return set()
     # Imported here: most values do not need it, and each program with logs has its own keeper.
@@ -322,7 +323,7 @@ def _encoded(value: bytes) -> set[bytes]:
     return {quote_from_bytes(value, safe="").encode(), text[1:-1].encode()}
 
 
-def _published(mount: Path) -> tuple[int, int] | None:
+def _identify_generation(mount: Path) -> tuple[int, int] | None:
     """Return the published generation's number and its link's inode; None if there is none."""
     link = mount / "..data"
     try:
@@ -332,7 +333,7 @@ def _published(mount: Path) -> tuple[int, int] | None:
         return None
 
 
-def _files(mount: Path) -> Mapping[str, list[bytes]]:
+def _load_values(mount: Path) -> Mapping[str, list[bytes]]:
     """Return the values of each file name in all generations, the oldest first.
 
     Raises BlockingIOError if a program has a file lease (fcntl(2)) on one of them.
@@ -340,7 +341,7 @@ def _files(mount: Path) -> Mapping[str, list[bytes]]:
     found: dict[str, list[bytes]] = {}
     for directory in sorted(_generations(mount), key=lambda path: (len(path), path)):
         for entry in _list_files(directory):
-            value = _content(entry.path)
+            value = _read_file(entry.path)
             if value is not None and value not in found.setdefault(entry.name, []):
                 found[entry.name].append(value)
     return found
@@ -367,7 +368,7 @@ def _generations(mount: Path) -> list[str]:
     return []
 
 
-def _content(path: str) -> bytes | None:
+def _read_file(path: str) -> bytes | None:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
         with os.fdopen(descriptor, "rb") as file:

@@ -62,7 +62,7 @@ def mount_private_directory() -> None:
 
 
 def cover_file(original: Path, replacement: Path) -> None:
-    """Show another file in the place of one."""
+    """Bind-mount `replacement` over `original`."""
     linux.mount(str(replacement), str(original), "", linux.MS_BIND)
 
 

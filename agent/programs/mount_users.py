@@ -29,17 +29,19 @@ class MountUser:
 
 
 class MountUsers:
-    """The processes of this machine at one moment."""
+    """A snapshot of which processes on this machine see which mounts."""
 
     def __init__(self) -> None:
         self._by_device = defaultdict[int, list[MountUser]](list)
         self.uids: set[int] = set()
-        """Of the processes outside `exec` and containers, which can read a mount at its path."""
+        """The uids of processes outside `exec` and containers, which see mounts at their paths."""
         own = Path("/proc/self")
         own_pids = _read_namespace(own, "pid")
         first: dict[str, Path] = {}
         ignored = {_read_namespace(own, "mnt")}
-        for pid in sorted(int(one.name) for one in own.parent.iterdir() if one.name.isdigit()):
+        for pid in sorted(
+            int(entry.name) for entry in own.parent.iterdir() if entry.name.isdigit()
+        ):
             process = own.with_name(str(pid))
             with suppress(OSError):  # it has ended
                 namespace = _read_namespace(process, "mnt")
@@ -54,12 +56,12 @@ class MountUsers:
                     self._by_device[mount.device].append(MountUser(process, mount))
 
     def of(self, device: int) -> list[MountUser]:
-        """Return who sees a mount, also in a mere copy of this machine's mounts."""
+        """Return the namespaces that have a device mounted, even those that only inherited it."""
         return self._by_device.get(device, [])
 
 
 def _read_namespace(process: Path, kind: str) -> str:
-    """Return a namespace's identity. A process that hides it counts as alone in its own."""
+    """Return the id of a process's namespace, or a unique text if it cannot be read."""
     try:
         return str((process / "ns" / kind).readlink())
     except PermissionError:

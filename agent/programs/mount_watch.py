@@ -35,7 +35,7 @@ class MountWatch:
         """Reports POLLPRI when a mount of that namespace is added or removed."""
         self._known = {path.stat().st_dev, os.fstat(self._parent).st_dev}
         self._looks = 0
-        """How often `look` was called since it sent SIGTERM, which is the first time."""
+        """The number of calls to `look` since SIGTERM was sent, including the one that sent it."""
 
     @property
     def has_terminated_program(self) -> bool:
@@ -64,7 +64,7 @@ class MountWatch:
         os.close(self.mount_table)
 
     def _is_replaced(self) -> bool:
-        """Return whether another filesystem is mounted there. None is mounted on a drained node."""
+        """Return whether a new file system is mounted at the path. A drained node has none."""
         try:
             return os.stat(self._name, dir_fd=self._parent).st_dev not in self._known
         except OSError:

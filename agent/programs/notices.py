@@ -23,18 +23,18 @@ from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, 
 
 _PERIOD_S: Final = 0.25
 _REPEAT_S: Final = 30.0
-"""Managers drop `fixed_programs` until their upgrade is finished, so that report is repeated."""
+"""How often `fixed_programs` is resent, because managers drop it until their upgrade ends."""
 
 
 class ContainerNotices(NamedTuple):
-    """What the volume driver knows; see `VolumeDriver`."""
+    """The two methods of `VolumeDriver` that report on containers."""
 
     find_notices: Callable[[], dict[str, set[str]]]
     find_containers: Callable[[Callable[[str], bool]], Iterable[tuple[str, str]]]
 
 
 class Notices:
-    """The notices of one node's services."""
+    """Tracks why the programs of this node's services do not use their present files yet."""
 
     def __init__(
         self,
@@ -55,8 +55,10 @@ class Notices:
         """By service id: `ServiceResult.fixed_programs`. They are no notice, and delay nothing."""
         self._look_at_s = self._repeat_at_s = 0.0
         self._reported: dict[str, tuple[int, int, OnChangeResult] | None] = {}
-        """For each service that has had a notice: the last result, with its link and the spec's
-        number, because a manager forgets it when one of them changes."""
+        """The last result sent for each service, with its connection and spec number.
+
+        A manager forgets the result when either of the two changes.
+        """
 
     @property
     def restarting(self) -> set[str]:
@@ -76,7 +78,7 @@ class Notices:
             if service is not None and (mount := self._table.mount_of(service_id)).is_complete:
                 with suppress(OSError):
                     stamps = load_stamps(mount.files / "..data")
-                    if any(one.state == "crashed" and one.stamps == stamps for one in found):
+                    if any(start.state == "crashed" and start.stamps == stamps for start in found):
                         self._failed.add_crash(service, self._table.mounted)
                     self._fixed[service_id] = _list_fixed(found, stamps)
                     versions = describe_versions(service)
@@ -112,7 +114,7 @@ class Notices:
             )
 
     def look_if_due(self, now_s: float) -> bool:
-        """Look at a bounded rate; return whether `restarting` has changed."""
+        """Call `look` if its interval has passed; return whether `restarting` has changed."""
         before = self.restarting
         if now_s >= self._look_at_s:
             self._look_at_s = now_s + _PERIOD_S
@@ -137,8 +139,8 @@ class Notices:
             completed.append(msgspec.structs.replace(result, notice=notice, fixed_programs=fixed))
         return tuple(completed)
 
-    def results(self, link: int, *, failures_only: bool) -> tuple[OnChangeResult, ...]:
-        """Return the notices that were not reported over `link` yet, and mark them as reported.
+    def results(self, connection_id: int, *, failures_only: bool) -> tuple[OnChangeResult, ...]:
+        """Return the notices not sent on this connection yet, and mark them as sent.
 
         `failures_only`: for a manager that would show any notice as a failure.
         """
@@ -154,7 +156,7 @@ class Notices:
             if failures_only and notice not in notices.UNDER_WAY:  # which is no success either
                 notice = notices.failure_in(notice)
             result = OnChangeResult(service_id, mounted, notice, self._fixed.get(service_id, {}))
-            report = (link, service.spec_number, result)
+            report = (connection_id, service.spec_number, result)
             # What is only under way has come with the ack.
             if self._reported.get(service_id) != report and result.error not in notices.UNDER_WAY:
                 news.append(result)

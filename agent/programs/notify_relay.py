@@ -23,10 +23,10 @@ _RELAYED: Final = re.compile(
     rb"(READY|RELOADING|STOPPING)=1|MONOTONIC_USEC=\d+|STATUS=[^\0]*|WATCHDOG=(1|trigger)"
 )
 _MESSAGE_BYTES: Final = 4096
-"""As in systemd."""
+"""The largest notification, the same size as in systemd."""
 _SEND_TIMEOUT_S: Final = 5.0
 _BATCH: Final = 64
-"""Messages in one turn, so that a program cannot keep the supervisor from signals and watches."""
+"""The most messages relayed at once, so that a flood cannot delay signals and watches."""
 
 
 def select_lines(message: bytes) -> list[bytes]:

@@ -29,7 +29,7 @@ _KILLED: Final = 128 + signal.SIGKILL
 _ENDING: Final = {signal.SIGTERM, signal.SIGINT, signal.SIGQUIT}
 _FIRST_LOOK_S: Final = 0.25
 _LAST_LOOK_S: Final = 4.0
-"""The pause between two looks at the programs doubles up to this."""
+"""The longest pause between two checks of the programs. The pause doubles up to it."""
 FIRST_RETRY_S: Final = 10.0
 _LAST_RETRY_S: Final = 300.0
 """The pause after a failed command doubles up to this."""
@@ -39,7 +39,7 @@ InPlace = Callable[[], Mapping[str, ServiceAssignment]]
 
 
 class _Debt(msgspec.Struct):
-    """What a service is owed for the last change of its files."""
+    """A pending notification of a service about the last change of its files."""
 
     programs: frozenset[str]
     """The identities of the programs that ran at the change."""
@@ -68,7 +68,7 @@ class OnChange:
         *,
         finds_programs: bool = True,
     ) -> None:
-        """`path_of`: returns the path of a mounted service's files by its id. `file`: of the debts.
+        """`path_of`: returns the path of a mounted service's files by its id. `file`: saves debts.
 
         `finds_programs`: False if the services' programs cannot be told apart.
         """
@@ -80,7 +80,7 @@ class OnChange:
         self._file = file
         saved = load_state(file, dict[str, _Debt]) or {}
         self._services = {i: service for i, service in in_place().items() if i in saved}
-        """The services with a debt, as they were when it arose."""
+        """The services with a pending notification, as they were when their files changed."""
         self._debts = {i: saved[i] for i in self._services}
         self._saved = msgspec.json.encode(saved)
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -88,7 +88,7 @@ class OnChange:
 
     @property
     def owed(self) -> Collection[str]:
-        """The ids of the services with a debt."""
+        """The ids of the services with a pending notification."""
         return self._debts.keys()
 
     def get_notice(self, service_id: str) -> str:
@@ -101,16 +101,18 @@ class OnChange:
         return "; ".join(filter(None, (debt.signal_error, debt.command_error)))
 
     def notify(self, services: Iterable[ServiceAssignment]) -> None:
-        """Signal mounted services whose files have changed, and record what they are still owed."""
+        """Signal the services whose files have changed, and record what is still pending."""
         for service in services:
             if service.on_change_signal or service.on_change_command:
-                self._owe(service, self._find_identities(service))
+                self._start_notification(service, self._find_identities(service))
         self._save()
 
     def begin_due(self, without: Collection[str]) -> None:
-        """Start a task for each debt, except for the services in `without`."""
+        """Start a task for each pending notification, except for the services in `without`."""
         for service_id in self._debts.keys() - self._tasks.keys() - set(without):
-            self._tasks[service_id] = self._group.create_task(self._pay(service_id))
+            self._tasks[service_id] = self._group.create_task(
+                self._complete_notification(service_id)
+            )
 
     def follow(self) -> None:
         """Cancel notifications of services that were removed or changed name, uid or gid.
@@ -124,18 +126,18 @@ class OnChange:
             if found is None or _identity(found) != _identity(before):
                 self._cancel(service_id)
                 del self._debts[service_id], self._services[service_id]
-            elif _way(found) != _way(before):
+            elif _get_method(found) != _get_method(before):
                 # What has not arrived is owed in the new way.
                 is_owed = bool(self.get_notice(service_id))
                 self._services[service_id] = found
                 if is_owed:
-                    self._owe(found, self._debts[service_id].programs)
+                    self._start_notification(found, self._debts[service_id].programs)
                 else:
                     self._debts[service_id].unsignalled.clear()
         self._save()
 
     def cancel(self) -> None:
-        """Cancel all tasks. The debts stay for the agent's next process."""
+        """Cancel all tasks. Pending notifications stay saved for the agent's next process."""
         for service_id in list(self._tasks):
             self._cancel(service_id)
 
@@ -150,7 +152,7 @@ class OnChange:
             save_state(self._file, debts)
             self._saved = encoded
 
-    def _owe(self, service: ServiceAssignment, programs: frozenset[str]) -> None:
+    def _start_notification(self, service: ServiceAssignment, programs: frozenset[str]) -> None:
         if service.service_id not in self._in_command:
             self._cancel(service.service_id)
         debt = _Debt(programs, command_error=COMMAND_RUNS if service.on_change_command else "")
@@ -167,13 +169,13 @@ class OnChange:
         if debt.signal_error:
             log.warning("on_change.no_signal", service=service.name, reason=debt.signal_error)
 
-    async def _pay(self, service_id: str) -> None:
+    async def _complete_notification(self, service_id: str) -> None:
         while (debt := self._debts[service_id]).is_open:
             await self._retry(service_id, debt)
         del self._debts[service_id], self._services[service_id], self._tasks[service_id]
 
     async def _retry(self, service_id: str, debt: _Debt) -> None:
-        """Return when a debt is paid, or replaced by that of a later change."""
+        """Retry a notification until it arrives, or until a later change replaces it."""
         look_s, retry_s, command_in_s = _FIRST_LOOK_S, FIRST_RETRY_S, 0.0
         while True:
             service = self._in_place()[service_id]
@@ -183,7 +185,7 @@ class OnChange:
                 debt.command_error = ""
             if debt.command_error and command_in_s <= 0:
                 self._in_command.add(service_id)
-                debt.command_error = await self._command(service)
+                debt.command_error = await self._run_command(service)
                 self._in_command.discard(service_id)
                 command_in_s, retry_s = retry_s, min(2 * retry_s, _LAST_RETRY_S)
             self._save()
@@ -198,7 +200,7 @@ class OnChange:
         debt: _Debt,
         handles: Callable[[Program, signal.Signals], bool],
     ) -> None:
-        """Send the signal to the programs that are owed it.
+        """Send the service's signal to the programs that have not received it yet.
 
         HUP, USR1 and USR2 go only to programs that handle them: they would end any other, such as a
         backup or a shell. Those are no error beside a program that handles the signal. TERM, INT
@@ -223,7 +225,7 @@ class OnChange:
         if not debt.unsignalled:
             debt.signal_error = ""
 
-    async def _command(self, service: ServiceAssignment) -> str:
+    async def _run_command(self, service: ServiceAssignment) -> str:
         """Run the service's command; return what went wrong, or ""."""
         if service.signing is not None:
             return (
@@ -263,7 +265,7 @@ def _identity(service: ServiceAssignment) -> tuple[str, int, int]:
     return service.name, service.uid, service.gid
 
 
-def _way(service: ServiceAssignment) -> tuple[str, tuple[str, ...], float]:
+def _get_method(service: ServiceAssignment) -> tuple[str, tuple[str, ...], float]:
     """Return how a service is notified."""
     return service.on_change_signal, service.on_change_command, service.on_change_timeout_s
 

@@ -26,13 +26,13 @@ from strongroom.cluster.host.system import Clock
 from strongroom.cluster.host.tracebacks import report_uncaught
 
 STALLED_S: Final = 10.0
-"""How long a copier may pass on nothing while output of its ended program remains."""
+"""How long a copier may make no progress after its program has ended."""
 FINISH_S: Final = 120.0
-"""How long it may take in all: a process outside the service may write without end."""
+"""The total time that a copier gets to finish. An outside process could write for ever."""
 _TICK_MS: Final = 1_000
 _CHUNK: Final = 65_536
 _PROGRESS: Final = 255
-"""The report that output was passed on. The last report is an errno instead, or 0."""
+"""The byte by which a copier reports progress. Its last byte is an errno instead, or 0."""
 
 
 class Copier:
@@ -106,7 +106,7 @@ class Copier:
 
 
 class Captured:
-    """The supervisor's side: its standard streams lead to a copier, until `finish`."""
+    """The supervisor's handle on a copier, which receives its output until `finish`."""
 
     def __init__(
         self, copier: int, reports: int, originals: Mapping[int, int], *, is_job: bool

@@ -28,7 +28,7 @@ from strongroom.agent.programs.launch import complain
 # node would lose its agent.
 
 PROCESSES: Final = 256
-"""Processes and threads, in addition to those that the service has when the command starts."""
+"""How many processes and threads a command may add to those that its service has."""
 MEMORY_BYTES: Final = 1024 * 1024 * 1024
 """Data memory per process. Address space is not limited: many runtimes reserve much more than they
 use.

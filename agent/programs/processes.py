@@ -28,27 +28,29 @@ _START_TIME: Final = 19
 
 
 class Program(NamedTuple):
-    """A running program. `pidfd` is open until the next one is requested."""
+    """A running program. `pidfd` is valid only until the iteration continues."""
 
     pidfd: int
     own_namespace: bool
     """Whether `exec` gave it a pid namespace."""
     started: int
-    """In clock ticks since boot."""
+    """The program's start time, in clock ticks since boot."""
     handled: int
     """The signals that it handles or waits for, as a mask."""
     identity: str
-    """The result of `identify`."""
+    """The pid and start time, as `identify` returns them."""
     masked: int
-    """The part of `handled` that it only blocks together with all other signals. Shells and the C
-    library do that for a moment around each fork."""
+    """The signals in `handled` that count only because the program blocks all signals.
+
+    Shells and the C library do that for a moment around each fork.
+    """
 
     def handles(self, number: signal.Signals) -> bool:
         """Return whether a signal reaches the program's own code instead of ending it."""
         return bool(self.handled >> (number - 1) & 1)
 
     def surely_handles(self, number: signal.Signals) -> bool:
-        """Like `handles`, for a caller that asks often enough to meet the moment of a fork."""
+        """Like `handles`, but ignore signals that may be blocked only briefly during a fork."""
         return bool((self.handled & ~self.masked) >> (number - 1) & 1)
 
 
@@ -62,7 +64,10 @@ def identify(pid: int) -> str:
 
 
 def mark_as_job() -> None:
-    """Have the program of this supervisor left out. Call it as root, before the program starts."""
+    """Mark this supervisor as a job, so that its program does not count as the service's.
+
+    Call it as root, before the program starts.
+    """
     Path("/proc/self/comm").write_text(_JOB)
 
 
@@ -101,7 +106,7 @@ def find_running(device: int, uid: int, last_found: Path | None) -> Path | None:
 
 
 def _list_processes(uid: int) -> list[Path]:
-    """Return the processes with a real uid. Each command calls this, so it parses nothing."""
+    """Return the processes whose real uid is `uid`. It avoids parsing, as each command calls it."""
     line = f"\nUid:\t{uid}\t".encode()
     found = []
     for entry in os.scandir("/proc"):
@@ -158,7 +163,7 @@ def read_start_time(process: Path) -> int:
 
 
 def read_handled(process: Path, facts: dict[str, list[str]]) -> int:
-    """Return the signals that end nothing: caught, blocked until they are read, or waited for."""
+    """Return the mask of the signals that a process catches, blocks or waits for."""
     for thread in (process / "task").iterdir():
         # The kernel shows no signal of sigwait(3) as blocked while a thread waits in it.
         with suppress(FileNotFoundError, ProcessLookupError):

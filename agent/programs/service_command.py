@@ -20,7 +20,7 @@ from strongroom.cluster.host.system_calls import open_pidfd, send_pidfd_signal
 from strongroom.cluster.protocol.errors import TooManyRequests
 
 MAX_CONCURRENT: Final = 8
-"""Slots, each of which one command holds for `SLOT_S` at most."""
+"""The number of slots for running commands. A command holds its slot for `SLOT_S` at most."""
 MAX_SLOW_CHECKS: Final = 32
 """Checks that may continue after they lost their slot."""
 SLOT_S: Final = 1.0

@@ -5,9 +5,9 @@ With the ids of an account, these commands could use that account's files and so
 become root. So a service needs unused ids, or an account that an admin named. A service that was
 mounted before this check existed keeps its files, but its commands do not run.
 
-Accounts may come from a directory service (nsswitch.conf(5)) that answers slowly or never. The wait
-is limited, so that it does not delay wipes and leases. Until the answer arrives, a service has its
-files but no commands, and its health is unknown: a rollout waits. Source:
+Accounts may come from a directory service (nsswitch.conf(5)) that responds slowly or never. The
+wait is limited, so that it does not delay wipes and leases. Until the response arrives, a service
+has its files but no commands, and its health is unknown: a rollout waits. Source:
 docs/design/exec.md#uids-and-accounts.
 """
 
@@ -40,7 +40,7 @@ _UNKNOWN: Final = "the owner of its ids could not be determined"
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """The results of a lookup."""
+    """The results of looking up services' uids, gids and accounts on this machine."""
 
     owners: Mapping[tuple[int, int], str] = field(default_factory=dict)
     """The owner of a pair of uid and gid, for a message; empty: both are unused."""
@@ -66,18 +66,18 @@ class NodeIds:
     ) -> None:
         """`look_up`: returns the owners of ids; it may block, and runs in a thread."""
         self._clock = clock
-        self._patience_s = patience_s
+        self._timeout_s = patience_s
         # With given volumes, files belong to the agent and it runs no commands as a service.
         self._matters = config.mounts is MountKind.KERNEL
         self._look_up = look_up or partial(facts_of, allowed=config.service_ids)
-        self._asked: asyncio.Task[Facts] | None = None
+        self._lookup_task: asyncio.Task[Facts] | None = None
         self._known = Facts()
         self._known_at_s = -FRESH_S
 
     @property
     def has_late_result(self) -> bool:
-        """Whether a lookup has ended that `check` did not wait for: check again."""
-        return self._asked is not None and self._asked.done()
+        """Whether a lookup has finished after its timeout, so that `check` should run again."""
+        return self._lookup_task is not None and self._lookup_task.done()
 
     async def check(
         self, services: Collection[ServiceAssignment], mounted: Collection[str]
@@ -88,42 +88,43 @@ class NodeIds:
         """
         self.have_checked = True
         if is_late := self.has_late_result:
-            self._take_answer()
+            self._take_result()
         if not self._matters or not services:
             return services
         if is_late:
             # Else a slow directory service would hold up the agent again and again.
-            is_known = all(_is_answered(service, self._known) for service in services)
+            is_known = all(_is_looked_up(service, self._known) for service in services)
         else:
             is_fresh = self._clock.monotonic_s() - self._known_at_s < FRESH_S
-            is_known = is_fresh and all(_is_settled(service, self._known) for service in services)
+            is_known = is_fresh and all(_is_allowed(service, self._known) for service in services)
         if not is_known:
-            await self._ask(tuple(services))
+            await self._run_lookup(tuple(services))
         return tuple(
-            with_allowed_ids(one, one.service_id in mounted, self._known) for one in services
+            with_allowed_ids(service, service.service_id in mounted, self._known)
+            for service in services
         )
 
-    async def _ask(self, services: tuple[ServiceAssignment, ...]) -> None:
+    async def _run_lookup(self, services: tuple[ServiceAssignment, ...]) -> None:
         """Look up the owners of the services' ids; after a timeout, keep the earlier results."""
-        if self._asked is not None:
+        if self._lookup_task is not None:
             return  # that one is late already: waiting again would hold up every delivery
-        self._asked = asyncio.create_task(asyncio.to_thread(self._look_up, services))
-        done, _ = await asyncio.wait((self._asked,), timeout=self._patience_s)
+        self._lookup_task = asyncio.create_task(asyncio.to_thread(self._look_up, services))
+        done, _ = await asyncio.wait((self._lookup_task,), timeout=self._timeout_s)
         if not done:
-            log.warning("service_ids.no_answer", patience_s=self._patience_s)
+            log.warning("service_ids.no_answer", patience_s=self._timeout_s)
             return
-        self._take_answer()
+        self._take_result()
 
-    def _take_answer(self) -> None:
-        if self._asked is not None:
-            self._known, self._asked = self._asked.result(), None
+    def _take_result(self) -> None:
+        if self._lookup_task is not None:
+            self._known, self._lookup_task = self._lookup_task.result(), None
             self._known_at_s = self._clock.monotonic_s()
 
 
 def with_allowed_ids(
     service: ServiceAssignment, is_mounted: bool, known: Facts
 ) -> ServiceAssignment:
-    """Return a service as `known` requires it: with its account's ids, a fault, or no commands."""
+    """Return a service adapted to a lookup: with its account's ids, a fault, or no commands."""
     if service.account:
         return _as_account(service, known)
     owner = known.owners.get((service.uid, service.gid), _UNKNOWN)
@@ -136,14 +137,14 @@ def with_allowed_ids(
     return _without_commands(service, owner)
 
 
-def _is_settled(service: ServiceAssignment, known: Facts) -> bool:
+def _is_allowed(service: ServiceAssignment, known: Facts) -> bool:
     """Return whether the known results allow this service."""
     if service.account:
         return known.accounts.get(service.account) is not None
     return known.owners.get((service.uid, service.gid), _UNKNOWN) == ""
 
 
-def _is_answered(service: ServiceAssignment, known: Facts) -> bool:
+def _is_looked_up(service: ServiceAssignment, known: Facts) -> bool:
     """Return whether the known results are about this service."""
     return service.account in known.accounts or (service.uid, service.gid) in known.owners
 

@@ -29,7 +29,10 @@ _STREAMS: Final = (0, *_OUTPUT)
 _PIPEFS_MAGIC: Final = 0x50495045
 _OWNER, _GROUP, _OTHERS = stat.S_IRWXU, stat.S_IRWXG, stat.S_IRWXO
 _LENT: Final = stat.S_ISVTX
-"""Marks a loan for another `exec`. The bit has no meaning of its own for FIFOs and terminals."""
+"""The mode bit that shows another `exec` that a stream's group is changed only temporarily.
+
+The sticky bit has no meaning of its own for FIFOs and terminals.
+"""
 
 
 def open_closed() -> None:
@@ -77,7 +80,7 @@ def opened_by_name(launch: Launch) -> Iterator[None]:
     with ExitStack() as loans:
         for stream in _STREAMS:
             if _is_lendable(stream) and _find_lacking_bits(stream, launch):
-                loans.enter_context(_lent(stream, launch.gid))
+                loans.enter_context(_lend_to_group(stream, launch.gid))
         if _is_named_fifo(0) and _find_needed_bits(0):
             from strongroom.agent.programs.input_fifo import lent_for_reading  # noqa: PLC0415  # on use only
 
@@ -86,8 +89,10 @@ def opened_by_name(launch: Launch) -> Iterator[None]:
 
 
 @contextmanager
-def _lent(stream: int, gid: int) -> Iterator[None]:
-    """Give a group what the stream needs. The owner stays, so the service cannot change the mode.
+def _lend_to_group(stream: int, gid: int) -> Iterator[None]:
+    """Give a group access to a stream while the block lasts.
+
+    The owner stays, so the service cannot change the mode.
 
     Loans overlap in `exec … | exec …` on a terminal. The later one takes the stream over, but only
     the first knows the caller's group and mode. So the first always restores them, and a later one
@@ -117,7 +122,10 @@ def _needs_copy(stream: int, launch: Launch) -> bool:
 
 
 def _is_lendable(stream: int) -> bool:
-    """Return whether a stream is a terminal for output, or a FIFO whose group would lose nothing.
+    """Return whether a stream's group can safely be changed to the service's.
+
+    That holds for a terminal used for output, and for a FIFO whose present group would lose
+    nothing.
 
     That group may be one of its writers, or another service.
     """
@@ -139,7 +147,7 @@ def _find_lacking_bits(stream: int, launch: Launch) -> int:
 
 
 def _find_needed_bits(stream: int) -> int:
-    """Return a mode's read bits for input and write bits for output; 0 if it is not open for it.
+    """Return the permission bits needed to reopen a stream; 0 if it has the wrong direction.
 
     An output pipe needs both, because programs open it as they would a log file: Go's `os.Create`
     asks for reading and writing.

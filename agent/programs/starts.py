@@ -30,16 +30,16 @@ class Start(NamedTuple):
 
     service_id: str
     program: str
-    """Its name and the pid of its `exec`, for operators."""
+    """The program's name and the pid of its `exec`, for display."""
     state: State
     stamps: Mapping[str, str]
-    """The result of `load_stamps`."""
+    """The inode and modification time of each file at the start, by target."""
     versions: Mapping[str, str]
-    """As in `ServiceDescription`. After a rollback a file has a new stamp, but its old version."""
+    """Each file's version, by target. After a rollback, only the stamp is new."""
 
 
 def load_stamps(generation: Path | int) -> dict[str, str]:
-    """Return what identifies each file of a generation, by target. Raises OSError.
+    """Return the inode and modification time of a generation's files, by target. Raises OSError.
 
     A file that a change does not affect stays the same file, see `agent.mounts.generations`.
     """
@@ -52,7 +52,7 @@ def load_stamps(generation: Path | int) -> dict[str, str]:
 
 
 class StartRecord:
-    """The record of this process. Create it before the process leaves its mount namespace."""
+    """Records which files this program started with. Create it before changing namespaces."""
 
     def __init__(self, run_dir: Path, service: Mapping[str, object], command: str) -> None:
         """`service`: the agent's `ServiceDescription`."""

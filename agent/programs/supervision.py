@@ -34,7 +34,7 @@ def supervise(
     readers: Readers | None = None,
     mount_table: int | None = None,
 ) -> int:
-    """Stand in for `child` until it ends; return a shell's exit code, or raise Interrupted.
+    """Forward signals to `child` until it ends; return a shell's exit code, or raise Interrupted.
 
     Block `WAITED` before the fork. `mount_table`: an open /proc/PID/mountinfo, whose changes wake
     idle watches; an unmount causes no event in a directory.
@@ -47,7 +47,10 @@ def supervise(
 
 
 def supervise_as_init(child: int, report_stop: Callable[[int], None]) -> int:
-    """Do the same as pid 1 of a namespace, which cannot stop, and whose end kills all others."""
+    """Supervise `child` as pid 1 of a namespace, and return its exit code.
+
+    Pid 1 cannot be suspended, and its end kills all other processes in the namespace.
+    """
     supervisor = _Supervisor(child, (), report_stop)
     code = supervisor.run({})
     if signal.SIGTERM in supervisor.forwarded and os.getpid() == 1:
@@ -57,7 +60,7 @@ def supervise_as_init(child: int, report_stop: Callable[[int], None]) -> int:
 
 
 def _terminate_namespace() -> None:
-    """Let the remaining processes stop in order: npm and shells end without telling them."""
+    """Send SIGTERM to the remaining processes and wait: npm and shells do not forward it."""
     deadline_s = _now_s() + GRACE_S
     with suppress(ProcessLookupError, ChildProcessError):
         os.kill(-1, signal.SIGTERM)

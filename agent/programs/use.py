@@ -18,18 +18,18 @@ from strongroom.cluster.protocol import wire
 PERIOD_S: Final = 3.0
 
 FindUse = Callable[[str], wire.Use]
-"""Returns the use of a given volume, by its service's name."""
+"""Returns whether a given volume is in use, by its service's name."""
 FindContainers = Callable[[Callable[[str], bool]], Iterable[tuple[str, str]]]
 """Yields service name and id of the running containers with volumes of the selected services."""
 
 
 def unknown_use(_service: str) -> wire.Use:
-    """Return the use of a given volume: the agent cannot see the containers beside its own."""
+    """Return UNKNOWN, because an agent with given volumes cannot see the other containers."""
     return wire.Use.UNKNOWN
 
 
 class UseReports:
-    """The reports of one agent. Times are seconds of a monotonic clock."""
+    """Builds the reports on which services' files are in use. Times are monotonic seconds."""
 
     def __init__(
         self,
@@ -43,43 +43,49 @@ class UseReports:
         self._find_given_use = find_use
         self._sees_processes = config.mounts is MountKind.KERNEL
         self._markers = config.run_dir / "removed-mounts"
-        """Has an empty file for each of `_removed`, for the agent's next process."""
+        """The directory that saves `_removed` as empty files, for the agent's next process."""
         self._devices: set[int] = set()
-        self._removed = {int(one.name) for one in self._markers.glob("*") if one.name.isdecimal()}
+        self._removed = {
+            int(marker.name) for marker in self._markers.glob("*") if marker.name.isdecimal()
+        }
         """The devices of removed mounts that programs may still have."""
-        self._kept: Collection[str] = ()
+        self._moved: Collection[str] = ()
         self._sent: dict[int, wire.UseReport] = {}
-        """The last report by link, which also shows what that manager asked."""
+        """The last report by connection, which also shows what that manager asked."""
         self._is_due = True
         self._look_at_s = 0.0
         self.follow(())
 
-    def follow(self, kept: Collection[str]) -> None:
-        """Note a change of the mounts. `kept`: the ids of the services without a task here."""
-        self._kept = kept
+    def follow(self, moved: Collection[str]) -> None:
+        """Note a change of the mounts. `moved`: the ids of the services without a task here."""
+        self._moved = moved
         if self._sees_processes:
             devices = {self._table.mount_of(i).device for i in self._table.mounted}
             self._is_due |= not self._devices <= devices
             self._removed = (self._removed | self._devices) - devices
             self._devices = devices
 
-    def respond(self, link: int, request: wire.UseRequest, now_s: float) -> wire.UseReport:
-        """Return the present state; `report` returns its later changes."""
-        sent = self._sent[link] = self._look(request)
+    def respond(self, connection_id: int, request: wire.UseRequest, now_s: float) -> wire.UseReport:
+        """Return the present use of the requested services; `report` returns later changes."""
+        sent = self._sent[connection_id] = self._build_report(request)
         is_asked = any(report.uses for report in self._sent.values())
         self._is_due, self._look_at_s = is_asked or bool(sent.without_files), now_s + PERIOD_S
         return sent
 
-    def report(self, link: int, now_s: float) -> wire.UseReport | None:
-        """Return the state if it differs from what was last sent over `link`."""
+    def report(self, connection_id: int, now_s: float) -> wire.UseReport | None:
+        """Return a new report if it differs from the last one on this connection, else None."""
         if not self._is_due or now_s < self._look_at_s:
             return None
-        self._sent = {number: sent for number, sent in self._sent.items() if number >= link}
-        before = self._sent.get(link, wire.UseReport(0, {}))
-        after = self.respond(link, wire.UseRequest(before.number, tuple(before.uses)), now_s)
+        self._sent = {
+            number: sent for number, sent in self._sent.items() if number >= connection_id
+        }
+        before = self._sent.get(connection_id, wire.UseReport(0, {}))
+        after = self.respond(
+            connection_id, wire.UseRequest(before.number, tuple(before.uses)), now_s
+        )
         return None if after == before else after
 
-    def _look(self, request: wire.UseRequest) -> wire.UseReport:
+    def _build_report(self, request: wire.UseRequest) -> wire.UseReport:
         asked = request.service_ids
         mounted = self._table.mounted
         present = {i: mounted[i].name for i in asked if i in mounted}
@@ -108,15 +114,17 @@ class UseReports:
 
     def _find_without_files(self, users: MountUsers) -> Iterator[wire.ProgramWithoutFiles]:
         mounted = self._table.mounted
-        kept = (self._table.mount_of(i) for i in self._kept if i in mounted)
-        reduced = [mount for mount in kept if not mount.is_complete]
+        moved = (self._table.mount_of(i) for i in self._moved if i in mounted)
+        reduced = [mount for mount in moved if not mount.is_complete]
         # A later mount can have the device of a removed one.
-        emptied = [one for one in _select_programs(users, self._removed) if not one.has_files]
+        emptied = [user for user in _select_programs(users, self._removed) if not user.has_files]
         self._remember({user.mount.device for user in emptied})
         for user in (*emptied, *_select_programs(users, (mount.device for mount in reduced))):
             name = user.mount.source.split(":")[1]
             yield wire.ProgramWithoutFiles(name, f"process {user.process.name}")
-        served = {one.name for one in mounted.values()} - {mount.service for mount in reduced}
+        served = {service.name for service in mounted.values()} - {
+            mount.service for mount in reduced
+        }
         for name, container in self._find_containers(lambda name: name not in served):
             yield wire.ProgramWithoutFiles(name, f"container {container}")
 

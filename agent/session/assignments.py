@@ -58,7 +58,7 @@ def version_key(file: wire.FileSpec) -> wire.VersionKey:
 
 
 def describe_versions(service: wire.ServiceAssignment) -> dict[str, str]:
-    """Return a text for each target that stays the same only if its content does."""
+    """Return a version string for each target, which changes whenever its content does."""
     versions = {file.target: f"{file.secret_id}:{file.version}" for file in service.files}
     # A template can insert any other file.
     of_all = hashlib.sha256(repr(sorted(versions.items())).encode()).hexdigest()
@@ -72,7 +72,7 @@ def share_inserts(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
     shared: dict[wire.Inserted, wire.Inserted] = {}
     files = tuple(
         msgspec.structs.replace(
-            file, template=tuple(shared.setdefault(one, one) for one in file.template)
+            file, template=tuple(shared.setdefault(insert, insert) for insert in file.template)
         )
         if file.template
         else file
@@ -99,7 +99,7 @@ def plan(
     # until there is no new conflict.
     while clashes := _find_clashes(wanted, mounted, refused, share_uid=share_uid):
         refused |= clashes
-    return Plan(_actions(wanted, mounted, refused), refused)
+    return Plan(_list_actions(wanted, mounted, refused), refused)
 
 
 def find_fault(service: wire.ServiceAssignment) -> str:
@@ -134,9 +134,9 @@ def _find_clashes(
     share_uid: bool,
 ) -> dict[str, str]:
     """Return the services, of those not refused yet, whose name or uid is taken, with a reason."""
-    kept = [mounted[i] for i in refused if i in mounted]
-    names = {service.name for service in kept}
-    uids = {service.uid for service in kept}
+    unchanged = [mounted[i] for i in refused if i in mounted]
+    names = {service.name for service in unchanged}
+    uids = {service.uid for service in unchanged}
     clashes: dict[str, str] = {}
     # Mounted services have priority, then lower ids.
     for service_id in sorted(wanted.keys() - refused.keys(), key=lambda i: (i not in mounted, i)):
@@ -153,7 +153,7 @@ def _find_clashes(
     return clashes
 
 
-def _actions(
+def _list_actions(
     wanted: Mapping[str, wire.ServiceAssignment],
     mounted: Mapping[str, wire.ServiceAssignment],
     refused: Mapping[str, str],
@@ -183,7 +183,11 @@ def _actions(
 
 
 def _owner(service: wire.ServiceAssignment) -> tuple[str, int, int, bool]:
-    """Under a signing policy the files are the agent's, and running programs lose them."""
+    """Return the properties of a service whose change requires a new mount.
+
+    A signing policy is among them: the files then belong to the agent, and running programs lose
+    them.
+    """
     return (service.name, service.uid, service.gid, service.signing is not None)
 
 

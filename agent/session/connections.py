@@ -46,13 +46,13 @@ class Connection:
     is_cut_off: bool = False
     """Whether the manager has reported that it has no majority."""
     has_other_time: bool = False
-    """Whether the manager's certificates do not fit this node's calendar."""
+    """Whether the dates of the manager's certificates do not fit this node's clock."""
     on_change_results: bool = False
     """Whether the manager accepts OnChangeResult."""
     capabilities: tuple[str, ...] = ()
-    """Those of the manager's Welcome."""
+    """The capabilities that the manager announced in its Welcome."""
     held_parts: tuple[wire.Held, ...] = ()
-    """What did not fit into the Hello, until the Welcome."""
+    """The held versions that did not fit into the Hello. They are sent after the Welcome."""
     parts: list[tuple[wire.ServiceAssignment, ...]] = field(default_factory=list)
     """The services in each ManifestPart since the last manifest."""
 
@@ -113,7 +113,7 @@ class Renewal:
     successor_at_s: float | None = None
     successor: int | None = None
     has_certificate: bool = False
-    """Whether a new certificate needs the successor, even if the current connection serves."""
+    """Whether a new certificate requires a new connection, even if the current one works."""
 
     @property
     def is_under_way(self) -> bool:
@@ -191,7 +191,7 @@ class SessionConnections:
         return self._connections[number]
 
     def closed(self, number: int | None, now_s: float) -> _Todo:
-        """Handle the end of a connection, or (None) a failed attempt to open one."""
+        """Handle the end of a connection, or a failure to connect if `number` is None."""
         if number is None:
             return self._lost("could not connect", now_s)
         if number not in self._connections:
@@ -217,7 +217,7 @@ class SessionConnections:
         return [effects.Close(old, reason)]
 
     def search(self, now_s: float, *, is_needed: bool) -> None:
-        """Try other managers beside the current connection, or stop trying."""
+        """Start or stop looking for another manager while the current connection stays open."""
         renewal = self.renewal
         if is_needed and len(self._connections) == 1 and renewal.successor_at_s is None:
             renewal.successor_at_s = now_s

@@ -1,4 +1,4 @@
-"""What a service may keep of its earlier files under a newer assignment (pure).
+"""Decides which of a service's earlier files may stay under a newer assignment (pure).
 
 Earlier files outlast their assignment in two ways: for a minute after an update, and for as long as
 an update fails. Neither may delay what an operator has taken away. A secret is *detached* if the
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from strongroom.cluster.protocol import wire
 
 _USUAL_LEASE_S: Final = 60.0
-"""Stands for the node's lease where two leases are compared."""
+"""The assumed length of the node's lease, used only to compare two leases."""
 _Leased = TypeVar("_Leased", wire.FileSpec, wire.Inserted)
 
 
@@ -80,7 +80,10 @@ def select_remaining(
 
 
 def _choose_lease(file: wire.FileSpec, assigned: Sequence[wire.FileSpec]) -> wire.FileSpec:
-    """Return whose lease counts for a swapped or renamed file: the shortest, old or new."""
+    """Return the file with the shortest lease among a swapped or renamed file and its successors.
+
+    That lease applies to the old file.
+    """
     related = [f for f in assigned if f.secret_id == file.secret_id or f.target == file.target]
     leased = (candidate for candidate in (file, *related) if candidate.wipe_on_lease_loss)
     return min(leased, key=lambda candidate: candidate.lease_s or _USUAL_LEASE_S, default=file)

@@ -51,9 +51,7 @@ class ReportUse:
 
 @dataclass(frozen=True, slots=True)
 class WipeLapsed:
-    """Leases ended: publish each service with these files only, and drop older generations at
-    once.
-    """
+    """Reduce each service to these files, because leases have ended, and drop older generations."""
 
     services: tuple[wire.ServiceAssignment, ...]
 
@@ -103,7 +101,7 @@ class TakeServiceCertificate:
 
 @dataclass(frozen=True, slots=True)
 class RenewSoon:
-    """Request new certificates of these services soon, and of the node itself with `node`."""
+    """Renew these services' certificates soon, and also the node's own if `node` is true."""
 
     service_ids: tuple[str, ...]
     node: bool

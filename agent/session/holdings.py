@@ -44,7 +44,7 @@ class Verdict(Enum):
 
 
 class AssignmentState:
-    """What the node should have, and what it has."""
+    """Tracks the node's desired services, mounted versions and staged values."""
 
     def __init__(
         self,
@@ -59,10 +59,9 @@ class AssignmentState:
         self.desired: Mapping[str, wire.ServiceAssignment] = {s.service_id: s for s in mounted}
         self._mounted = {i: version_keys((s,)) for i, s in self.desired.items()}
         self._in_place = dict(self.desired)
-        """By service id: the last assignment that was applied without a failure, less what was
-        detached since."""
+        """Each service's last successful assignment, minus files detached since, by its id."""
         self._outdated: tuple[wire.ServiceAssignment, ...] = ()
-        """Those of them that have a lease, and differ from the desired ones."""
+        """The mounted assignments that have a lease and differ from the desired ones."""
         self.unreadable: frozenset[wire.VersionKey] = frozenset()
         """The versions that a manager must send again although they are mounted."""
         self._leased = _with_leases(self.desired.values())
@@ -95,7 +94,7 @@ class AssignmentState:
                 self._staged.want_again(self._staged.dropped.keys() & mounted)
 
     def compact(self, service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-        """Return an assignment that equals a received one, and takes little more memory."""
+        """Return an equal assignment that shares objects with known ones, to save memory."""
         known = self.desired.get(service.service_id)
         return known if known is not None and known == service else share_inserts(service)
 
@@ -124,7 +123,7 @@ class AssignmentState:
         return {i: files for i in self._in_place if (files := self._list_lapsed(i))}
 
     def adopt_lapsed(self, lapsed: LapsedFiles) -> None:
-        """Take the files of mounted services that lapsed under an earlier process."""
+        """Add the files whose lease ended before this process started."""
         for service_id in lapsed.keys() & self._in_place.keys():
             service = self._in_place[service_id]
             targets = {file.target for file in service.files}
@@ -204,7 +203,9 @@ class AssignmentState:
         for result in results:
             if result.service_id in lasting and result.service_id in self.desired:
                 self._failed[result.service_id] = self.desired[result.service_id], result.error
-        active = (one for one in self.desired.values() if not self._find_suspension(one))
+        active = (
+            service for service in self.desired.values() if not self._find_suspension(service)
+        )
         self._staged.set_aside(version_keys(self.desired.values()) - version_keys(active) - mounted)
 
     def may_heal(self, service_id: str) -> bool:
@@ -232,7 +233,7 @@ class AssignmentState:
         self.resume([s.service_id for s in known if not s.fault and not self._find_failure(s)])
 
     def resume_dropped(self) -> None:
-        """End the suspension of as many services with dropped values as fit into memory at once."""
+        """Resume the services whose values were dropped, as many as fit into memory at once."""
         waiting = [s for s in self.desired.values() if not s.fault and self._awaits_dropped(s)]
         sizes = {service.service_id: self._unmounted_bytes(service) for service in waiting}
         left = self._staged.limit_bytes or math.inf
@@ -252,9 +253,7 @@ class AssignmentState:
         )
 
     def lapse(self, covers: Covers) -> tuple[wire.ServiceAssignment, ...]:
-        """Drop the files whose lease has ended; return the affected services with the files that
-        remain.
-        """
+        """Drop the files whose lease has ended; return their services with the remaining files."""
         lapsed = [s for s in self._leased if not all(map(covers, s.files))]
         remaining = under_lease(lapsed, covers)
         for before, service in zip(lapsed, remaining, strict=True):
@@ -269,7 +268,7 @@ class AssignmentState:
         self._mounted |= {service.service_id: version_keys((service,)) for service in services}
 
     def shortest_lease_s(self) -> float:
-        """Return the shortest lease of a file with its own; infinity if there is none."""
+        """Return the shortest lease that any file specifies, or infinity if none does."""
         files = (file for service in (*self._leased, *self._outdated) for file in service.files)
         leases = (f.lease_s for f in files if f.wipe_on_lease_loss and f.lease_s)
         return min(leases, default=math.inf)

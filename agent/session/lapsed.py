@@ -20,34 +20,36 @@ from strongroom.cluster.protocol.wire import FileSpec, Inserted
 log = structlog.get_logger(__name__)
 
 LapsedFiles = dict[str, tuple[FileSpec, ...]]
-"""By service id."""
+"""The files whose lease has ended, by service id."""
 Source = TypeVar("Source", FileSpec, Inserted)
 
 
 def has_lease(file: FileSpec) -> bool:
-    """Return whether a file ends with a lease: its own, or that of a secret in it."""
-    return file.wipe_on_lease_loss or any(one.wipe_on_lease_loss for one in file.template or ())
+    """Return whether a file has a lease, either its own or that of an inserted secret."""
+    return file.wipe_on_lease_loss or any(
+        insert.wipe_on_lease_loss for insert in file.template or ()
+    )
 
 
 def as_lapsed(source: Source) -> Source:
-    """Return a file or an insert that no lease covers."""
+    """Return a copy of a file or insert with a lease of zero, so that it is never mounted."""
     return msgspec.structs.replace(source, wipe_on_lease_loss=True, lease_s=0.0)
 
 
 def with_lapsed_inserts(files: Iterable[FileSpec]) -> Iterator[FileSpec]:
-    """Yield the files; a template that inserts a lapsed one lapses with it."""
+    """Yield the files, marking each template's inserts as lapsed if their source file is."""
     files = tuple(files)
     lapsed = {(file.secret_id, file.version) for file in files if file.lease_s == 0}
     for file in files:
         inserts = file.template and tuple(
-            as_lapsed(one) if (one.secret_id, one.version) in lapsed else one
-            for one in file.template
+            as_lapsed(insert) if (insert.secret_id, insert.version) in lapsed else insert
+            for insert in file.template
         )
         yield msgspec.structs.replace(file, template=inserts)
 
 
 class LapsedList:
-    """The lapsed files in the run directory, for the agent's next process."""
+    """Saves the list of files whose lease has ended, for the agent's next process."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

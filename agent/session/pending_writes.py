@@ -24,7 +24,7 @@ class _Pending(NamedTuple):
 
 
 class PendingWrites:
-    """The last write of each part of the state, while it fails."""
+    """Remembers the failed writes of the agent's state, and retries them."""
 
     def __init__(self) -> None:
         self._pending: dict[str, _Pending] = {}
@@ -40,8 +40,11 @@ class PendingWrites:
         return next((pending.failure for pending in self._pending.values()), "")
 
     def attempt(self, part: str, directory: Path, write: Callable[[], object]) -> bool:
-        """Call `write` and return whether it succeeded; otherwise repeat it until it does, or until
-        the next attempt for that part."""
+        """Call `write` and return whether it succeeded.
+
+        A failed write is retried until it succeeds, or until the next attempt for that part
+        replaces it.
+        """
         try:
             write()
         except OSError as error:

@@ -68,14 +68,16 @@ def with_former_task_files(
         return None
     if assigned.signing is not None and mounted.signing is None:
         return None  # unchecked programs can read this mount
-    allowed = {(one.secret_id, one.version): one for one in assigned.kept}
+    allowed = {(entry.secret_id, entry.version): entry for entry in assigned.kept}
     files = []
     for file in mounted.files:
         sources: tuple[wire.FileSpec | wire.Inserted, ...] = (file, *(file.template or ()))
         if all(
             (s.secret_id, s.version) in allowed or s.secret_id in assigned.retained for s in sources
         ):
-            inserts = file.template and tuple(_with_lease(one, allowed) for one in file.template)
+            inserts = file.template and tuple(
+                _with_lease(insert, allowed) for insert in file.template
+            )
             files.append(msgspec.structs.replace(_with_lease(file, allowed), template=inserts))
     return msgspec.structs.replace(assigned, files=tuple(files), labels=mounted.labels)
 
@@ -95,7 +97,7 @@ def _with_present_inserts(files: Sequence[wire.FileSpec]) -> Iterable[wire.FileS
     """Yield the files, with templates that insert the versions which the service has."""
     for file in files:
         if file.template:
-            inserts = tuple(_find_present(one, files) for one in file.template)
+            inserts = tuple(_find_present(insert, files) for insert in file.template)
             yield msgspec.structs.replace(file, template=inserts)
         else:
             yield file

@@ -77,7 +77,10 @@ RETRY_FAILED_S: Final = 15.0
 """How long after a service has failed it is applied again, without any change."""
 RENEWAL_RETRY_S: Final = 30.0
 OLDER_MANAGER_LEASE_S: Final = 18.0
-"""A manager that does not report a lost majority gets requests as if the lease were this short."""
+"""The longest lease assumed when timing the lease requests to an older manager.
+
+Such a manager does not report a lost majority, so only an overdue response shows it.
+"""
 _INCOMPLETE: Final = "a manifest is incomplete"
 
 _Todo = list[effects.Effect]
@@ -129,7 +132,7 @@ class Session:
 
     @property
     def synced_connection(self) -> int | None:
-        """The current connection if it `is_synced`, else None."""
+        """The id of the current connection if the session `is_synced`, else None."""
         connection = self._connections.current
         return (
             connection.number
@@ -193,7 +196,7 @@ class Session:
         return [effects.Send(connection_id, self._facts.hello(first, holdings.highest, len(parts)))]
 
     def on_closed(self, connection_id: int | None, now_s: float) -> _Todo:
-        """Handle the end of a connection, or (None) a failed attempt to open one."""
+        """Handle the end of a connection, or a failure to connect if the id is None."""
         return self._connections.closed(connection_id, now_s)
 
     def on_removed(self, now_s: float) -> _Todo:
@@ -292,7 +295,7 @@ class Session:
             connection.has_other_time = True
 
     def on_node_change(self, now_s: float) -> _Todo:
-        """Apply again: a service's first certificate or the owner of its ids is known now."""
+        """Apply the manifest again, after a first certificate or a uid lookup has arrived."""
         return self._apply_again(now_s)
 
     # --- messages -------------------------------------------------------------------------------
@@ -524,7 +527,7 @@ class Session:
         return [self._apply(connection.received, now_s)]
 
     def _resync(self, connection: connections.Connection, now_s: float) -> _Todo:
-        """Ask for a Snapshot and the missing values; leave a manager that was asked in vain."""
+        """Request a Snapshot and the missing values; disconnect if that has failed before."""
         if connection.resyncs:
             return self._connections.leave(connection, "values are missing", now_s)
         connection.phase, connection.resyncs = connections.Phase.SYNCING, 1

@@ -22,9 +22,9 @@ class StagedValues:
         """The sizes of the values that were dropped to save memory."""
         self._size_bytes = 0
         self.unwanted: set[VersionKey] = set()
-        """Were dropped and not requested again; an older manager sends them all the same."""
+        """The versions that were dropped and not requested again. Older managers resend them."""
         self._leftover: frozenset[VersionKey] = frozenset()
-        """Remained after the last Apply."""
+        """The versions that were still staged after the last Apply."""
 
     def add(self, values: Mapping[VersionKey, SealedValue]) -> None:
         """Stage values. Beyond the limit drop unwanted ones, then leftovers, then the largest."""
@@ -64,7 +64,7 @@ class StagedValues:
                 self._size_bytes -= len(value.sealed)
 
     def keep_only(self, keys: AbstractSet[VersionKey]) -> None:
-        """Forget all other values."""
+        """Forget all values except those in `keys`."""
         self.discard((self.values.keys() | self.dropped.keys()) - keys)
 
     def _rank(self, key: VersionKey) -> tuple[bool, bool, int]:

@@ -1,8 +1,8 @@
-"""One connection to a local socket: reads a request, has it answered, and sends the response.
+"""One connection to a local socket: reads a request, calls its handler, and sends the response.
 
 Nothing here blocks or loops: `advance` does one step, and `agent.workload.server` decides whose
-turn it is. No answer is cached, so a withdrawal or a rotation holds for the next request. The next
-request is read only after the last response has been sent.
+turn it is. No response is cached, so a withdrawal or a rotation holds for the next request. The
+next request is read only after the last response has been sent.
 
 A connection ends with the response to the last request that has arrived. If it stayed open, the
 workers of a program that forks would inherit it, and read each other's responses. With
@@ -28,15 +28,15 @@ from strongroom.cluster.protocol.errors import ClusterError, ServiceNotFound
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 REQUEST_TIMEOUT_S = 5.0
-"""To send a request and take its response."""
+"""The time that a client has to send a request and read the response."""
 _READ_SIZE: Final = 4_096
-"""Small, because it limits the parsing that one step does."""
+"""The most bytes read in one step. It is small, to limit the parsing that a step does."""
 _HTTP_HEAD: Final = (
     b"HTTP/1.1 %d \r\ncontent-type: application/json\r\ncontent-length: %d\r\n%b\r\n"
 )
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _BLANK_LINES: Final = b"\r\n"
-"""Ignored between requests (RFC 9112 §2.2)."""
+"""The characters that are ignored between requests (RFC 9112 §2.2)."""
 _NOTHING: Final = memoryview(b"")
 
 RequestHandler = Callable[[Mapping[str, object]], SecretBytes]
@@ -69,9 +69,9 @@ class Connection:
         self.deadline = self._now() + REQUEST_TIMEOUT_S
         self.is_finished = False
         self.is_idle = False
-        """Between a response and the first byte of the next request."""
+        """Whether the connection is between a response and the next request's first byte."""
         self.peer: Peer | None = None
-        """Set once the connection stays open after a response."""
+        """The connected process. It is set only if the connection stays open after a response."""
         self.response_bytes = 0
         """The size of the response that is not completely sent yet."""
         self._socket = accepted
@@ -81,15 +81,15 @@ class Connection:
         self._pipelined = b""
         self._unsent = _NOTHING
         self._stays_open = False
-        """After the present response."""
+        """Whether the connection stays open after the present response."""
 
     @property
     def awaited_events(self) -> int:
-        """What the next step needs: input, or room to send if it has a response or a request."""
+        """The epoll event to wait for: writable if work is pending, else readable."""
         return select.EPOLLOUT if self._unsent or self._pipelined else select.EPOLLIN
 
     def advance(self, *, may_keep: bool) -> None:
-        """Answer at most one request. `may_keep`: whether there is room to keep one more alive.
+        """Handle at most one request. `may_keep`: whether another connection may stay open.
 
         Raises OSError if the connection is broken.
         """
@@ -102,7 +102,7 @@ class Connection:
             return
 
     def restart_timeout(self) -> None:
-        """Give the peer the whole time of a request, from now on."""
+        """Move the deadline to `REQUEST_TIMEOUT_S` from now."""
         self.deadline = self._now() + REQUEST_TIMEOUT_S
 
     def close(self) -> None:

@@ -62,8 +62,10 @@ def explain_unmet(service: str, labels: Collection[str], demanded: Iterable[str]
     )
 
 
-def check_description(service: str, answer: Mapping[str, object], demanded: Iterable[str]) -> None:
+def check_description(
+    service: str, description: Mapping[str, object], demanded: Iterable[str]
+) -> None:
     """Raise Refused unless the agent's description of a service has the demanded labels."""
-    labels = answer.get("labels")
+    labels = description.get("labels")
     if unmet := explain_unmet(service, labels if isinstance(labels, list) else (), demanded):
         raise Refused("permission_denied", unmet)

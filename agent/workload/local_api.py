@@ -1,7 +1,7 @@
-"""Answers local requests: a service gets its own secrets, and root a description of a service.
+"""Handles local requests: a service gets its own secrets, and root a description of a service.
 
 Besides reading its files, a program can ask the agent for them over a socket. That must give it
-nothing that its mount would not. So every answer is read from the service's mount at that moment,
+nothing that its mount would not. So every response is read from the service's mount at that moment,
 and no request reaches a manager. A file whose lease has ended is refused even before it is wiped,
 and a service under a signing policy gets nothing, because a caller shows no image.
 
@@ -40,9 +40,9 @@ class ServiceDescription:
     hidden: tuple[str, ...] = ()
     """More directories that the service must not see."""
     logs: bool = False
-    """Whether the last lines of its output are kept for `service logs`."""
+    """Whether the last lines of its output are stored for `service logs`."""
     service_id: str = ""
-    """Distinguishes it from earlier and later services with the same name."""
+    """The service's id, which distinguishes it from earlier and later ones of that name."""
     complete: bool = True
     """Whether a program may start: no file is left out because its lease has ended."""
     has_account: bool = False
@@ -50,7 +50,7 @@ class ServiceDescription:
     unisolated: bool = False
     """Whether this is a node of `strongroom dev` that may not mount."""
     labels: tuple[str, ...] = ()
-    """Each as `KEY=VALUE`."""
+    """The service's labels, each as `KEY=VALUE`."""
     versions: dict[str, str] | None = None
     """By target: a text that changes with the file's content, for `agent.programs.starts`."""
     has_certificate: bool = False
@@ -60,7 +60,7 @@ class ServiceDescription:
 
 @dataclass(eq=False, repr=False)
 class LocalApi:
-    """Answers from the files that are mounted on this node now."""
+    """Serves local requests from the files that are mounted on this node now."""
 
     config: AgentConfig
     table: MountTable

@@ -1,8 +1,8 @@
 """Identifies the process at the other end of a unix socket.
 
 A program that asks the agent for a secret has no credential yet: that is what it asks for. So the
-agent asks the kernel who has connected, which the caller cannot forge. But the kernel's answer is
-about the moment of connecting, and a connection can outlive its process in a child. So the agent
+agent asks the kernel who has connected, which the caller cannot forge. But the kernel's information
+is about the moment of connecting, and a connection can outlive its process in a child. So the agent
 also takes a *pidfd*, a descriptor that stands for that one process, and refuses a connection whose
 process has ended. Source: unix(7), pidfd_open(2).
 """
@@ -32,7 +32,7 @@ class Peer:
     pidfd: int | None
 
     def require_running(self) -> None:
-        """Raise PermissionDenied if it has ended: another process has inherited the connection."""
+        """Raise PermissionDenied if the peer has ended, leaving the connection to a child."""
         if self.pidfd is not None:
             poller = select.poll()
             poller.register(self.pidfd, select.POLLIN)

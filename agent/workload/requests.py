@@ -31,7 +31,7 @@ class HttpRequest(NamedTuple):
     persistent: bool
     """Whether another request may follow on the connection."""
     rest: bytes
-    """What was received after its end."""
+    """The bytes that were received after the end of this request."""
 
 
 class RequestReader:
@@ -69,7 +69,7 @@ class RequestReader:
         return request
 
     def take_expectation(self) -> bool:
-        """Return True, once for a request, if its body waits for a 100 (RFC 9110 §10.1.1)."""
+        """Return True once if the client waits for `100 Continue` (RFC 9110 §10.1.1)."""
         return self._partial is not None and self._partial.take_expectation()
 
 

@@ -12,7 +12,7 @@ exhaust only its own socket:
   step each. The event loop sees one descriptor, and gives it TURN_S however many callers it has.
 - While MAX_UNSENT_BYTES of responses wait for their readers, further requests wait too.
 
-Whoever creates a `LocalServer` supplies its operations as `answer`. `agent.workload.connection`
+Whoever creates a `LocalServer` supplies its operations as `handle`. `agent.workload.connection`
 checks each caller's uid, and `agent.workload.call` has the message format.
 """
 
@@ -37,7 +37,7 @@ MAX_PERSISTENT = 64
 MAX_WAITING: Final = 1_024
 """The length of the kernel's queue of callers."""
 MAX_UNSENT_BYTES = 4 * 1024 * 1024
-"""While responses of this size wait for their readers, no further request is answered."""
+"""While responses of this size wait for their readers, no further request is served."""
 TURN_S = 0.001
 """How long one socket is served before the event loop goes on to other work."""
 _TIMEOUT_CHECK_S: Final = 0.1
@@ -74,7 +74,7 @@ class LocalServer:
         self._listener: _Listener | None = None
 
     async def start(self) -> None:
-        """Listen. Raises AlreadyExists if another process answers on the socket."""
+        """Listen. Raises AlreadyExists if another process listens on the socket."""
         self._listener = _Listener(_bind(self._path, self._access), self._endpoint)
 
     async def close(self) -> None:
@@ -98,7 +98,7 @@ class _Listener:
         self._open: dict[Connection, int] = {}
         """The open connections, each with the events that the poller watches for; 0: none."""
         self._by_descriptor: dict[int, Connection] = {}
-        """The connections by descriptor, and those that are kept alive also by the peer's pidfd."""
+        """The connections by descriptor, and the persistent ones also by the peer's pidfd."""
         self._persistent: set[Connection] = set()
         self._postponed: dict[Connection, None] = {}
         """The connections that wait until fewer bytes are unsent, in the order of arrival."""
@@ -295,7 +295,7 @@ def _set_owner(path: Path, access: Access) -> None:
 
 
 def _remove_stale(path: Path) -> None:
-    """Remove a socket that an earlier agent has left; refuse if an agent still answers on it."""
+    """Remove a socket that an earlier agent has left; refuse if an agent still listens on it."""
     try:
         status = path.lstat()
     except FileNotFoundError:

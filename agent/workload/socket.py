@@ -4,13 +4,13 @@ Some programs would rather ask for a secret than read a file. They must get only
 service's, so a request never names a service: each service has a socket of its own, and whoever is
 let in there is that service.
 
-    socket                                       who is answered      requests
+    socket                                       who is served        requests
     <run dir>/workload/<service>/workload.sock   the service's uid    `ls`, `get`, HTTP
     <run dir>/control.sock                       root and the agent   `service`, `status`,
                                                                       `mount-points`
 
 In containers, a service's socket is in a volume that only this service mounts, and every process
-that reaches it is answered. A service gets the same answer for a secret that does not exist and for
+that reaches it is served. A service gets the same response for a secret that does not exist and for
 one of another service.
 
 Paths contain the service's name, but everything else uses its id. That is because a program of a
@@ -18,7 +18,7 @@ removed service may still run when a new service has its name, and must not get 
 secrets.
 
 `ServiceSockets` decides which sockets exist, `agent.workload.server` serves each, and
-`agent.workload.local_api` has the answers.
+`agent.workload.local_api` builds the responses.
 """
 
 import json
@@ -85,7 +85,7 @@ class WorkloadServer:
     async def open(
         self, service: str, name: str, uid: int, gid: int, *, keep_alive: bool = False
     ) -> Path:
-        """Listen for a service and return the path. Only processes with its uid are answered."""
+        """Listen for a service and return the path. Only processes with its uid are served."""
         path = self.socket_path(name)
         if service in self._servers:
             return path
@@ -135,7 +135,7 @@ class WorkloadServer:
 
 
 def handle_request(source: LocalApi, service: str, request: Mapping[str, object]) -> SecretBytes:
-    """Answer a request of a service, given by its id."""
+    """Handle a request of a service, given by its id."""
     match request:
         case {"op": "ls"}:
             return _as_json(list(source.ls(service)))

@@ -27,7 +27,7 @@ MANAGER: Final = "the answer of a manager whose certificate was checked"
 ENGINE: Final = "the response of the container engine, which is root on the node"
 FRAMED: Final = "the own agent's answer, framed by `local-answer`"
 WITHOUT: Final = {
-    "agent/features/volume_plugin/server.py::_engine": "what the kernel says of a peer",
+    "agent/features/volume_plugin/server.py::_find_engine": "what the kernel says of a peer",
     "agent/features/volume_plugin/engine.py::_decode": ENGINE,
     "agent/features/volume_plugin/engine.py::_read_response": ENGINE,
     "cluster/features/docker_api/routes_contents.py::add_configs": "this manager's own base64",
@@ -38,7 +38,7 @@ WITHOUT: Final = {
     "agent/cli/forks.py::_run_command": "the own agent's request, over a private socket pair",
     "cluster/control/rules/recovery/nodes_ahead.py::get_report": STORE,
     "cluster/control/rules/recovery/nodes_ahead.py::get_revert": STORE,
-    "agent/cli/exec.py::_asked": FRAMED,
+    "agent/cli/exec.py::_fetch_description": FRAMED,
     "agent/cli/ls.py::run": FRAMED,
     "agent/features/doctor/command.py::_fetch_status": FRAMED,
     "agent/features/spiffe/command.py::_describe": FRAMED,

@@ -1,4 +1,4 @@
-"""The node of `strongroom dev`, and what it does where it has no right to mount.
+"""The node of `strongroom dev`, with fallbacks for a machine on which it may not mount.
 
 Needs no other feature.
 """

@@ -30,7 +30,10 @@ from strongroom.cluster.protocol.service_ids import IdRange
 
 
 def find_isolation(secrets: Path) -> str:
-    """Return what this process can do for services. It tries: root in a container may not mount."""
+    """Return the level of isolation that this process can give to services.
+
+    It finds out by trying, because root in a container may lack the right to mount.
+    """
     if _can_isolate(secrets, allow_swap=False):
         return dev_paths.FULL_ISOLATION
     return dev_paths.PATHS_ONLY if can_enter_user_namespace() else dev_paths.NO_ISOLATION

@@ -26,7 +26,10 @@ def build_path(launch: Launch, *, is_unisolated: bool) -> str:
 
 
 def _warn_if_unreachable(launch: Launch) -> None:
-    """Otherwise the system's program of the same name would run without a word."""
+    """Warn if the service's uid may not run the program that is on the caller's PATH.
+
+    Otherwise the system's program of the same name would run silently in its place.
+    """
     name = launch.argv[0]
     if "/" in name or name == "strongroom-agent":
         return

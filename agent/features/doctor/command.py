@@ -61,7 +61,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Print the result of every check; return 1 if one is insecure."""
-    checks = [*(check() for check in _CHECKS), _service_ids(arguments.service_ids)]
+    checks = [*(check() for check in _CHECKS), _check_service_ids(arguments.service_ids)]
     status = _fetch_status()
     checks += [*_disk_checks(status), *_session_checks(status)]
     for volume in arguments.volume:
@@ -74,7 +74,7 @@ def run(arguments: argparse.Namespace) -> int:
     return FAILED if weakest(checks) is Strength.INSECURE else code
 
 
-def _kernel() -> Check:
+def _check_kernel() -> Check:
     release = os.uname().release
     numbers = release.split("-")[0].split(".")[:2]
     good = tuple(int(number) for number in numbers) >= _OLDEST_KERNEL
@@ -82,7 +82,7 @@ def _kernel() -> Check:
     return check_if("kernel", good=good, yes=f"Linux {release}", no=no)
 
 
-def _capabilities() -> Check:
+def _check_capabilities() -> Check:
     return check_if(
         "capabilities",
         good=memory.has_capability(linux.CAP_SYS_ADMIN),
@@ -91,7 +91,7 @@ def _capabilities() -> Check:
     )
 
 
-def _noswap() -> Check:
+def _check_noswap() -> Check:
     try:
         os.close(linux.new_tmpfs("strongroom-doctor", {"noswap": None}, linux.ATTR_CLOSED))
     except PermissionError:
@@ -103,18 +103,18 @@ def _noswap() -> Check:
     return Check("tmpfs noswap", Strength.SECURE, "supported")
 
 
-def _swap() -> Check:
+def _check_swap() -> Check:
     swaps = ", ".join(memory.active_swaps())
     no = f"active on {swaps}; memory that is not locked can reach it"
     return check_if("swap", good=not swaps, yes="none", no=no)
 
 
-def _memory_lock() -> Check:
+def _check_memory_lock() -> Check:
     no = memory.lock_refusal()
     return check_if("memory lock", good=not no, yes="permitted", no=no)
 
 
-def _core_dumps() -> Check:
+def _check_core_dumps() -> Check:
     try:
         pattern = Path("/proc/sys/kernel/core_pattern").read_text().strip()
     except FileNotFoundError:
@@ -127,7 +127,7 @@ def _core_dumps() -> Check:
     return check_if("core dumps", good=good, yes="off", no=no)
 
 
-def _peer_liveness() -> Check:
+def _check_peer_liveness() -> Check:
     ours, theirs = socket.socketpair(socket.AF_UNIX)
     pidfd = None
     with ours, theirs, suppress(OSError):
@@ -143,20 +143,20 @@ def _peer_liveness() -> Check:
     )
 
 
-def _seccomp() -> Check:
+def _check_seccomp() -> Check:
     actions = Path("/proc/sys/kernel/seccomp/actions_avail")
     good = seccomp.is_supported() and actions.exists() and "errno" in actions.read_text()
     no = f"no filter for {os.uname().machine} or in this kernel; exec runs without one"
     return check_if("seccomp", good=good, yes="supported", no=no)
 
 
-def _clock() -> Check:
+def _check_clock() -> Check:
     no = "not synchronised, but certificates depend on it; run chrony or timesyncd"
     good = linux.clock_is_synchronised()
     return check_if("clock", good=good, yes="synchronised", no=no)
 
 
-def _service_ids(ids: IdRange) -> Check:
+def _check_service_ids(ids: IdRange) -> Check:
     found = list(owners_within(ids.first, ids.last))
     more = f" and {len(found) - _NAMED} more" if len(found) > _NAMED else ""
     no = f"{', '.join(found[:_NAMED])}{more}: services with these ids are refused on this node"
@@ -165,7 +165,7 @@ def _service_ids(ids: IdRange) -> Check:
 
 
 def _fetch_status() -> Mapping[str, object]:
-    """Return the agent's status; nothing if none answers in the default directory."""
+    """Return the agent's status; empty if no agent responds in the default directory."""
     try:
         return dict(json.loads(call(get_default_path(_CONTROL_SOCKET), "status")))
     except (OSError, Refused, ValueError):
@@ -173,7 +173,7 @@ def _fetch_status() -> Mapping[str, object]:
 
 
 def _disk_checks(status: Mapping[str, object]) -> list[Check]:
-    """Return whether the agent can save its state; nothing if it has no data directory."""
+    """Check that the agent can save its state. The list is empty without a data directory."""
     if failure := status.get("write_failure"):
         return [Check("disk space", Strength.WEAK, printable(str(failure)))]
     directory = str(status.get("data_dir") or get_default_path(_DATA_DIRECTORY))
@@ -188,7 +188,7 @@ def _disk_checks(status: Mapping[str, object]) -> list[Check]:
 
 
 def _session_checks(status: Mapping[str, object]) -> list[Check]:
-    """Return whether the agent is in session; nothing without its status."""
+    """Check that the agent has a session. The list is empty if its status is unknown."""
     if not status:
         return []
     reason = printable(str(status.get("last_error") or "its log has the reason"))
@@ -207,13 +207,13 @@ def _volume_checks(volume: Path) -> list[Check]:
 
 
 _CHECKS: tuple[Callable[[], Check], ...] = (
-    _kernel,
-    _capabilities,
-    _noswap,
-    _swap,
-    _memory_lock,
-    _core_dumps,
-    _peer_liveness,
-    _seccomp,
-    _clock,
+    _check_kernel,
+    _check_capabilities,
+    _check_noswap,
+    _check_swap,
+    _check_memory_lock,
+    _check_core_dumps,
+    _check_peer_liveness,
+    _check_seccomp,
+    _check_clock,
 )

@@ -19,7 +19,7 @@ from strongroom.cluster.protocol.errors import Unavailable
 log = structlog.get_logger(__name__)
 
 REQUEST_TIMEOUT_S: Final = 5.0
-"""For the whole connection, from connecting to the end of the response."""
+"""The time limit for a whole connection, until the end of the response."""
 MAX_CONNECTIONS: Final = 8
 HEAD_LIMIT: Final = 16 * 1024
 LOG_PERIOD_S: Final = 10.0
@@ -29,7 +29,7 @@ _OK, _BAD, _NOT_FOUND = 200, 400, 404
 
 
 class MetricsListener:
-    """Serves until closed. The caller owns it and closes it."""
+    """The HTTP server for `/metrics`. The caller must close it."""
 
     def __init__(self, address: LoopbackUrl, content_type: str, read: Callable[[], bytes]) -> None:
         """`read` returns the text. It runs on the agent's event loop and must not block."""

@@ -1,4 +1,4 @@
-"""Answers the managers' requests for the output of services. Needs no other feature."""
+"""Handles the managers' requests for the output of services. Needs no other feature."""
 
 from strongroom.agent.features.service_logs.logs import ServiceLogs
 

@@ -1,4 +1,4 @@
-"""Answers managers' log requests with lines from the keepers on this node.
+"""Responds to managers' log requests with lines from the log keepers on this node.
 
 Only for services that are mounted here and keep a log. The keepers have redacted each line when it
 arrived. Lines are redacted again here with the current files, because a program may have printed a
@@ -35,7 +35,7 @@ READERS: Final = 40
 """Threads for concurrent requests: as many as five managers send. Each thread waits for keepers, so
 with fewer threads services would wait for each other."""
 KEEPERS: Final = 8
-"""Keepers that are asked for one service, the newest ones."""
+"""How many of a service's log keepers are queried, newest first."""
 KEEPER_S: Final = 1.0
 """The time limit for one keeper."""
 READ_S: Final = 4.0
@@ -44,7 +44,7 @@ agent takes no longer than this."""
 
 
 class ServiceLogs:
-    """Answers the log requests for one node, each in its own task."""
+    """Handles the log requests for one node, each in its own task."""
 
     def __init__(
         self,
@@ -64,9 +64,9 @@ class ServiceLogs:
         """The number of requests in progress, by service id."""
         self._readers = ThreadPoolExecutor(READERS, "logs")
 
-    def handle_request(self, link: int, request: LogRequest) -> None:
-        """Start a task that answers a request over the same link."""
-        task = self._group.create_task(self._answer(link, request))
+    def handle_request(self, connection_id: int, request: LogRequest) -> None:
+        """Start a task that responds to a request on the same connection."""
+        task = self._group.create_task(self._respond(connection_id, request))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -76,21 +76,21 @@ class ServiceLogs:
             task.cancel()
         self._readers.shutdown(wait=False)
 
-    async def _answer(self, link: int, request: LogRequest) -> None:
+    async def _respond(self, connection_id: int, request: LogRequest) -> None:
         service = self._table.mounted.get(request.service_id)
         if service is None or not service.logs or not is_id(service.service_id):
             chunk = LogChunk(request.number, (), 0.0, "service_not_found")
         elif self._reading[service.service_id] >= MAX_CONCURRENT:
             chunk = LogChunk(request.number, (), 0.0, "too_many_requests")
         else:
-            chunk = await self._found(service.service_id, request)
-        await self._send(link, chunk)
+            chunk = await self._fetch_chunk(service.service_id, request)
+        await self._send(connection_id, chunk)
 
-    async def _found(self, service_id: str, request: LogRequest) -> LogChunk:
+    async def _fetch_chunk(self, service_id: str, request: LogRequest) -> LogChunk:
         directory = self._directory / service_id
         path = self._table.path_of(service_id)
         try:
-            # A descriptor, not a path: another service may get the path before all keepers answer.
+            # A descriptor, not a path: another service may get the path before all keepers respond.
             files = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError:
             return LogChunk(request.number, (), request.after_s or 0.0, "unavailable")
@@ -107,20 +107,24 @@ class ServiceLogs:
 
 
 def _read(directory: Path, files: int, request: LogRequest, clock: Clock) -> LogChunk:
-    """Return the answer to a request, and close `files`."""
+    """Return the response to a request, and close `files`."""
     with linux.closing(files):
-        return _look(directory, Path(f"/proc/self/fd/{files}"), request, clock)
+        return _collect_lines(directory, Path(f"/proc/self/fd/{files}"), request, clock)
 
 
-def _look(directory: Path, mount: Path, request: LogRequest, clock: Clock) -> LogChunk:
+def _collect_lines(directory: Path, mount: Path, request: LogRequest, clock: Clock) -> LogChunk:
     """Return the lines that the keepers have now; later ones are left for the next request."""
     until_s = clock.boottime_s()
     end_s = clock.monotonic_s() + READ_S
     found: list[Line] = []
     after_s = request.after_s if request.after_s is not None else -1.0
-    for path in _sockets(directory):
+    for path in _list_sockets(directory):
         left_s = end_s - clock.monotonic_s()
-        lines = _asked(path, after_s, request, min(left_s, KEEPER_S)) if left_s > 0 else None
+        lines = (
+            _fetch_from_keeper(path, after_s, request, min(left_s, KEEPER_S))
+            if left_s > 0
+            else None
+        )
         if lines is None and request.after_s is not None:
             # Without this keeper's lines the cursor must not advance: a client that follows the log
             # would never get them. It repeats the request.
@@ -130,7 +134,7 @@ def _look(directory: Path, mount: Path, request: LogRequest, clock: Clock) -> Lo
     limit = min(max(request.tail, 0), LOG_LINES)
     last = request.after_s is None
     lines = lines[len(lines) - limit if last and len(lines) > limit else 0 :]
-    kept, cut_at_s = _bounded(lines, limit, last=last)
+    selected, cut_at_s = _limit_lines(lines, limit, last=last)
     patterns = Redactor(mount).patterns()
     shown = tuple(
         LogLine(
@@ -138,26 +142,24 @@ def _look(directory: Path, mount: Path, request: LogRequest, clock: Clock) -> Lo
             line.stream,
             redacted(line.text.encode("utf-8", "replace"), patterns).decode("utf-8", "replace"),
         )
-        for line in kept
+        for line in selected
     )
     return LogChunk(request.number, shown, until_s if cut_at_s is None else cut_at_s)
 
 
-def _bounded(lines: list[Line], limit: int, *, last: bool) -> tuple[list[Line], float | None]:
-    """Return the lines that fit into a chunk, and the cursor for the next request if lines after
-    them were left out.
-    """
-    kept: list[Line] = []
+def _limit_lines(lines: list[Line], limit: int, *, last: bool) -> tuple[list[Line], float | None]:
+    """Return the lines that fit into a chunk, and the next cursor if later lines were cut."""
+    selected: list[Line] = []
     size = 0
     for line in reversed(lines) if last else lines:
         size += len(line.text)
-        if kept and (size > LOG_BYTES or len(kept) >= limit):
-            return (kept[::-1], None) if last else (kept, kept[-1].at_s)
-        kept.append(line)
-    return kept[::-1] if last else kept, None
+        if selected and (size > LOG_BYTES or len(selected) >= limit):
+            return (selected[::-1], None) if last else (selected, selected[-1].at_s)
+        selected.append(line)
+    return selected[::-1] if last else selected, None
 
 
-def _sockets(directory: Path) -> list[Path]:
+def _list_sockets(directory: Path) -> list[Path]:
     """Return the sockets of the newest keepers."""
     with suppress(OSError):
         found = [path for path in directory.iterdir() if path.suffix == ".sock"]
@@ -166,13 +168,15 @@ def _sockets(directory: Path) -> list[Path]:
     return []
 
 
-def _asked(path: Path, after_s: float, request: LogRequest, timeout_s: float) -> list[Line] | None:
-    """Return a keeper's lines; None if it did not answer completely, so that a retry may help."""
+def _fetch_from_keeper(
+    path: Path, after_s: float, request: LogRequest, timeout_s: float
+) -> list[Line] | None:
+    """Return a keeper's lines, or None after an incomplete response, which is worth a retry."""
     fields: dict[str, object] = {"op": "logs", "after": after_s, "last": request.after_s is None}
     try:
-        return _lines(ask(path, fields, timeout_s))
+        return _decode_lines(ask(path, fields, timeout_s))
     except ConnectionRefusedError:
-        # The keeper was killed, and its socket will never answer again.
+        # The keeper was killed, and its socket will never respond again.
         with suppress(OSError):
             path.unlink()
     except FileNotFoundError:
@@ -185,5 +189,5 @@ def _asked(path: Path, after_s: float, request: LogRequest, timeout_s: float) ->
     return []
 
 
-def _lines(body: bytes) -> list[Line]:
+def _decode_lines(body: bytes) -> list[Line]:
     return msgspec.json.decode(body, type=list[Line])

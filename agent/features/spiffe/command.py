@@ -25,7 +25,10 @@ LOOK_PERIOD_S = 0.5
 
 @dataclass(frozen=True, slots=True)
 class _Place:
-    """The service's files, the socket's path and its owner; None: the user of this process."""
+    """The paths of a service's files and of its SPIFFE socket.
+
+    `owner`: the socket's uid and gid, or None for the user of this process.
+    """
 
     files: Path
     socket: Path
@@ -70,7 +73,7 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.label and arguments.files is not None:
         return fail("--label goes with --service", USAGE)
     try:
-        place = _place(arguments)
+        place = _find_place(arguments)
     except Refused as refusal:
         return fail(str(refusal), code_of(refusal.code))
     except (OSError, ValueError) as error:
@@ -80,13 +83,13 @@ def run(arguments: argparse.Namespace) -> int:
     return _serve(place)
 
 
-def _place(arguments: argparse.Namespace) -> _Place | None:
+def _find_place(arguments: argparse.Namespace) -> _Place | None:
     if arguments.files is not None:
         if arguments.socket is None:
             return None
         return _Place(arguments.files, arguments.socket, None)
-    answer = _describe(arguments)
-    match answer:
+    description = _describe(arguments)
+    match description:
         case {
             "uid": int(uid),
             "gid": int(gid),
@@ -97,7 +100,7 @@ def _place(arguments: argparse.Namespace) -> _Place | None:
             mounted_at = Path(mount_path)
             # A descriptor, not a path: another service may get the path before this process ends.
             directory_fd = os.open(mounted_at, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-            if arguments.label and _describe(arguments)["service_id"] != answer["service_id"]:
+            if arguments.label and _describe(arguments)["service_id"] != description["service_id"]:
                 raise Refused("service_not_found", "the service was replaced; start this again")
             files = Path(f"/proc/self/fd/{directory_fd}")
             return _Place(files, arguments.socket or beside, (uid, gid), mounted_at)
@@ -106,11 +109,11 @@ def _place(arguments: argparse.Namespace) -> _Place | None:
 
 
 def _describe(arguments: argparse.Namespace) -> dict[str, object]:
-    answer = json.loads(call(arguments.run_dir / "control.sock", "service", arguments.service))
-    if not isinstance(answer, dict):
+    description = json.loads(call(arguments.run_dir / "control.sock", "service", arguments.service))
+    if not isinstance(description, dict):
         raise ValueError("the agent's answer is not understood")  # noqa: TRY004
-    check_description(arguments.service, answer, arguments.label)
-    return answer
+    check_description(arguments.service, description, arguments.label)
+    return description
 
 
 def _serve(place: _Place) -> int:
@@ -124,7 +127,7 @@ def _serve(place: _Place) -> int:
     log_to_stderr()
     harden_process()
     try:
-        replaced = asyncio.run(_until_signalled(place))
+        replaced = asyncio.run(_serve_until_signalled(place))
     except ClusterError as error:
         return fail(error.message)
     except OSError as error:
@@ -136,7 +139,7 @@ def _serve(place: _Place) -> int:
     return OK
 
 
-async def _until_signalled(place: _Place) -> bool:
+async def _serve_until_signalled(place: _Place) -> bool:
     """Serve until a signal arrives or the mount is replaced; return whether it was replaced."""
     import asyncio
 
@@ -146,15 +149,15 @@ async def _until_signalled(place: _Place) -> bool:
     from strongroom.cluster.host.daemon import handle_signals
 
     stop = handle_signals(structlog.get_logger(__name__).warning)
-    looking = asyncio.create_task(_until_replaced(place, stop))
+    looking = asyncio.create_task(_stop_when_replaced(place, stop))
     try:
-        await serve(place.files, place.socket, stop, lambda: _hand_over(place))
+        await serve(place.files, place.socket, stop, lambda: _switch_to_service_user(place))
     finally:
         looking.cancel()
     return looking.done()
 
 
-async def _until_replaced(place: _Place, stop: "asyncio.Event") -> None:
+async def _stop_when_replaced(place: _Place, stop: "asyncio.Event") -> None:
     import asyncio
 
     while not _is_replaced(place):  # noqa: ASYNC110  # nothing signals it
@@ -172,7 +175,7 @@ def _is_replaced(place: _Place) -> bool:
     return found not in {around, place.files.stat().st_dev}
 
 
-def _hand_over(place: _Place) -> None:
+def _switch_to_service_user(place: _Place) -> None:
     """Give the socket to the service, and continue with the service's uid and gid only."""
     if place.owner is None or place.owner[0] == os.geteuid():
         return

@@ -3,7 +3,7 @@
 They are read from the generation of the service's mount that `..data` points to, so that chain and
 key match. The socket's permissions decide who may connect: it belongs to the service's uid with
 mode 0600, in a directory that only the service's group can enter, and no two services on a node
-share a uid. The JWT methods are missing, so gRPC answers them with UNIMPLEMENTED. Source: the
+share a uid. The JWT methods are missing, so gRPC rejects them with UNIMPLEMENTED. Source: the
 SPIFFE Workload API and X.509-SVID standards; `agent.mounts.generations` has the layout.
 """
 
@@ -42,9 +42,9 @@ class Svid:
 
     identity: SpiffeId
     chain: bytes
-    """Leaf first, concatenated."""
+    """The certificate chain, concatenated with the leaf first."""
     key: bytes = field(repr=False)
-    """PKCS #8."""
+    """The private key, in PKCS #8."""
     anchors: bytes
 
     @property
@@ -100,7 +100,7 @@ class SvidFeed:
     async def look(self) -> None:
         """Load the SVID again if the mount has changed."""
         async with self._changed:
-            seen = self._glance()
+            seen = self._identify_files()
             if self._count and seen == self._seen:
                 return
             svid = self._load() if seen is not None else None
@@ -119,7 +119,7 @@ class SvidFeed:
             await self._changed.wait_for(lambda: self._count > after)
             return self._count, self._svid
 
-    def _glance(self) -> tuple[int, str] | None:
+    def _identify_files(self) -> tuple[int, str] | None:
         """Return an identifier of the current files: the mount's device and its generation."""
         try:
             return self._mount.stat().st_dev, str((self._mount / "..data").readlink())
@@ -137,12 +137,12 @@ class SvidFeed:
 
 
 def _der(certificates: list[x509.Certificate]) -> bytes:
-    return b"".join(one.public_bytes(Encoding.DER) for one in certificates)
+    return b"".join(certificate.public_bytes(Encoding.DER) for certificate in certificates)
 
 
 SERVICE: Final = "SpiffeWorkloadAPI"
 HEADER: Final = ("workload.spiffe.io", "true")
-"""Required by the standard: a browser or proxy that is tricked into a request does not send it."""
+"""The metadata that the standard requires, which a tricked browser or proxy would not send."""
 CONCURRENT_CALLS: Final = 64
 GRACE_S: Final = 1.0
 _OPTIONS: Final = (("grpc.so_reuseport", 0), ("grpc.max_receive_message_length", 4096))
@@ -151,7 +151,7 @@ Context = grpc.aio.ServicerContext[object, object]
 
 
 class WorkloadApi:
-    """Answers calls with the SVIDs of one feed."""
+    """Implements the Workload API's gRPC methods with the SVIDs of one feed."""
 
     def __init__(self, feed: SvidFeed) -> None:
         self._feed = feed
@@ -177,22 +177,22 @@ class WorkloadApi:
     async def _fetch_svids(
         self, _request: pb.X509SVIDRequest, context: Context
     ) -> AsyncIterator[pb.X509SVIDResponse]:
-        async for svid in self._each(context):
-            one = pb.X509SVID(
+        async for svid in self._stream_svids(context):
+            message = pb.X509SVID(
                 spiffe_id=str(svid.identity),
                 x509_svid=svid.chain,
                 x509_svid_key=svid.key,
                 bundle=svid.anchors,
             )
-            yield pb.X509SVIDResponse(svids=[one])
+            yield pb.X509SVIDResponse(svids=[message])
 
     async def _fetch_bundles(
         self, _request: pb.X509BundlesRequest, context: Context
     ) -> AsyncIterator[pb.X509BundlesResponse]:
-        async for svid in self._each(context):
+        async for svid in self._stream_svids(context):
             yield pb.X509BundlesResponse(bundles={svid.trust_domain_id: svid.anchors})
 
-    async def _each(self, context: Context) -> AsyncIterator[Svid]:
+    async def _stream_svids(self, context: Context) -> AsyncIterator[Svid]:
         """Yield the current SVID and each later one; end the call if there is none."""
         if HEADER not in {(key, value) for key, value in context.invocation_metadata() or ()}:
             await context.abort(
@@ -214,8 +214,8 @@ async def serve(
     """Serve the certificate in `mount` on the unix socket `path` until `stop` is set.
 
     `on_bound` is called after the socket was created with mode 0600 and before any request is
-    answered, to change its owner and to drop privileges. Raises AlreadyExists if another process
-    answers on `path`, Unavailable if the socket cannot be created.
+    served, to change its owner and to drop privileges. Raises AlreadyExists if another process
+    listens on `path`, Unavailable if the socket cannot be created.
     """
     _require_free(path)
     feed = SvidFeed(mount)

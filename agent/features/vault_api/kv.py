@@ -1,4 +1,4 @@
-"""Answers Vault's clients on a service's own socket: its files as a read-only KV store `secret/`.
+"""Serves a service's files to Vault clients on its socket, as a read-only KV store `secret/`.
 
 The socket identifies the service, so no token is needed, any is accepted, and every login gets a
 placeholder that opens nothing. A value that is a JSON object is the secret's data; other text is in
@@ -23,15 +23,15 @@ from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 MOUNT: Final = "secret"
 _TRUE: Final = frozenset({"1", "t", "T", "true", "TRUE", "True"})
-"""What Vault takes for true, by Go's `strconv.ParseBool`."""
+"""The strings that Vault accepts as true, as in Go's `strconv.ParseBool`."""
 _TOKEN_ROUTES: Final = frozenset({"auth/token/lookup-self", "auth/token/renew-self"})
 _LOGIN: Final = re.compile(r"auth/.+/login(/.+)?")
-"""The login of every method, below any mount; some have the user's name at the end."""
+"""Matches the login path of any auth method, with or without a user name at the end."""
 _HEALTH: Final = {
     "initialized": True,
     "sealed": False,
     "standby": False,
-    "version": "1.15.6",  # of the API that is answered here: clients compare it
+    "version": "1.15.6",  # of the API that is served here: clients compare it
     "cluster_name": "strongroom",
 }
 _LEADER: Final = {
@@ -68,7 +68,7 @@ Response = tuple[int, SecretBytes]
 
 
 def handle_request(source: LocalApi, service: str, method: str, target: str) -> Response:
-    """Answer a request of a service, given by its id. `target`: path and query."""
+    """Handle a request of a service, given by its id. `target`: path and query."""
     if refusal := source.explain_refusal(service):
         return _errors(403, refusal)
     try:
@@ -103,15 +103,15 @@ def _read(source: LocalApi, service: str, path: str, version: str) -> Response:
         case ["sys", "internal", "ui", "mounts", str(mount), *_] if mount == MOUNT:
             return _data({"type": "kv", "path": f"{MOUNT}/", "options": {"version": "2"}})
         case [str(mount), "data", *name] if mount == MOUNT and name:
-            found = _file(source, service, name)
+            found = _find_file(source, service, name)
             if int(version) not in {0, found.version}:
                 raise errors.NotFound
             value = source.get(service, found.target)
             return _value(b'{"data":', value, b',"metadata":%b}' % _version_metadata(found))
         case [str(mount), "metadata", *name] if mount == MOUNT and name:
-            return _data(_file(source, service, name).metadata)
+            return _data(_find_file(source, service, name).metadata)
         case [str(mount), *name] if mount == MOUNT and name:
-            found = _file(source, service, name)
+            found = _find_file(source, service, name)
             return _value(b"", source.get(service, found.target), b"")
         case _:
             raise errors.NotFound
@@ -152,7 +152,7 @@ class _File(NamedTuple):
         }
 
 
-def _file(source: LocalApi, service: str, path: Sequence[str]) -> _File:
+def _find_file(source: LocalApi, service: str, path: Sequence[str]) -> _File:
     """Return the service's file with this target, or else of the secret or config of this name.
 
     Neither can have a slash, so `myapp/db` means `myapp.db`.

@@ -9,7 +9,7 @@ from strongroom.agent.feature_interfaces import AgentParts, VolumeDriver
 
 
 def build_driver(parts: AgentParts) -> VolumeDriver:
-    """Return the plugin, which is not loaded on a node that has never used it."""
+    """Return the Docker plugin, or a driver that does nothing if the node has never used it."""
     if parts.plugin_socket is None and not _is_or_was_used(parts.config):
         return VolumeDriver()
     from strongroom.agent.features.volume_plugin.plugin import DockerPlugin
@@ -18,6 +18,9 @@ def build_driver(parts: AgentParts) -> VolumeDriver:
 
 
 def _is_or_was_used(config: AgentConfig) -> bool:
-    """Volumes of an earlier agent are updated and wiped also when the plugin is turned off."""
+    """Return whether the plugin is configured, or an earlier agent has left volumes.
+
+    Those volumes must be updated and wiped even if the plugin is turned off.
+    """
     has_volumes = config.volume_root.exists() or config.volume_list.exists()
     return config.docker_plugin is not None or has_volumes

@@ -16,7 +16,7 @@ from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
 CONNECT_WAIT_S: Final = 2.0
 """How long a Mount waits for an agent that is opening a session."""
 BLOCKED_MARK: Final = "is held"
-"""Part of every refusal."""
+"""The words in every refusal by which the agent later recognises a blocked container."""
 
 
 @dataclass(eq=False, repr=False)
@@ -48,7 +48,7 @@ class Admission:
         return f"it lacks files of service {volume.service}: {fault}; see the agent's log"
 
     def awaits_files(self, volume: Volume) -> bool:
-        """Return whether a Mount should wait: for files, not for the check of its images."""
+        """Return whether a Mount should wait for missing files. Image checks do not count."""
         if self.gate.is_restricted(volume.name):
             return bool(self._explain_undelivered(volume))
         return bool(self.explain_missing(volume))

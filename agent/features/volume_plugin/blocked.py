@@ -33,11 +33,11 @@ log = structlog.get_logger(__name__)
 
 POLL_S: Final = 5.0
 """How often blocked containers are checked without an event: a person may start or remove them."""
-SETTLE_S: Final = 10.0
-SETTLE_POLL_S: Final = 1.0
-"""For `SETTLE_S` after a refusal, which the engine records later."""
+FAST_POLLING_S: Final = 10.0
+FAST_POLL_S: Final = 1.0
+"""The polling interval for `FAST_POLLING_S` after a refusal, which the engine records late."""
 UNREACHABLE_S: Final = 30.0
-"""An engine that does not respond is reported after this long; one that starts does not either."""
+"""How long the engine may be silent before that is reported. It is also silent while starting."""
 LONGEST_RETRY_S: Final = 300.0
 NO_ENGINE_SOCKET: Final = "its agent has no --engine-socket"
 _NOT_RUNNING: Final = frozenset({"created", "exited"})
@@ -50,7 +50,7 @@ class _Hold:
     """What the agent knows about one blocked container."""
 
     causes: tuple[BlockedContainer, ...] = ()
-    """One for each volume that it waits for."""
+    """Why the container is blocked: one entry for each volume that it waits for."""
     retry_at_s: float = 0.0
     retry_pause_s: float = POLL_S
     has_failed: bool = False
@@ -76,18 +76,18 @@ class BlockedContainers:
         self._holds: dict[str, _Hold] = {}
         """By container id."""
         self._refused: set[str] = set()
-        """The volumes with a refusal that the engine was not asked about, and no Mount since."""
+        """The volumes refused since the engine was last queried, and not mounted since."""
         self._replaced: dict[str, list[BlockedContainer]] = {}
         """By volume name: the containers that get a local volume of that name instead."""
         self._wake = asyncio.Event()
-        self._settles_at_s = 0.0
+        self._poll_fast_until_s = 0.0
         self._engine_error = ""
         self._failing_since_s: float | None = None
 
     def note_refusal(self, volume_name: str) -> None:
         """Look for the container whose Mount of a volume is being refused."""
         self._refused = {*self._refused, volume_name} & self._volumes.known.keys()
-        self._settles_at_s = self._now_s() + SETTLE_S
+        self._poll_fast_until_s = self._now_s() + FAST_POLLING_S
         self._wake.set()
 
     def note_mount(self, volume_name: str) -> None:
@@ -135,8 +135,8 @@ class BlockedContainers:
     def _get_pause_s(self) -> float | None:
         if self._engine_error:
             return POLL_S
-        if self._failing_since_s is not None or self._now_s() < self._settles_at_s:
-            return SETTLE_POLL_S
+        if self._failing_since_s is not None or self._now_s() < self._poll_fast_until_s:
+            return FAST_POLL_S
         return POLL_S if self._holds or self._replaced else None
 
     def _record_failure(self, error: ClusterError) -> None:
@@ -155,8 +155,10 @@ class BlockedContainers:
         return BlockedContainer("", volume.name, volume.service, reason)
 
     async def _check_all(self, engine: Engine) -> None:
-        """Check each container that may be blocked, oldest first: compose creates a container after
-        those that it depends on. Raises ClusterError if the engine does not list them.
+        """Check each container that may be blocked, oldest first.
+
+        Compose creates a container after those that it depends on. Raises ClusterError if the
+        engine does not list the containers.
         """
         listed = await engine.list_containers() if self._volumes.known else ()
         local = await engine.list_local_volumes() if self._volumes.known else set()
@@ -166,8 +168,10 @@ class BlockedContainers:
             if name in local
         }
         self._refused.clear()
-        stopped = [one for one in reversed(listed) if one.state in _NOT_RUNNING]
-        self._holds = {one.id: self._holds[one.id] for one in stopped if one.id in self._holds}
+        stopped = [entry for entry in reversed(listed) if entry.state in _NOT_RUNNING]
+        self._holds = {
+            entry.id: self._holds[entry.id] for entry in stopped if entry.id in self._holds
+        }
         for container in stopped:
             try:
                 await self._check(engine, container, _find_network_owner(container, listed))
@@ -175,7 +179,7 @@ class BlockedContainers:
                 self._holds.pop(container.id, None)
             except ClusterError:
                 # The engine is starting it, and waits for a Mount.
-                self._settles_at_s = self._now_s() + SETTLE_S
+                self._poll_fast_until_s = self._now_s() + FAST_POLLING_S
 
     async def _check(
         self, engine: Engine, container: ListedContainer, owner: ListedContainer | None
@@ -220,7 +224,7 @@ class BlockedContainers:
             await self._start(engine, container, hold, volumes)
 
     async def _renew_error(self, engine: Engine, container: ListedContainer, hold: _Hold) -> None:
-        """Have one start refused, so that the engine records the present reason.
+        """Attempt one start that will be refused, so that the engine records the present reason.
 
         It still says that the plugin is missing, and without a manager nothing else shows why.
         """
@@ -272,7 +276,7 @@ class BlockedContainers:
 
     def _find_volumes(self, container: ListedContainer) -> list[Volume]:
         known: Mapping[str, Volume] = self._volumes.known
-        names = {one.name for one in container.mounts or () if one.driver != "local"}
+        names = {mount.name for mount in container.mounts or () if mount.driver != "local"}
         return [known[name] for name in sorted(names & known.keys()) if name not in self._replaced]
 
 
@@ -280,14 +284,14 @@ def _restate(
     causes: Iterable[BlockedContainer], container: ListedContainer, reason: str
 ) -> tuple[BlockedContainer, ...]:
     return tuple(
-        BlockedContainer(container.name, one.volume, one.service, reason) for one in causes
+        BlockedContainer(container.name, cause.volume, cause.service, reason) for cause in causes
     )
 
 
 def _is_about_volumes(error: str, container: ListedContainer, volumes: Iterable[Volume]) -> bool:
     """Return whether a start failed because the agent refused a volume, or did not run."""
     names = {volume.name for volume in volumes}
-    drivers = {one.driver for one in container.mounts or () if one.name in names}
+    drivers = {mount.driver for mount in container.mounts or () if mount.name in names}
     patterns = (
         "(^|: )strongroom: ",
         *(f"get {re.escape(name)}: " for name in names),
@@ -305,6 +309,6 @@ def _find_network_owner(
     if not mode.startswith(_SHARED_NETWORK):
         return None
     wanted = mode.removeprefix(_SHARED_NETWORK)
-    by_name = (one for one in listed if one.name == wanted)
-    by_id = (one for one in listed if one.id.startswith(wanted))
+    by_name = (other for other in listed if other.name == wanted)
+    by_id = (other for other in listed if other.id.startswith(wanted))
     return next(by_name, None) or next(by_id, None)

@@ -1,4 +1,4 @@
-"""Copies a service's files into a volume, and takes from the volume what the service has lost.
+"""Copies a service's files into a volume, and erases those that the service no longer has.
 
 A volume's manifest says which secrets are in each file, so that a detached one can be found in the
 older sets too. Every user of a container can read it, so it has none of the service's settings.
@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import ServiceAssignment
 
 DIRECTORY_MODE: Final = 0o755
-"""Users inside a container may differ from the files' owner."""
+"""The mode of a volume's directory: open, because a container's users need not own the files."""
 _NOTHING: Final = ServiceAssignment("", "", 0, 0, 0, ())
 _Files = dict[str, SecretBytes]
 
@@ -43,7 +43,7 @@ class Copy(NamedTuple):
         return changed
 
     def reduce(self, service: ServiceAssignment | None, swapped: frozenset[str]) -> bool:
-        """Erase from all generations what the service has lost; return whether a current file went.
+        """Erase the files that the service no longer has; return whether a current one was erased.
 
         `swapped`: the ids of the secrets that its mount still has for their minute. They stay here
         no longer than there, where their leases apply.
@@ -67,7 +67,7 @@ class Copy(NamedTuple):
     def _find_lost(
         self, name: str | None, service: ServiceAssignment, swapped: frozenset[str]
     ) -> set[str]:
-        """Return the targets that must leave a generation; None: the published one."""
+        """Return the targets to erase from a generation, by default the published one."""
         earlier, held = (
             removal.load_contents(self.mount, name),
             set(self.mount.generations.held(name)),

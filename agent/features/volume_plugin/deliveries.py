@@ -1,4 +1,4 @@
-"""Knows whether a service has all its files on this node, and why not."""
+"""Finds out whether a service has all its files on this node, and explains why not."""
 
 from collections.abc import Callable, Iterable
 
@@ -37,7 +37,9 @@ class Deliveries:
 
     def find_assignment(self, name: str) -> wire.ServiceAssignment | None:
         """Return the newest assignment of a service, which may not be mounted yet."""
-        return next((one for one in self._session.assigned.values() if one.name == name), None)
+        return next(
+            (service for service in self._session.assigned.values() if service.name == name), None
+        )
 
     def record_results(self, results: Iterable[wire.ServiceResult]) -> None:
         """Remember why services failed when the assignments were last applied."""
@@ -75,7 +77,10 @@ class Deliveries:
         return f"no manager is reachable{detail}; start the managers, or run `strongroom unlock`"
 
     def _has_all_files(self, assigned: wire.ServiceAssignment) -> bool:
-        """Earlier versions count: after a failed update, a service runs on with them."""
+        """Return whether every assigned file is mounted, in any version.
+
+        After a failed update, a service keeps running with the earlier versions.
+        """
         mounted = self._table.mounted.get(assigned.service_id)
         if mounted is None or self._has_lapsed(mounted):
             return False

@@ -1,4 +1,4 @@
-"""Describes an empty local volume that has taken the name of one of the agent's.
+"""Reports an empty local volume that Docker has created in place of one of the agent's volumes.
 
 Docker creates it for `-v NAME:PATH` while it cannot reach the plugin, and from then on no longer
 asks the plugin about that name. The agent never removes it: a container may have written to it.
@@ -13,11 +13,17 @@ from strongroom.cluster.protocol.wire import BlockedContainer
 
 _SERVICE_LABEL: Final = "com.docker.compose.service"
 _LONGEST_COMMANDS: Final = 250
-"""Managers store 400 characters of a reason, and a name that is cut may be another volume's."""
+"""The most characters of repair commands in a reason.
+
+Managers store 400 characters of a reason, and a truncated name may be another volume's.
+"""
 
 
 def describe_replaced(volume: Volume, listed: Iterable[ListedContainer]) -> list[BlockedContainer]:
-    """Return an entry with the repair for each container of a replaced volume, and at least one."""
+    """Return a report with repair commands for each container of a replaced volume.
+
+    Without containers, there is one report for the volume itself.
+    """
     users = [
         container
         for container in listed

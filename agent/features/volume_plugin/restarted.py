@@ -1,4 +1,4 @@
-"""Watches containers after `on-change-restart`, and judges them as `exec` judges its program.
+"""Watches containers after `on-change-restart` for failures, by the same rules as `exec`.
 
 The agent never starts a failed container again: that is left to its restart policy. Source:
 docs/design/internals.md#restarts.
@@ -24,7 +24,7 @@ _ORDERLY: Final = frozenset({0, 128 + signal.SIGTERM, _KILLED})
 
 @dataclass(slots=True)
 class _Probation:
-    """What was seen of one container since the last change of its files."""
+    """The observed state of one container since the last change of its files."""
 
     volume: str
     is_sidecar: bool
@@ -87,7 +87,10 @@ class RestartedContainers:
             self._task = self._group.create_task(self._poll(engine))
 
     def follow(self, files: Mapping[str, object]) -> None:
-        """Forget failures with earlier files. `files`: what identifies them, by service name."""
+        """Forget the failures of services whose files have changed since.
+
+        `files`: a value that identifies each service's present files, by service name.
+        """
         for (service, container_id), probation in list(self._watched.items()):
             if service not in files:
                 del self._watched[service, container_id]
@@ -103,7 +106,7 @@ class RestartedContainers:
             yield service, probation.notice
 
     def list_down(self, volume_name: str) -> list[str]:
-        """Return the containers that a volume's restart has left stopped, in its order."""
+        """Return the containers that a volume's restart has left stopped, in restart order."""
         return [
             container_id
             for (_, container_id), probation in self._watched.items()

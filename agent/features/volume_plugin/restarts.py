@@ -1,4 +1,4 @@
-"""Restarts containers for `on-change-restart`, until the engine has carried that out.
+"""Restarts containers for `on-change-restart`, and retries until the engine has done so.
 
 A restart is owed to one run of a container, and ends with that run: the engine's restart would also
 start a container that has stopped. Source: docs/design/internals.md#notifications.
@@ -36,7 +36,7 @@ class _Retry(NamedTuple):
 
 
 class Restarts:
-    """The restarts that this agent owes. Each mapping is by volume name."""
+    """Tracks and carries out pending restarts of containers, by volume name."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class Restarts:
     ) -> None:
         """`on_change`: called after each attempt, and when a container goes down or comes back.
 
-        `file`: has what is owed, for the agent's next process.
+        `file`: stores the pending restarts, for the agent's next process.
         """
         self._volumes = volumes
         self._engine = engine
@@ -63,7 +63,7 @@ class Restarts:
         self.on_probation = RestartedContainers(group, on_change)
 
     def get_owed(self, name: str) -> set[Run]:
-        """Return the runs that are owed a restart for a volume."""
+        """Return the running containers that still need a restart for a volume."""
         return self._owed.get(name, set())
 
     def add(self, name: str, runs: Collection[Run]) -> None:
@@ -79,7 +79,7 @@ class Restarts:
                 self._tasks[name] = self._group.create_task(self._attempt(name))
 
     def note_running(self, name: str, runs: Collection[Run]) -> None:
-        """Forget the runs that have ended, given all present runs of a volume's containers."""
+        """Drop a volume's pending restarts for containers that are not among `runs`."""
         self._set_owed(name, self.get_owed(name).intersection(runs))
 
     def is_under_way(self, name: str) -> bool:
@@ -111,13 +111,13 @@ class Restarts:
         yield from ((known[name].service, NOT_RESTARTED) for name in self._retries if name in known)
 
     def cancel(self) -> None:
-        """Cancel all attempts; their restarts stay owed."""
+        """Cancel all attempts. Their restarts stay pending."""
         self.on_probation.cancel()
         for task in self._tasks.values():
             task.cancel()
 
     async def _attempt(self, name: str) -> None:
-        """Try each owed restart once, also those that are added meanwhile."""
+        """Try each pending restart once, including those that are added meanwhile."""
         failed: set[Run] = set()
         reason = ""
         try:
@@ -154,7 +154,7 @@ class Restarts:
         return self._engine
 
     async def _restart(self, engine: Engine, name: str, run: Run, sidecars: list[str]) -> None:
-        """Restart a container, unless its run has ended. Raises ClusterError if that stays owed."""
+        """Restart a container if it still runs. Raises ClusterError if a retry is needed."""
         if run not in self._find_runs(name):
             return
         volume = self._volumes.find(name)
@@ -179,7 +179,7 @@ class Restarts:
         return [container.run for container in self._volumes.containers(name)]
 
     def _find_owed(self, name: str) -> list[Run]:
-        """Return the owed runs that have not ended. A container comes before its sidecars."""
+        """Return the running containers that need a restart, each before its sidecars."""
         runs = self._find_runs(name)
         self.note_running(name, runs)
         return [run for run in runs if run in self.get_owed(name)]

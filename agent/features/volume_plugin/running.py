@@ -17,18 +17,21 @@ from strongroom.agent.programs.processes import read_handled, read_start_time, r
 from strongroom.cluster.host.system_calls import open_pidfd
 
 _CONTAINER_ID: Final = re.compile(rb"[0-9a-f]{64}")
-"""In the name of its cgroup."""
+"""Matches a container's id in the name of its cgroup."""
 _ENGINE_PLACE: Final = re.compile(r"/safe-mount[0-9]+$|/[0-9a-f]{64}/merged/")
 """Where the engine briefly mounts a volume on the machine, for `subpath` and for `docker cp`."""
 _RUNTIME: Final = ["runc:[2:INIT]"]
-"""The name of a first process before it runs the program. It catches signals, but then exits."""
+"""The name of a container's first process until it executes the program.
+
+That process catches signals, but then exits.
+"""
 
 Run = tuple[str, str]
-"""A container's id, and the root of its first process, which is another one after each start."""
+"""Identifies one run of a container: its id, and its first process's root path in /proc."""
 
 
 class Container(NamedTuple):
-    """A running container. `pidfd`, of its first process, is open until the next one is asked."""
+    """A running container. `pidfd` is its first process's, valid until the iteration continues."""
 
     pidfd: int
     container_id: str
@@ -36,11 +39,11 @@ class Container(NamedTuple):
     handled: int
     mounts: tuple[linux.MountEntry, ...]
     root: Path
-    """Its root directory, as this process reaches it."""
+    """The path in /proc to the container's root directory."""
 
     @property
     def run(self) -> Run:
-        """What identifies it until it stops."""
+        """The identity of this run of the container, which changes with each start."""
         return self.container_id, str(self.root)
 
     def handles(self, number: signal.Signals) -> bool:
@@ -93,7 +96,7 @@ def find_sidecars(container_id: str) -> list[str]:
 
 
 def _is_inherited(mount: linux.MountEntry, volume: Path) -> bool:
-    """Return whether a mount only came with a directory of the machine, as with `-v /:/hostfs`.
+    """Return whether a mount is only part of a bound host directory, as with `-v /:/hostfs`.
 
     The volume then has the name of its own directory, which is a digest.
     """

@@ -1,6 +1,6 @@
 """Serves the Docker plugin's socket: the volume driver, and the secret driver of a Swarm.
 
-Every call but Mount is answered at once, without a manager: an engine that starts asks for each
+Every call but Mount is served at once, without a manager: an engine that starts asks for each
 volume before it runs any container. Mount may wait for the service's files, and is refused without
 them (`admission.py`). An engine never repeats a refused start, so the agent does. Source:
 Docker's volume plugin protocol; RFC 9112, implemented by h11.
@@ -34,26 +34,25 @@ from strongroom.cluster.protocol.addresses import short_address
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 REQUEST_TIMEOUT_S: Final = 10.0
-"""For reading a request and for sending its answer."""
+"""The timeout for reading a request, and for sending its response."""
 BACKLOG: Final = 128
 _RECHECK_S: Final = 0.25
 """How often a waiting Mount checks whether a manager can still deliver."""
 _CONTENT_TYPE: Final = "application/vnd.docker.plugins.v1.2+json"
 _CREDENTIALS: Final = struct.Struct("3i")
 _REMAPPED: Final = re.compile(r"/([0-9]{5,10})\.([0-9]{5,10})/volumes/metadata\.db$")
-"""The engine's open list of volumes, below its data directory."""
+"""Matches the path of the engine's volume database, which shows the `userns-remap` ids."""
 _SERVICE_LABEL: Final = "strongroom.service"
 _DEMAND_LABEL: Final = "strongroom.label"
 
 _Request = Mapping[str, object]
-_Answer = Mapping[str, object]
+_Response = Mapping[str, object]
 ReadSecret = Callable[[str, str, tuple[str, ...]], SecretBytes]
-"""Returns a value by the names of a service of this node and of its secret, if the service has the
-labels."""
+"""Returns a value, given a service's name, a secret's name and the labels to demand."""
 
 
 class PluginServer:
-    """Answers the container engine until closed. The caller owns it and closes it."""
+    """Serves the container engine's plugin requests. The caller must close it."""
 
     def __init__(
         self,
@@ -75,7 +74,7 @@ class PluginServer:
         self._read_secret = read_secret
         self._run_dir = run_dir
         self._now = now
-        self._calls: Mapping[str, Callable[[_Request], _Answer]] = {
+        self._calls: Mapping[str, Callable[[_Request], _Response]] = {
             "Plugin.Activate": self._activate,
             "VolumeDriver.Capabilities": lambda _: {"Capabilities": {"Scope": "local"}},
             "VolumeDriver.Create": self._create,
@@ -84,7 +83,7 @@ class PluginServer:
             "VolumeDriver.Path": self._path,
             "VolumeDriver.Unmount": self._unmount,
             "VolumeDriver.Remove": self._remove,
-            "SecretProvider.GetSecret": self._secret,
+            "SecretProvider.GetSecret": self._get_secret,
         }
         self._server: asyncio.Server | None = None
         self._open: set[asyncio.Task[None]] = set()
@@ -99,13 +98,13 @@ class PluginServer:
         )
 
     def files_changed(self) -> None:
-        """Let waiting mounts look again."""
+        """Wake the Mount requests that wait for files."""
         self._changed.set()
 
     async def close(self) -> None:
         """Refuse the mounts that wait for files, then stop.
 
-        An engine repeats an unanswered Mount with an empty body, which no plugin can answer.
+        Without a response, an engine repeats a Mount with an empty body, which no plugin can serve.
         """
         if self._server is None:
             return
@@ -130,8 +129,8 @@ class PluginServer:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 request = await read_request(reader, http)
             call = request.target.removeprefix("/")
-            answer = await self._answer(call, request.body, writer)
-            writer.write(_encoded(http, answer))
+            response = await self._respond(call, request.body, writer)
+            writer.write(_encode_response(http, response))
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 await writer.drain()
         except (TimeoutError, OSError, h11.ProtocolError):
@@ -139,9 +138,9 @@ class PluginServer:
         finally:
             writer.close()
 
-    async def _answer(self, call: str, body: bytes, writer: asyncio.StreamWriter) -> _Answer:
+    async def _respond(self, call: str, body: bytes, writer: asyncio.StreamWriter) -> _Response:
         try:
-            return await self._carry_out(call, _decoded(body), writer)
+            return await self._carry_out(call, _decode_request(body), writer)
         except errors.ClusterError as error:
             if call != "VolumeDriver.Get":  # the engine asks so whether it must create a volume
                 self._log.warning("plugin.refused", call=call, reason=error.message)
@@ -155,31 +154,31 @@ class PluginServer:
 
     async def _carry_out(
         self, call: str, request: _Request, writer: asyncio.StreamWriter
-    ) -> _Answer:
+    ) -> _Response:
         if call == "VolumeDriver.Mount":
-            name = _name(request)
+            name = _get_volume_name(request)
             try:
-                answer = await self._mount(name, writer)
+                response = await self._mount(name, writer)
             except (errors.ClusterError, OSError):
                 self._blocked.note_refusal(name)
                 raise
             self._blocked.note_mount(name)
-            return answer
+            return response
         if call == "VolumeDriver.Remove":
-            await self._sockets.close(_name(request))
+            await self._sockets.close(_get_volume_name(request))
         if call not in self._calls:
             raise errors.InvalidRequest(f"there is no call {call!r}")
         return {"Err": "", **self._calls[call](request)}
 
-    def _activate(self, _request: _Request) -> _Answer:
+    def _activate(self, _request: _Request) -> _Response:
         self._blocked.note_engine()
         return {"Implements": ["VolumeDriver", "secretprovider"]}
 
-    def _create(self, request: _Request) -> _Answer:
+    def _create(self, request: _Request) -> _Response:
         options = request.get("Opts") or {}
         if not isinstance(options, dict) or not all(isinstance(v, str) for v in options.values()):
             raise errors.InvalidRequest("options are names with texts")
-        volume = parse(_name(request), options)
+        volume = parse(_get_volume_name(request), options)
         if volume.restart and not self._containers.may_restart:
             raise errors.InvalidRequest(
                 "on-change-restart needs an agent that may restart containers; start it with"
@@ -189,26 +188,26 @@ class PluginServer:
         self._blocked.note_engine()
         return {}
 
-    def _get(self, request: _Request) -> _Answer:
-        return {"Volume": self._shown(_name(request))}
+    def _get(self, request: _Request) -> _Response:
+        return {"Volume": self._describe_volume(_get_volume_name(request))}
 
-    def _list(self, _request: _Request) -> _Answer:
-        return {"Volumes": [self._shown(name) for name in self._volumes.known]}
+    def _list(self, _request: _Request) -> _Response:
+        return {"Volumes": [self._describe_volume(name) for name in self._volumes.known]}
 
-    def _path(self, request: _Request) -> _Answer:
-        return {"Mountpoint": self._shown(_name(request))["Mountpoint"]}
+    def _path(self, request: _Request) -> _Response:
+        return {"Mountpoint": self._describe_volume(_get_volume_name(request))["Mountpoint"]}
 
-    def _unmount(self, request: _Request) -> _Answer:
+    def _unmount(self, request: _Request) -> _Response:
         # The tmpfs stays: another container may use it, and the engine loses count of its mounts.
-        self._volumes.find(_name(request))
+        self._volumes.find(_get_volume_name(request))
         self._containers.look_soon()
         return {}
 
-    def _remove(self, request: _Request) -> _Answer:
-        self._volumes.remove(_name(request))
+    def _remove(self, request: _Request) -> _Response:
+        self._volumes.remove(_get_volume_name(request))
         return {}
 
-    def _secret(self, request: _Request) -> _Answer:
+    def _get_secret(self, request: _Request) -> _Response:
         sent = request.get("SecretLabels")
         labels = sent if isinstance(sent, dict) else {}
         label = labels.get(_SERVICE_LABEL)
@@ -218,7 +217,7 @@ class PluginServer:
         demanded = demanded_labels(_DEMAND_LABEL, labels.get(_DEMAND_LABEL))
         return {"Value": b64encode(self._read_secret(service, secret, demanded).reveal()).decode()}
 
-    async def _mount(self, name: str, writer: asyncio.StreamWriter) -> _Answer:
+    async def _mount(self, name: str, writer: asyncio.StreamWriter) -> _Response:
         """Return the volume's path. Raises Unavailable if no container may start with it now."""
         _require_visible(self._run_dir, writer)
         volume, path = self._volumes.find(name), self._volumes.mount(name, _first_ids(writer))
@@ -248,7 +247,7 @@ class PluginServer:
                 async with asyncio.timeout(min(left_s, _RECHECK_S)):
                     await self._changed.wait()
 
-    def _shown(self, name: str) -> dict[str, object]:
+    def _describe_volume(self, name: str) -> dict[str, object]:
         volume, path = self._volumes.find(name), self._volumes.path(name)
         status = {"service": volume.service, "files": self._volumes.held(name)}
         fault = self._volumes.faults.get(name, "")
@@ -280,11 +279,11 @@ def listen(path: Path) -> socket.socket:
     return listening
 
 
-def _encoded(http: h11.Connection, answer: Mapping[str, object]) -> bytes:
-    return encoded_response(http, 200, _CONTENT_TYPE, json.dumps(answer).encode())
+def _encode_response(http: h11.Connection, response: Mapping[str, object]) -> bytes:
+    return encoded_response(http, 200, _CONTENT_TYPE, json.dumps(response).encode())
 
 
-def _decoded(body: bytes) -> Mapping[str, object]:
+def _decode_request(body: bytes) -> Mapping[str, object]:
     try:
         request = json.loads(body or b"{}")
     except (ValueError, RecursionError):
@@ -294,7 +293,7 @@ def _decoded(body: bytes) -> Mapping[str, object]:
     return request
 
 
-def _name(request: Mapping[str, object]) -> str:
+def _get_volume_name(request: Mapping[str, object]) -> str:
     name = request.get("Name")
     if not isinstance(name, str) or not name:
         # The engine repeats a call without its body if the agent ended while it waited.
@@ -319,7 +318,7 @@ def _shares_mounts(writer: asyncio.StreamWriter) -> bool:
     """Return whether the engine is in this process's mount namespace."""
     with suppress(OSError):
         own = Path("/proc/self/ns/mnt").stat().st_ino
-        return (_engine(writer) / "ns/mnt").stat().st_ino == own
+        return (_find_engine(writer) / "ns/mnt").stat().st_ino == own
     return False
 
 
@@ -329,7 +328,7 @@ def _first_ids(writer: asyncio.StreamWriter) -> tuple[int, int]:
     With `userns-remap`, an engine keeps its data in a directory named after them.
     """
     with suppress(OSError):
-        for descriptor in (_engine(writer) / "fd").iterdir():
+        for descriptor in (_find_engine(writer) / "fd").iterdir():
             with suppress(OSError):  # closed in the meantime
                 found = _REMAPPED.search(str(descriptor.readlink()))
                 if found is not None:
@@ -337,7 +336,7 @@ def _first_ids(writer: asyncio.StreamWriter) -> tuple[int, int]:
     return 0, 0
 
 
-def _engine(writer: asyncio.StreamWriter) -> Path:
+def _find_engine(writer: asyncio.StreamWriter) -> Path:
     """Return the directory in /proc of the process that called. Only root can connect."""
     connection: socket.socket = writer.get_extra_info("socket")
     raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)

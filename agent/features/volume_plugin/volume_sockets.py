@@ -1,8 +1,8 @@
 """The workload socket in each volume that has the option `socket`.
 
-It lies in the volume's own tmpfs, so exactly the containers that mount the volume reach it, and a
+It is in the volume's own tmpfs, so exactly the containers that mount the volume reach it, and a
 running container sees the socket of a restarted agent. It gives no more than the volume's files: it
-has their owner, is open to those who may read them, and answers only while the volume holds its
+has their owner, is open to those who may read them, and responds only while the volume holds its
 service's present files. So whatever restricts a volume, such as a signing policy, restricts it too.
 """
 
@@ -28,10 +28,10 @@ log = structlog.get_logger(__name__)
 
 
 class VolumeApi(LocalApi):
-    """The files of services, for callers that a volume has admitted."""
+    """The local API for callers on a volume's socket."""
 
     def explain_refusal(self, service: str) -> str:
-        """Return "": under a signing policy, only containers of signed images have the volume."""
+        """Refuse nobody: under a signing policy, only signed images can mount the volume."""
         del service
         return ""
 
@@ -39,7 +39,7 @@ class VolumeApi(LocalApi):
 class _Listening(NamedTuple):
     server: LocalServer
     directory: int
-    """A descriptor of its own, because the socket's path goes through it."""
+    """An open descriptor of the volume's directory, through which the socket's path leads."""
     access: Access
     keep_alive: bool
 
@@ -97,17 +97,17 @@ class VolumeSockets:
             await self.close(name)
 
     async def _listen(self, name: str, directory: int, access: Access, *, keep_alive: bool) -> None:
-        def answer(request: Mapping[str, object]) -> SecretBytes:
+        def handle(request: Mapping[str, object]) -> SecretBytes:
             return handle_request(self._api, self._find_service(name), request)
 
-        def answer_with(
+        def handle_with(
             respond: ServiceHttpHandler, method: str, target: str
         ) -> tuple[int, SecretBytes]:
             return respond(self._api, self._find_service(name), method, target)
 
-        http = partial(answer_with, self._handle_http) if self._handle_http else None
+        http = partial(handle_with, self._handle_http) if self._handle_http else None
         path = Path(f"/proc/self/fd/{directory}/{SOCKET}")
-        server = LocalServer(path, access, answer, http, keep_alive=keep_alive)
+        server = LocalServer(path, access, handle, http, keep_alive=keep_alive)
         try:
             with suppress(FileNotFoundError):
                 os.unlink(SOCKET, dir_fd=directory)  # of a killed agent

@@ -59,15 +59,17 @@ OPTIONS: Final = (
 )
 DEFAULT_WAIT_S: Final = 20.0
 LONGEST_WAIT_S: Final = 60.0
-"""The engine cancels a Mount after 120 s."""
+"""The largest value of the option `wait`. The engine cancels a Mount after 120 s."""
 _HIGHEST_ID: Final = 2**32 - 2
 _MODE: Final = re.compile(r"0[0-7]{3}")
 _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
 _BOOLEANS: Final = {"true": True, "false": False}
 _DEMANDS: Final = "?"
-"""Follows the service's name on disk if the volume demands labels. An earlier release ignores the
-labels, but then finds no such service."""
+"""A suffix for the stored service name of a volume that demands labels.
+
+An earlier release ignores the labels, but then finds no service of that name.
+"""
 
 
 class Volume(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,7 +80,10 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     uid: int = 0
     gid: int = 0
     mode: int = 0o444
-    """Stock images read as users of their own, and as root without the right to read all files."""
+    """The files' mode. By default all can read them.
+
+    Stock images read as users of their own, and as root without the right to read all files.
+    """
     wait_s: float = DEFAULT_WAIT_S
     signal: str = ""
     """Sent to the container's first process after a change, such as "HUP"; "": none."""
@@ -92,9 +97,9 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     is_wait_given: bool = False
     """Whether `wait` was among the options. Earlier releases did not record it."""
     labels: tuple[str, ...] = ()
-    """What the service must have, each as `KEY=VALUE`."""
+    """The labels that the service must have, each as `KEY=VALUE`."""
     socket: bool = False
-    """Whether it also holds the service's workload socket."""
+    """Whether the volume also holds the service's workload socket."""
 
     @property
     def owner(self) -> tuple[int, int]:
@@ -117,29 +122,29 @@ def parse(name: str, options: Mapping[str, str]) -> Volume:
         )
     return Volume(
         name=name,
-        service=_service(name, options.get("service", "")),
-        uid=_id("uid", options),
-        gid=_id("gid", options),
-        mode=_mode(options.get("mode", "0444")),
-        wait_s=_wait(options),
-        signal=_signal(options.get("signal", "")),
-        restart=_boolean("on-change-restart", options),
-        allow_empty=_boolean("allow-empty", options),
+        service=_parse_service(name, options.get("service", "")),
+        uid=_parse_id("uid", options),
+        gid=_parse_id("gid", options),
+        mode=_parse_mode(options.get("mode", "0444")),
+        wait_s=_parse_wait(options),
+        signal=_parse_signal(options.get("signal", "")),
+        restart=_parse_boolean("on-change-restart", options),
+        allow_empty=_parse_boolean("allow-empty", options),
         is_wait_given="wait" in options,
-        socket=_boolean("socket", options),
+        socket=_parse_boolean("socket", options),
         labels=demanded_labels("label", options.get("label")),
     )
 
 
 def demanded_labels(option: str, text: object) -> tuple[str, ...]:
-    """Return the labels that an option demands; None: it is not given. Raises InvalidRequest."""
+    """Parse the labels in an option's `text`, which may be None. Raises InvalidRequest."""
     try:
         return () if text is None else split_labels(str(text))
     except ValueError as error:
         raise errors.InvalidRequest(f"{option} {error}") from None
 
 
-def _service(name: str, service: str) -> str:
+def _parse_service(name: str, service: str) -> str:
     try:
         return check_service_name(service or name)
     except errors.InvalidName:
@@ -158,14 +163,14 @@ def _service(name: str, service: str) -> str:
     )
 
 
-def _id(option: str, options: Mapping[str, str]) -> int:
+def _parse_id(option: str, options: Mapping[str, str]) -> int:
     text = options.get(option, "0")
     if _NUMBER.fullmatch(text) is None or int(text) > _HIGHEST_ID:
         raise errors.InvalidRequest(f"{option} takes a number, as `id` in the image prints it")
     return int(text)
 
 
-def _mode(text: str) -> int:
+def _parse_mode(text: str) -> int:
     # Compose reads 0400 without quotes as a number and sends "256".
     if _MODE.fullmatch(text) is None:
         raise errors.InvalidRequest(
@@ -174,14 +179,14 @@ def _mode(text: str) -> int:
     return int(text, 8)
 
 
-def _wait(options: Mapping[str, str]) -> float:
+def _parse_wait(options: Mapping[str, str]) -> float:
     text = options.get("wait", f"{DEFAULT_WAIT_S:g}").removesuffix("s")
     if _NUMBER.fullmatch(text) is None or int(text) > LONGEST_WAIT_S:
         raise errors.InvalidRequest(f"wait takes seconds, at most {LONGEST_WAIT_S:g}")
     return float(text)
 
 
-def _signal(text: str) -> str:
+def _parse_signal(text: str) -> str:
     name = text.upper().removeprefix("SIG")
     if name and f"SIG{name}" not in signal.Signals.__members__:
         raise errors.InvalidRequest(
@@ -190,7 +195,7 @@ def _signal(text: str) -> str:
     return name
 
 
-def _boolean(option: str, options: Mapping[str, str]) -> bool:
+def _parse_boolean(option: str, options: Mapping[str, str]) -> bool:
     text = options.get(option, "false").lower()
     if text not in _BOOLEANS:
         raise errors.InvalidRequest(f'{option} takes "true" or "false"')
@@ -229,9 +234,9 @@ class Volumes:
         self._must_retry = False
         self._retry_at_s = 0.0
         self._eraser = Eraser()
-        """Has the busy files of removed volumes."""
+        """Empties the files of removed volumes that were still busy."""
         self.faults: dict[str, str] = {}
-        """By volume name: why it has not what its service has."""
+        """Why a volume lacks its service's present files, by volume name."""
 
     def load(self) -> None:
         """Read the names, and take over the mounts of an earlier agent.
@@ -240,7 +245,7 @@ class Volumes:
         """
         content = durable.read(self._file)
         if content is not None:
-            self._known = {volume.name: volume for volume in _decoded(content, self._file)}
+            self._known = {volume.name: volume for volume in _decode_volumes(content, self._file)}
         self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._root.chmod(0o700)
         names = {_directory(name): name for name in self._known}
@@ -248,7 +253,7 @@ class Volumes:
             try:
                 mount = ServiceMount.adopt(self._root, directory)
             except (errors.ClusterError, OSError) as error:
-                log.warning("volume.not_adopted", reason=_reason(error))
+                log.warning("volume.not_adopted", reason=_describe_error(error))
                 linux.unmount(str(self._root / directory), linux.MNT_DETACH)
                 continue
             if directory in names:
@@ -307,7 +312,7 @@ class Volumes:
         return self._mounts[name].path if name in self._mounts else None
 
     def mount(self, name: str, first_ids: tuple[int, int] = (0, 0)) -> Path:
-        """Mount a volume if it is not, with what its service has now; return the path.
+        """Mount a volume if necessary, fill it with its service's files, and return its path.
 
         `first_ids`: as in Volume. Raises MountRefused if this machine cannot mount it.
         """
@@ -356,8 +361,10 @@ class Volumes:
         return service_id if source is copied and source.published == published else None
 
     def explain_foreign(self, volume: Volume) -> str:
-        """Return why the service that has a volume's name here is not the demanded one, or ""."""
-        named = (one for one in self._table.mounted.values() if one.name == volume.service)
+        """Return which demanded labels a volume's service lacks, or ""."""
+        named = (
+            mounted for mounted in self._table.mounted.values() if mounted.name == volume.service
+        )
         service = next(named, None) if volume.labels else None
         return explain_unmet(service.name, service.labels, volume.labels) if service else ""
 
@@ -368,14 +375,14 @@ class Volumes:
         service = self._known[name].service
         return any(
             not set(self._table.mount_of(service_id).held()) <= set(self.held(name))
-            for service_id, one in self._table.mounted.items()
-            if one.name == service
+            for service_id, mounted in self._table.mounted.items()
+            if mounted.name == service
         )
 
     # --- what the services' mounts change -------------------------------------------------------
 
     def follow(self) -> tuple[Volume, ...]:
-        """Give each mounted volume what its service has now; return those whose files changed.
+        """Update each mounted volume to its service's files; return the volumes that changed.
 
         Call it after each change of the services' mounts, before anything else runs.
         """
@@ -384,7 +391,7 @@ class Volumes:
         self._must_retry = False
         for name, mount in self._mounts.items():
             volume = self._known[name]
-            if self._follow_one(volume, mount, _service_of(volume, services)):
+            if self._sync_volume(volume, mount, _service_of(volume, services)):
                 changed.append(volume)
         self._swapped = {
             service.service_id: swapped
@@ -418,7 +425,7 @@ class Volumes:
             if (service := _service_of(volume, services)) is not None:
                 yield volume, service
 
-    def _follow_one(
+    def _sync_volume(
         self, volume: Volume, mount: ServiceMount, service: ServiceAssignment | None
     ) -> bool:
         name, copy = volume.name, Copy(mount, *volume.owner, volume.mode)
@@ -456,7 +463,7 @@ class Volumes:
         try:
             changed = copy.update(source, service)
         except (errors.ClusterError, OSError) as error:
-            if self.faults.get(name) != (reason := _reason(error)):
+            if self.faults.get(name) != (reason := _describe_error(error)):
                 log.warning("volume.failed", volume=name, reason=reason)
             self.faults[name], self._must_retry = reason, True
             self._copied.pop(name, None)
@@ -471,7 +478,7 @@ class Volumes:
         try:
             return copy.reduce(service, swapped)
         except (errors.ClusterError, OSError) as error:
-            log.warning("volume.failed", volume=name, reason=_reason(error))
+            log.warning("volume.failed", volume=name, reason=_describe_error(error))
             self._copied.pop(name, None)
             copy.mount.clear()  # what was taken from the service must go in any case
             return True
@@ -483,8 +490,10 @@ class Volumes:
 
     def _save(self, known: dict[str, Volume]) -> None:
         stored = [
-            msgspec.structs.replace(one, service=one.service + _DEMANDS) if one.labels else one
-            for one in known.values()
+            msgspec.structs.replace(volume, service=volume.service + _DEMANDS)
+            if volume.labels
+            else volume
+            for volume in known.values()
         ]
         durable.replace(self._file, msgspec.json.encode(stored))
         self._known = known
@@ -502,7 +511,7 @@ def _options_of(volume: Volume) -> Volume:
     return msgspec.structs.replace(volume, created_at="", first_ids=(0, 0), is_wait_given=False)
 
 
-def _decoded(content: bytes, file: Path) -> list[Volume]:
+def _decode_volumes(content: bytes, file: Path) -> list[Volume]:
     try:
         stored = msgspec.json.decode(content, type=list[Volume])
     except UNDECODABLE:
@@ -511,10 +520,10 @@ def _decoded(content: bytes, file: Path) -> list[Volume]:
             " `docker volume create`"
         ) from None
     return [
-        msgspec.structs.replace(one, service=one.service.removesuffix(_DEMANDS))
-        if one.labels
-        else one
-        for one in stored
+        msgspec.structs.replace(volume, service=volume.service.removesuffix(_DEMANDS))
+        if volume.labels
+        else volume
+        for volume in stored
     ]
 
 
@@ -523,7 +532,7 @@ def _directory(name: str) -> str:
     return hashlib.sha256(name.encode()).hexdigest()[:32]
 
 
-def _reason(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     if isinstance(error, errors.ClusterError):
         return error.message
     if isinstance(error, BlockingIOError):

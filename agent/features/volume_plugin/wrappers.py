@@ -8,7 +8,7 @@ from strongroom.cluster.protocol.wire import ServiceAssignment
 
 
 def has_wrapper(service: ServiceAssignment, files: Path) -> bool | None:
-    """Return whether a wrapper reads a volume's files; None if they do not show it.
+    """Return whether a wrapper script reads a volume's files, or None if that is unknown.
 
     A health check alone needs `SHELL_FILE` too. But `EXEC_FILE`, which has no secret, begins by
     reading it only if there is a wrapper. Services without moved variables lack that script.
