@@ -228,11 +228,12 @@ TARGETS: Final = (
     Target("loopback-answer", _loopback_response, (_OK, b"HTTP/1.1 100 c4n4ry77\r\n\r\n" + _OK)),
     Target("metrics-request", _metrics_request, (_GET, _GET + CANARY)),
     Target(
-        "keeper-request", log_keeper._asked, (b'{"after":1,"last":true}\n', b'{"after":1e999}'),
+        "keeper-request", log_keeper._parse_request,
+        (b'{"after":1,"last":true}\n', b'{"after":1e999}'),
         declared=(ValueError,), words=_JSON_WORDS,
     ),
     Target(
-        "kept-lines", logs._lines, (_LOG_LINES,), declared=UNDECODABLE,
+        "kept-lines", logs._decode_lines, (_LOG_LINES,), declared=UNDECODABLE,
         may_echo=True,  # the caller logs the error's class alone
     ),
     Target("lease", on_file(_lease), (_LEASE,)),

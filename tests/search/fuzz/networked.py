@@ -296,7 +296,7 @@ TARGETS: Final = (
             *(b"Transfer-Encoding: chunked\r\n", b"Connection: close\r\n", b"Upgrade: h2c\r\n"),
         ),
     ),
-    Target("plugin-request", plugin_server._decoded, (b'{"Name":"c4n4ry77","Opts":{}}',)),
+    Target("plugin-request", plugin_server._decode_request, (b'{"Name":"c4n4ry77","Opts":{}}',)),
     Target(
         "local-http",
         _local_http,

@@ -265,7 +265,7 @@ _RECORDS: Final = tuple(filled(kind) for kind in _KINDS)
 
 
 def _volumes(data: bytes) -> None:
-    volumes._decoded(data, Path("volumes.json"))
+    volumes._decode_volumes(data, Path("volumes.json"))
 
 
 def _signing_state(path: Path) -> None:
