@@ -172,9 +172,9 @@ class EngineMember:
     member_id: int
     name: str
     peer_address: str
-    """host:port; empty for SQLite."""
+    """The host:port at which other members reach this member; empty for SQLite."""
     is_learner: bool
-    """Whether it only receives the data, and does not vote yet."""
+    """Whether the member only receives the data, and does not vote yet."""
 
 
 @dataclass(frozen=True, slots=True)

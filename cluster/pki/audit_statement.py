@@ -37,10 +37,10 @@ class StatedHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The last audit record of one chain."""
 
     chain: _Text
-    """`audit/MANAGER/BOOT/LANE`."""
+    """The chain's name, in the form `audit/MANAGER/BOOT/LANE`."""
     last_link: Annotated[int, Meta(ge=1, lt=2**62)]
     digest: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
-    """SHA-256 of that audit record, hex."""
+    """The SHA-256 of the chain's last audit record, in hex."""
 
 
 class AuditStatement(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

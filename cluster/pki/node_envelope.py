@@ -53,9 +53,9 @@ class EnvelopeSuite(StrEnum):
     """How a message key is sealed, strongest first; all use HKDF-SHA256 and AES-256-GCM."""
 
     HYBRID = "mlkem768-x25519"
-    """Secure while either ML-KEM-768 or X25519 is."""
+    """ML-KEM-768 combined with X25519, which is secure as long as either of them is."""
     X25519 = "x25519"
-    """For libraries without ML-KEM."""
+    """X25519 alone, the fallback for cryptography libraries without ML-KEM."""
 
 
 _HPKE: Final = {
@@ -72,7 +72,7 @@ class SealedValue:
     session_id: str
     sealed_key: bytes
     index: int
-    """Its position in the message, which is the nonce."""
+    """The value's position in the message, which is also its nonce."""
     secret_id: str
     version: int
     sealed: bytes

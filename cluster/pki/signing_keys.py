@@ -43,7 +43,7 @@ class SigningKey:
     text: str
     """An OpenSSH line without a comment."""
     fingerprint: str
-    """As `ssh-keygen -l` prints it."""
+    """The key's fingerprint, as `ssh-keygen -l` prints it."""
     algorithm: str
 
     def load(self) -> PublicKey:

@@ -128,7 +128,7 @@ class ProvenCluster:
     """The join addresses of a cluster, with its verified trust bundle."""
 
     addresses: Sequence[str]
-    """host:port, tried in this order."""
+    """The managers' join addresses (host:port), in the order in which they are tried."""
     trust_domain: str
     bundle: TrustBundle
 

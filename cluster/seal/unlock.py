@@ -68,7 +68,7 @@ class UnlockKeyHalf:
     """The stored part of an unlock key, enough to encrypt for the key and to recognise it."""
 
     public_key: bytes
-    """X25519, 32 bytes."""
+    """The X25519 public key (32 bytes) that is derived from the unlock key."""
     verifier: SecretBytes
     """32 bytes derived from the unlock key, by which the cluster recognises that key.
 

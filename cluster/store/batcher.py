@@ -63,7 +63,7 @@ Deliveries and duties together have fewer writes in flight, so they alone cause 
 ENOUGH_WRITES: Final = MAX_WRITES // 2
 """The queue length at which the batcher stops waiting for more writes."""
 COLLECT_S: Final = 0.03
-"""The longest wait for more writes."""
+"""The longest time that the batcher waits for more writes before it sends a batch."""
 
 
 class Batcher:

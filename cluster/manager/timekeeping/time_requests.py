@@ -22,7 +22,7 @@ from strongroom.cluster.store.view import View
 
 PATH: Final = "/healthz"
 TIME_HEADER: Final = "strongroom-time"
-"""Unix time in milliseconds."""
+"""The response header with the machine's Unix time in milliseconds."""
 FAILURES: Final = (OSError, ClusterError, BrokenResponse, ValueError, OverflowError)
 _OK: Final = 200
 _NO_CHECK_TIME: Final = 0x200000

@@ -37,7 +37,7 @@ class UnlockKeyEntry(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     """The name of the person or place that has the key."""
     public_key: bytes
-    """X25519, 32 bytes."""
+    """The X25519 public key (32 bytes) that is derived from the unlock key."""
     verifier: SecretBytes
     """32 bytes by which the cluster recognises the key, and which do not reveal it."""
     created_at: float
@@ -187,7 +187,7 @@ class RecoveryKeyRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
     kind = Kind.RECOVERY_KEY
     public_key: bytes
-    """X25519, 32 bytes."""
+    """The X25519 public key (32 bytes) that is derived from the recovery key."""
     proof_key: SecretBytes
     """32 bytes derived from the recovery key, which prove that this cluster sealed a backup."""
     created_at: float
@@ -331,4 +331,4 @@ class ManagerRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     source_key_id: str = ""
     """The id of the unlock key with which the manager unlocks itself, if it does. Format 3."""
     created_by: str = ""
-    """Who created its join token. Format 3."""
+    """The operator who created the manager's join token. Format 3."""

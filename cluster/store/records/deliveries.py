@@ -68,7 +68,7 @@ class ReceiptRecord(Record, frozen=True, kw_only=True, gc=False):
     orphaned_at: float | None = None
     """When its secret was found to be removed; the receipt itself expires some time after."""
     config: bool = False
-    """Whether it is for a config, not a secret."""
+    """Whether the receipt is for a config, not a secret."""
 
     def __post_init__(self) -> None:
         """Intern repeated strings. This inlines `_intern`, because it runs very often."""
@@ -316,7 +316,7 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     superseded_by: RolloutId | None = None
     state: RolloutState = RolloutState.RUNNING
     reason: str = ""
-    """Why it is paused, was rolled back, or is incomplete."""
+    """Why the rollout is paused, was rolled back, or is incomplete."""
     policy: UpdatePolicy | None = None
     """The update policy. If None, all tasks get the change at once, and health is ignored."""
     before_version: VersionNumber | None = None

@@ -52,7 +52,7 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     renewed_in: str = ""
     """The step of a CA rotation during which the node's newest certificate was issued."""
     created_by: str = ""
-    """Who created its join token. Format 3."""
+    """The operator who created the node's join token. Format 3."""
     reserved_for: tuple[str, ...] = ()
     """If set, the node takes only services with one of these labels (`KEY=VALUE`). Format 3."""
 
@@ -162,7 +162,7 @@ class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     value: str
     """The claim's value, exactly as the provider sent it."""
     verified: bool = False
-    """Whether it is an email address that the provider vouches for."""
+    """Whether the value is an email address that the provider has verified."""
     client_id: str = ""
     """The client for which the subject was issued."""
     account: str = ""

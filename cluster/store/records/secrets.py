@@ -57,7 +57,7 @@ class OwedRevocation(msgspec.Struct, frozen=True):
     successor: VersionNumber | None = None
     """The version that the third party accepts instead; None: the hook has confirmed none yet."""
     is_rollback: bool = False
-    """Whether it is the new version of a failed rotation, so that the action is `rollback`."""
+    """Whether a failed rotation created the version, so that the hook's action is `rollback`."""
     attempts: int = 0
     next_try_at: float = 0.0
     error: str = ""

@@ -89,9 +89,9 @@ class UpdatePolicy(msgspec.Struct, frozen=True):
     """How a rollout updates a service's tasks."""
 
     parallelism: int = 0
-    """Tasks changed at once; 0: all."""
+    """How many tasks are updated at once; 0 for all."""
     delay_s: float = 0.0
-    """Pause between two groups."""
+    """The pause between two groups of tasks."""
     canary: int = 0
     """Number of tasks that get the change first."""
     monitor_s: float = 0.0
@@ -174,7 +174,7 @@ class TaskRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     state: TaskState
     created_at: float
     reason: str = ""
-    """Why it was placed on this node, for `service ps`."""
+    """Why the task was placed on this node, for `service ps`."""
     renewed_in: str = ""
     """The last step of a CA rotation during which the task's certificate was issued."""
 
