@@ -228,8 +228,8 @@ ROWS: dict[str, tuple[int, Callable[[ControlLab], Awaitable[object]]]] = {
         2,
         lambda lab: Teams(lab.requests).create(lab.context(), TeamDraft(name="red")),
     ),
-    "control/operations/teams.py Projects.create": (2, create_project),
-    "control/operations/teams.py _changed_project": (
+    "control/operations/projects.py Projects.create": (2, create_project),
+    "control/operations/projects.py _changed_project": (
         3,
         lambda lab: create_project(lab, closed=True),
     ),
