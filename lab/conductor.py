@@ -121,6 +121,8 @@ def lab_up(
         # Before anything is removed: whoever has the ports may use the files too.
         _check_ports(layout)
         _print_cleanup(narrator, cleanup.clear_away(layout))
+        if managers and (minor := storage.untested_minor):
+            narrator.say(f"etcd {minor} is not tested with this release; the lab uses it anyway.")
         capabilities = probe()
         environment = environment_of(layout.programs, layout.config, CONTEXT)
         shell = Shell(narrator, environment, layout.working_directory)

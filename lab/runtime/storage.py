@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from strongroom.cluster.engine.etcd_member import check_version
+from strongroom.cluster.engine.etcd_member import find_untested_minor
 from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.lab.terminal.shell import LabError
 
@@ -29,10 +29,14 @@ class Storage:
     """The path of etcd; None on SQLite, or if the managers locate etcd themselves."""
     why_sqlite: str = ""
     """Advice on how to use etcd instead, printed after "To run it, ". Empty on etcd."""
+    untested_minor: str = ""
+    """The minor version of etcd, such as "3.7", if it is newer than the tested ones."""
 
     @property
     def manager_flags(self) -> tuple[str, ...]:
         """The flags that `strongroom manager run` needs for this engine."""
+        if self.untested_minor:
+            return ("--etcd", str(self.etcd), "--allow-untested-etcd", self.untested_minor)
         return ("--etcd", str(self.etcd)) if self.etcd else ()
 
     def limit_managers(self, managers: tuple[str, ...]) -> tuple[str, ...]:
@@ -41,17 +45,25 @@ class Storage:
 
 
 def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
-    """Choose the storage engine; raise LabError if `wanted` is etcd and none is usable."""
+    """Choose the storage engine; raise LabError if `wanted` is etcd and none is usable.
+
+    The lab holds no real secrets, so it takes a newer etcd if there is no tested one.
+    """
     if wanted == "sqlite":
         return Storage("sqlite", why_sqlite="leave out `--engine sqlite`")
     refusals = []
+    untested = []
     for program in _find_etcd_programs(checkout):
         try:
-            asyncio.run(check_version(program))
+            minor = asyncio.run(find_untested_minor(program))
         except (ClusterError, OSError) as error:
             refusals.append(f"{program} cannot be used ({error})")
-        else:
+            continue
+        if not minor:
             return Storage("etcd", program)
+        untested.append(Storage("etcd", program, untested_minor=minor))
+    if untested:
+        return untested[0]
     reason = refusals[0] if refusals else "etcd is not installed"
     if wanted == "etcd":
         raise LabError(f"{reason}; {_GET_ETCD}")
