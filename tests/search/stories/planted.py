@@ -120,7 +120,7 @@ BUGS: Final = {
         (
             (
                 "cluster/dispatcher/lost_reports.py",
-                "if not self._waits(node_id):",
+                "if not self._awaits_admission(node_id):",
                 "if True:",
             ),
         ),
