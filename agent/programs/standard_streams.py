@@ -127,7 +127,7 @@ def _is_lendable(stream: int) -> bool:
     That holds for a terminal used for output, and for a FIFO whose present group would lose
     nothing.
 
-    That group may be one of its writers, or another service.
+    A FIFO's group may be one of its writers, or another service.
     """
     if not _is_named_fifo(stream):
         return stream in _OUTPUT and os.isatty(stream)

@@ -16,8 +16,8 @@ Theory of operation
 -------------------
 A *connection* is one WebSocket to one manager, identified by a number. There is one current
 connection. While the certificate is renewed, or the manager has no majority, grants no lease or has
-another time, there is also a successor, which becomes current when its first Snapshot is accepted.
-The phases of a connection:
+a different clock, there is also a successor, which becomes current when its first Snapshot is
+accepted. The phases of a connection:
 
     OPENING    --Welcome-->   SYNCING    --Snapshot-->   STREAMING   --Resync sent-->   SYNCING
 
@@ -64,6 +64,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, ClassVar, Final
 
 from strongroom.agent.session import connections, effects
+from strongroom.agent.session.connections import Connection
 from strongroom.agent.session.holdings import AssignmentState, Covers, Verdict
 from strongroom.agent.session.lapsed import LapsedFiles
 from strongroom.agent.session.lease import Grant, Lease
@@ -85,7 +86,7 @@ _INCOMPLETE: Final = "a manifest is incomplete"
 
 _Todo = list[effects.Effect]
 # Any: each handler takes its own message type.
-_Table = Mapping[type, Callable[["Session", connections.Connection, Any, float], _Todo]]
+_Table = Mapping[type, Callable[["Session", Connection, Any, float], _Todo]]
 
 
 class Session:
@@ -300,9 +301,7 @@ class Session:
 
     # --- messages -------------------------------------------------------------------------------
 
-    def _take_welcome(
-        self, connection: connections.Connection, message: wire.Welcome, now_s: float
-    ) -> _Todo:
+    def _take_welcome(self, connection: Connection, message: wire.Welcome, now_s: float) -> _Todo:
         if message.format != wire.FORMAT or not message.lease_s > 0:
             return self._connections.leave(connection, "unknown format", now_s)
         if message.suite not in {key.suite for key in self._facts.envelope_keys}:
@@ -323,25 +322,23 @@ class Session:
         ]
 
     def _list_files(
-        self, connection: connections.Connection, _message: wire.InventoryRequest, _now_s: float
+        self, connection: Connection, _message: wire.InventoryRequest, _now_s: float
     ) -> _Todo:
         parts = split_inventory(self._holdings.inventory(), self._list_policies())
         return [effects.Send(connection.number, part) for part in parts]
 
     def _store_managers(
-        self, _link: connections.Connection, message: wire.Managers, _now_s: float
+        self, _connection: Connection, message: wire.Managers, _now_s: float
     ) -> _Todo:
         return [effects.StoreManagers(message.managers, message.join_addresses)]
 
     def _note_majority(
-        self, connection: connections.Connection, message: wire.MajorityState, now_s: float
+        self, connection: Connection, message: wire.MajorityState, now_s: float
     ) -> _Todo:
         connection.is_cut_off = message.is_lost
         return [] if message.is_lost else [self._ask_lease(connection, now_s)]
 
-    def _stage(
-        self, connection: connections.Connection, message: wire.Values, now_s: float
-    ) -> _Todo:
+    def _stage(self, connection: Connection, message: wire.Values, now_s: float) -> _Todo:
         """Keep values, still encrypted, until a manifest says which files they belong in.
 
         There is no effect yet. The manager is making progress, so the wait for its manifest starts
@@ -352,7 +349,7 @@ class Session:
         return []
 
     def _collect_part(
-        self, connection: connections.Connection, message: wire.ManifestPart, now_s: float
+        self, connection: Connection, message: wire.ManifestPart, now_s: float
     ) -> _Todo:
         if message.number != len(connection.parts):
             return self._connections.leave(connection, _INCOMPLETE, now_s)
@@ -361,24 +358,20 @@ class Session:
         return []
 
     def _take_services(
-        self, connection: connections.Connection, last: Iterable[ServiceAssignment]
+        self, connection: Connection, last: Iterable[ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
         """Return the services of a manifest by id: those in the collected parts, and `last`."""
         parts, connection.parts = [*connection.parts, tuple(map(self._holdings.compact, last))], []
         services = {service.service_id: service for part in parts for service in part}
         return self._holdings.with_retained(services)
 
-    def _take_snapshot(
-        self, connection: connections.Connection, message: wire.Snapshot, now_s: float
-    ) -> _Todo:
+    def _take_snapshot(self, connection: Connection, message: wire.Snapshot, now_s: float) -> _Todo:
         if message.parts != len(connection.parts):
             return self._connections.leave(connection, _INCOMPLETE, now_s)
         desired = self._take_services(connection, message.services)
         return self._accept(connection, message, desired, now_s)
 
-    def _take_delta(
-        self, connection: connections.Connection, message: wire.Delta, now_s: float
-    ) -> _Todo:
+    def _take_delta(self, connection: Connection, message: wire.Delta, now_s: float) -> _Todo:
         if message.parts != len(connection.parts):
             return self._connections.leave(connection, _INCOMPLETE, now_s)
         changed = self._take_services(connection, message.changed)
@@ -395,16 +388,12 @@ class Session:
             desired.pop(service_id, None)
         return self._accept(connection, message, desired, now_s)
 
-    def _skip_delta(
-        self, connection: connections.Connection, _message: wire.Delta, _now_s: float
-    ) -> _Todo:
+    def _skip_delta(self, connection: Connection, _message: wire.Delta, _now_s: float) -> _Todo:
         """Ignore a Delta that arrives before the awaited Snapshot, which includes it."""
         connection.parts = []
         return []
 
-    def _take_lease(
-        self, connection: connections.Connection, message: wire.Lease, now_s: float
-    ) -> _Todo:
+    def _take_lease(self, connection: Connection, message: wire.Lease, now_s: float) -> _Todo:
         granted = self._lease.grant(connection.number, message.number, message.lease_s)
         if granted is None:
             return []
@@ -416,7 +405,7 @@ class Session:
         return todo
 
     def _take_certificate(
-        self, connection: connections.Connection, message: wire.Certificate, now_s: float
+        self, connection: Connection, message: wire.Certificate, now_s: float
     ) -> _Todo:
         if self._connections.renewal.asked_until_s is None or not self._connections.is_current(
             connection
@@ -429,27 +418,25 @@ class Session:
 
     def _take_service_certificate(
         self,
-        _link: connections.Connection,
+        _connection: Connection,
         message: wire.ServiceCertificate | wire.ServiceCertificateRefused,
         _now_s: float,
     ) -> _Todo:
         return [effects.TakeServiceCertificate(message)]
 
     def _renew_early(
-        self, _link: connections.Connection, message: wire.RenewEarly, _now_s: float
+        self, _connection: Connection, message: wire.RenewEarly, _now_s: float
     ) -> _Todo:
         return [effects.RenewSoon(message.service_ids, message.node)]
 
-    def _wipe(self, connection: connections.Connection, message: wire.Wipe, now_s: float) -> _Todo:
+    def _wipe(self, connection: Connection, message: wire.Wipe, now_s: float) -> _Todo:
         revision = self._holdings.highest or RevisionPair(0, "", 0)
         todo = self._evict(message.reason)
         # An Ack without services confirms the wipe to the manager.
         todo.append(effects.Send(connection.number, wire.Ack(revision, (), ())))
         return todo + self._connections.leave(connection, "evicted", now_s)
 
-    def _take_refusal(
-        self, connection: connections.Connection, message: wire.Refusal, now_s: float
-    ) -> _Todo:
+    def _take_refusal(self, connection: Connection, message: wire.Refusal, now_s: float) -> _Todo:
         if message.code == Evicted.code:
             return self._evict("evicted") + self._connections.leave(connection, message.code, now_s)
         if self._connections.renewal.asked_until_s is not None and self._connections.is_current(
@@ -469,7 +456,7 @@ class Session:
 
     def _accept(
         self,
-        connection: connections.Connection,
+        connection: Connection,
         manifest: wire.Snapshot | wire.Delta,
         desired: Mapping[str, ServiceAssignment],
         now_s: float,
@@ -496,7 +483,7 @@ class Session:
         self._connections.backoff.reset()
         return [*todo, *self._connections.promote(connection), self._apply(revision, now_s)]
 
-    def _decline(self, connection: connections.Connection, verdict: Verdict, now_s: float) -> _Todo:
+    def _decline(self, connection: Connection, verdict: Verdict, now_s: float) -> _Todo:
         """Refuse a manifest that is older than `highest`, or from another history of the store."""
         if verdict is Verdict.FOREIGN:
             error = StoreRolledBack(
@@ -526,7 +513,7 @@ class Session:
             return self._resync(connection, now_s)
         return [self._apply(connection.received, now_s)]
 
-    def _resync(self, connection: connections.Connection, now_s: float) -> _Todo:
+    def _resync(self, connection: Connection, now_s: float) -> _Todo:
         """Request a Snapshot and the missing values; disconnect if that has failed before."""
         if connection.resyncs:
             return self._connections.leave(connection, "values are missing", now_s)
@@ -536,7 +523,7 @@ class Session:
 
     # --- the lease ------------------------------------------------------------------------------
 
-    def _ask_lease(self, connection: connections.Connection, now_s: float) -> effects.Effect:
+    def _ask_lease(self, connection: Connection, now_s: float) -> effects.Effect:
         return effects.Send(
             connection.number, wire.LeaseRequest(self._lease.ask(connection.number, now_s))
         )
@@ -556,7 +543,7 @@ class Session:
 
     # --- connections ------------------------------------------------------------------------------
 
-    def _tick_connection(self, connection: connections.Connection, now_s: float) -> _Todo:
+    def _tick_connection(self, connection: Connection, now_s: float) -> _Todo:
         if (
             connection.phase is not connections.Phase.STREAMING
             and now_s >= connection.waits_until_s
@@ -583,14 +570,10 @@ class Session:
         self._wiped = frozenset()
         return [effects.WipeAll(reason)]
 
-    def _read_logs(
-        self, connection: connections.Connection, message: wire.LogRequest, _now_s: float
-    ) -> _Todo:
+    def _read_logs(self, connection: Connection, message: wire.LogRequest, _now_s: float) -> _Todo:
         return [effects.ReadLogs(connection.number, message)]
 
-    def _report_use(
-        self, connection: connections.Connection, message: wire.UseRequest, _now_s: float
-    ) -> _Todo:
+    def _report_use(self, connection: Connection, message: wire.UseRequest, _now_s: float) -> _Todo:
         return [effects.ReportUse(connection.number, message)]
 
     _ALWAYS: ClassVar[_Table] = {wire.Wipe: _wipe, wire.Refusal: _take_refusal}

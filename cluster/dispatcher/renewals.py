@@ -28,12 +28,8 @@ class Renewals:
         connection: AgentConnection,
         serial: str,
     ) -> None:
-        self._nodes, self._services, self._node_id, self._link = (
-            nodes,
-            services,
-            node_id,
-            connection,
-        )
+        self._nodes, self._services, self._node_id = nodes, services, node_id
+        self._connection = connection
         self.own_serials = {serial} if serial else set()
         """The serial numbers of the agent's certificate and of its renewals in this session."""
         self.is_from_other_incarnation = False
@@ -52,25 +48,27 @@ class Renewals:
         try:
             certificate = await self._nodes.renew_node(self._node_id, csr, self.own_serials)
         except ClusterError as error:
-            await self._link.send(wire.Refusal(error.code, error.message))
+            await self._connection.send(wire.Refusal(error.code, error.message))
             return
         if self.own_serials:
             self.own_serials.add(OldLeaf.parse(certificate.chain[0]).serial)
-        await self._link.send(certificate)
+        await self._connection.send(certificate)
 
     async def sign_service(self, request: wire.ServiceSigningRequest, agent: AgentFacts) -> bool:
         """Send a service's certificate, or a refusal; return whether it was issued."""
         service_id = ServiceId(request.service_id)
         if request.fit is not None and not self._services.would_fit(*request.fit):
             # The node would decline it, and a rotation would count it as renewed all the same.
-            await self._link.send(wire.ServiceCertificateRefused(service_id, wire.CLOCK_DIFFERS))
+            await self._connection.send(
+                wire.ServiceCertificateRefused(service_id, wire.CLOCK_DIFFERS)
+            )
             return False
         try:
             certificate = await self._services.issue(self._node_id, service_id, request.csr, agent)
         except ClusterError as error:
-            await self._link.send(wire.ServiceCertificateRefused(service_id, error.code))
+            await self._connection.send(wire.ServiceCertificateRefused(service_id, error.code))
             return False
-        await self._link.send(certificate)
+        await self._connection.send(certificate)
         self._renewing -= {service_id}
         return True
 
@@ -89,4 +87,4 @@ class Renewals:
         step = self._nodes.step_to_renew_in(self._node_id, self.own_serials)
         node, self._renews_in = step not in {"", self._renews_in}, step
         if (new or node) and renews_early:
-            await self._link.send(wire.RenewEarly(tuple(sorted(new)), node))
+            await self._connection.send(wire.RenewEarly(tuple(sorted(new)), node))

@@ -67,7 +67,7 @@ class Copy(NamedTuple):
     def _find_lost(
         self, name: str | None, service: ServiceAssignment, swapped: frozenset[str]
     ) -> set[str]:
-        """Return the targets to erase from a generation, by default the published one."""
+        """Return the targets to erase from generation `name`; None means the published one."""
         earlier, held = (
             removal.load_contents(self.mount, name),
             set(self.mount.generations.held(name)),

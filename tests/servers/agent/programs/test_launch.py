@@ -374,9 +374,9 @@ async def test_account_gives_its_home_and_groups_but_not_to_the_agents_commands(
     assert done.stdout == f"{account.pw_dir} games\n"
     arguments = Namespace(ends_with=0, env=["HOME=/x"])
     monkeypatch.setattr(os, "getgrouplist", lambda *_: [0, 60, 104])
-    known, groups = exec_._account(account.pw_uid, 60, arguments)
+    known, groups = exec_._look_up_account(account.pw_uid, 60, arguments)
     assert (known, groups) == ({"USER": "games", "LOGNAME": "games"}, (104,))
-    assert exec_._account(account.pw_uid, 60, Namespace(ends_with=1, env=[])) == ({}, ())
+    assert exec_._look_up_account(account.pw_uid, 60, Namespace(ends_with=1, env=[])) == ({}, ())
 
 
 async def test_missing_service_is_reported_while_exec_still_waits(node):
@@ -399,7 +399,7 @@ async def test_name_is_not_blamed_just_after_a_manager_is_reached(
     await control.start()
     try:
         with pytest.raises(TimeoutError, match="is not placed"):
-            await asyncio.to_thread(exec_._awaited, arguments)
+            await asyncio.to_thread(exec_._wait_for_service, arguments)
     finally:
         await control.close()
     printed = capfd.readouterr().err

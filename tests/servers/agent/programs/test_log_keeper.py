@@ -220,7 +220,7 @@ def test_an_answer_holds_more_than_a_message_to_a_manager(tmp_path: Path, text: 
     for _ in range(wire.LOG_LINES - 1):
         made._ring.add("stdout", (text * size).encode(), 1e6, 2e9)
     made._ring.add("stdout", (text * MAX_LINE).encode()[:MAX_LINE], 1e6, 2e9)
-    rows = json.loads(made._found(0.0, last=False))
+    rows = json.loads(made._encode_lines(0.0, last=False))
     kept = sum(len(row["text"]) for row in rows)
     assert len(rows) == wire.LOG_LINES or kept > wire.LOG_BYTES
 

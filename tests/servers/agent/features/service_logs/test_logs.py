@@ -137,7 +137,7 @@ async def test_a_keeper_that_does_not_answer_takes_its_time_and_no_more(node: No
     with socket.socket(socket.AF_UNIX) as mute, short_address(path) as address:
         mute.bind(address)
         mute.listen()
-        assert service_logs._asked(path, 0.0, LogRequest(5, WEB, 10), 0.01) is None
+        assert service_logs._fetch_from_keeper(path, 0.0, LogRequest(5, WEB, 10), 0.01) is None
     assert service_logs.KEEPER_S < service_logs.READ_S < log_calls.RESPONSE_TIMEOUT_S
     assert path.exists()
 
@@ -178,7 +178,7 @@ async def test_all_keepers_together_have_a_time_too(node: Node) -> None:
             stack.enter_context(keeper(path, line(node.now() - 1, str(number))))
         node.clock.step_s = 1.0
         assert len(said(await node.ask())) == asked < KEEPERS
-        assert len(service_logs._sockets(node.logs_dir)) == KEEPERS
+        assert len(service_logs._list_sockets(node.logs_dir)) == KEEPERS
 
 
 async def test_what_cannot_be_taken_away_stays_and_harms_nothing(node: Node) -> None:
