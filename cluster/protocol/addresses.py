@@ -36,7 +36,8 @@ _HOSTS: Final = {
 _HTTP_PORT: Final = 80
 _MAX_PORT: Final = 65_535
 # Printable ASCII without spaces, so that a URL cannot inject headers into the request.
-_URL: Final = re.compile(
+# It is compiled on use, because every command imports this module and few check a URL.
+_URL: Final = (
     r"http://(?P<host>127\.0\.0\.1|\[::1\]|localhost)(?::(?P<port>[0-9]{1,5}))?"
     r"(?P<target>[/?][!-\"$-~]*)?"
 )
@@ -132,7 +133,7 @@ def parse_loopback_url(url: str) -> LoopbackUrl:
 
     Raises InvalidRequest for any other scheme or host, a user, a fragment, or another character.
     """
-    parts = _URL.fullmatch(url) if len(url) <= MAX_URL_BYTES else None
+    parts = re.fullmatch(_URL, url) if len(url) <= MAX_URL_BYTES else None
     port = int(parts["port"] or _HTTP_PORT) if parts is not None else 0
     if parts is None or not 1 <= port <= _MAX_PORT:
         raise InvalidRequest(

@@ -20,8 +20,9 @@ _FORMAT_HELP: Final = (
     "complete one)"
 )
 _NAMED: Final = 10
-_NUMBER = re.compile(r"[0-9]{1,10}")
-_ID = re.compile(r"-?[0-9]{1,18}")
+# Compiled on use, because most commands parse no number.
+_NUMBER: Final = r"[0-9]{1,10}"
+_ID: Final = r"-?[0-9]{1,18}"
 
 
 class _IdleFormatter:
@@ -545,7 +546,7 @@ def duration(text: str) -> float:
 
 def count(text: str) -> int:
     """Return a whole number, zero included."""
-    if _NUMBER.fullmatch(text) is None:
+    if re.fullmatch(_NUMBER, text) is None:
         raise argparse.ArgumentTypeError("takes a whole number")
     return int(text)
 
@@ -560,7 +561,7 @@ def positive(text: str) -> int:
 
 def user_id(text: str) -> int:
     """Parse a numeric uid or gid; the manager checks its range."""
-    if _ID.fullmatch(text) is None:
+    if re.fullmatch(_ID, text) is None:
         raise argparse.ArgumentTypeError("takes a numeric id; names can differ between nodes")
     return int(text)
 
