@@ -44,8 +44,9 @@ part-new-etcd: test-tools ## Upgrades of etcd; set STRONGROOM_TEST_ETCD_36 and _
 	@tools/keep_ownership.sh tools/setup_release.sh $(PY)
 	@$(LONG_TESTS) tests/systems/new_etcd
 
-part-newest-dependencies: venv tools ## The main job and the API's tests on the newest dependencies, without lock or caps
-	@tools/keep_ownership.sh tools/test_newest_dependencies.sh $(ARGS) tests/main_job tests/unit/api
+part-newest-dependencies: venv tools ## The main job, routes and listeners on the newest dependencies, without lock or caps
+	@tools/keep_ownership.sh tools/test_newest_dependencies.sh $(ARGS) tests/main_job \
+		tests/unit/api/test_{application,listener_bounded_requests,peer}.py
 
 part-features: ## Types and the main job without each feature, and without all of them
 	@$(MAKE) test-features

@@ -1,6 +1,7 @@
 """Checkouts of the releases beside today's, ready to build without a network."""
 
 import functools
+import platform
 import re
 import shutil
 import subprocess
@@ -38,10 +39,11 @@ def unpack_release(release: str) -> Path:
     else:
         shutil.copytree(LAB / ".tools", tree / ".tools")
     _fetch_wheels(tree)
+    # A release takes only build tools and the scanner from this file, and gets today's wheels.
+    shutil.copy(LAB / "requirements-dev.lock", tree)
     # With today's line ends and modes, the builder finds the dependencies in its cache.
     if all((tree / name).read_text() == (LAB / name).read_text() for name in DEPENDENCY_FILES):
-        # A release takes only the build backend from the third file, and gets today's wheels of it.
-        for name in (*DEPENDENCY_FILES, "requirements-dev.lock"):
+        for name in DEPENDENCY_FILES:
             shutil.copy(LAB / name, tree / name)
     # The lab's images get other names, so that today's stay.
     file = tree / "docker-compose.yml"
@@ -51,9 +53,14 @@ def unpack_release(release: str) -> Path:
 
 def _fetch_wheels(tree: Path) -> None:
     shutil.copytree(LAB / ".wheels", tree / ".wheels")
-    # The few that today's lock has in another version; they are pure Python.
+    # Add those that today's lock has in another version, for the image's Python and C library.
     have = {"==".join(wheel.name.split("-")[:2]) for wheel in (tree / ".wheels").iterdir()}
     pins = re.findall(r"^[\w-]+==\S+", (tree / "requirements.lock").read_text(), re.MULTILINE)
     if missing := [pin for pin in pins if pin.replace("-", "_") not in have]:
         pip = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps"]
+        (compiled,) = (LAB / ".wheels").glob("pydantic_core-*")
+        python = compiled.name.split("-")[2].removeprefix("cp")
+        pip += ["--only-binary=:all:", "--python-version", python]
+        for libc in ("manylinux2014", "manylinux_2_28", "manylinux_2_34"):
+            pip += ["--platform", f"{libc}_{platform.machine()}"]
         subprocess.run([*pip, "--dest", tree / ".wheels", *missing], check=True)
