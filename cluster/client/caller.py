@@ -6,7 +6,7 @@ and new files belong to them.
 
 import os
 import pwd
-import threading
+from _thread import RLock  # the lock of `threading`, whose import would slow every command
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -14,7 +14,7 @@ from typing import Final
 
 from strongroom.cluster.protocol.errors import Conflict
 
-_IDS_LOCK: Final = threading.RLock()
+_IDS_LOCK: Final = RLock()
 """All threads of a process share its ids."""
 
 
