@@ -5,12 +5,13 @@ can be checked beforehand, at three depths:
 
     check_file     needs no key; finds a file that was cut off or damaged
     OpenBackup     needs a key; yields the sealed records, and finds a file that was forged
-    Verification   opens every record and audit record, and compares the records with the audit
+    Verification   decrypts everything, and compares the records with the audit log
 
-The last is what a manager does when it starts, so a backup that passes can be restored.
+A starting manager makes the same checks as `Verification`, so a backup that passes can be restored.
 
-A backup is one whole file, which *increments* may follow. Each increment lists all records of its
-time, but contains only the new ones, so `OpenBackup` puts the store together from all files.
+A backup consists of a full backup file and any number of *increments*. An increment lists all
+records that existed when it was written, but contains only the new and changed records.
+`OpenBackup` therefore reassembles the store from all the files.
 `backup.file` defines the format.
 """
 
@@ -66,7 +67,10 @@ class Cover:
 
 
 def read_cover(path: Path) -> Cover:
-    """Return the beginning of a backup. Raises InvalidRequest, IntegrityError, OSError."""
+    """Read the header and the sealed keys at the start of a backup file.
+
+    Raises InvalidRequest, IntegrityError or OSError.
+    """
     with path.open("rb") as file:
         return _decode_cover(read_parts(file.read))
 
@@ -77,9 +81,10 @@ def _decode_cover(parts: Iterator[Part]) -> Cover:
 
 
 def read_covers(paths: Sequence[Path]) -> tuple[Cover, ...]:
-    """Return the beginnings of a whole backup and its increments, the oldest first.
+    """Read the header and sealed keys of a full backup and of each increment, oldest first.
 
-    Raises InvalidRequest if they do not continue each other, and as `read_cover`.
+    Raises InvalidRequest unless each increment is based on the file before it in `paths`. Also
+    raises the errors of `read_cover`.
     """
     covers = []
     for path in paths:
@@ -113,16 +118,17 @@ def read_covers(paths: Sequence[Path]) -> tuple[Cover, ...]:
 
 
 def digest_of(path: Path) -> str:
-    """Return the SHA-256 at the end of a backup, in hex. It is not checked."""
+    """Return the SHA-256 digest stored at the end of a backup, in hex, without verifying it."""
     with path.open("rb") as file:
         file.seek(-aead.DIGEST_SIZE, os.SEEK_END)
         return file.read().hex()
 
 
 def check_file(path: Path) -> int:
-    """Read a whole file without a key; return the number of its records and audit records.
+    """Check a backup file for damage, and count its records and audit records.
 
-    Raises IntegrityError for a file that was cut off or changed, and as `read_cover`.
+    Needs no decryption key. Raises IntegrityError if the file was truncated or changed, and also
+    the errors of `read_cover`.
     """
     with path.open("rb") as file:
         entries = (PartType.RECORD, PartType.AUDIT_RECORD)
@@ -138,7 +144,7 @@ def check_files(paths: Sequence[Path]) -> None:
 
 @contextmanager
 def _name_file(path: Path, paths: Sequence[Path]) -> Iterator[None]:
-    """Put the file's name before the message of an error, if the backup has several files."""
+    """Prefix errors raised in the block with the name of `path`, if there are several `paths`."""
     try:
         yield
     except (errors.IntegrityError, errors.InvalidRequest) as error:
@@ -149,21 +155,25 @@ def _name_file(path: Path, paths: Sequence[Path]) -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class OpenBackup:
-    """A backup and the keys in it: one file, or a whole backup and its increments."""
+    """A backup whose keys are decrypted, so that its records can be read.
+
+    It consists of a full backup file and any increments.
+    """
 
     paths: tuple[Path, ...]
     covers: tuple[Cover, ...]
     root_key: SecretBytes
     keyring: Keyring
     kinds: Mapping[bytes, str]
-    """The kinds of records, by the prefix of their engine keys."""
+    """Maps the prefix of a key in the storage engine to the kind of record stored there."""
 
     @classmethod
     def open(cls, path: Path, key: OpeningKey, *increments: Path) -> "OpenBackup":
-        """Open a backup; its records are not read yet. `key` has to open the last file.
+        """Open a backup and its increments, without reading the records yet.
 
-        Raises PermissionDenied if `key` does not open it, InvalidRequest for another type of file,
-        a newer format or files that do not continue each other, IntegrityError, OSError.
+        Raises PermissionDenied if `key` does not decrypt the newest file. Raises InvalidRequest if
+        a file is not a backup, has too new a format, or is not based on the file before it. May
+        also raise IntegrityError or OSError.
         """
         paths = path, *increments
         last = read_covers(paths)[-1]
@@ -175,7 +185,7 @@ class OpenBackup:
 
     @classmethod
     def with_root_key(cls, paths: tuple[Path, ...], root_key: SecretBytes) -> "OpenBackup":
-        """Open a backup of this manager's own cluster, which needs no other key.
+        """Open a backup with the cluster's root key instead of an unlock key or recovery key.
 
         Raises the errors of `open`, except PermissionDenied.
         """
@@ -190,7 +200,7 @@ class OpenBackup:
 
     @property
     def cover(self) -> Cover:
-        """The header and key slots of the newest file, which has the time of the backup."""
+        """The header and sealed keys of the backup's newest file."""
         return self.covers[-1]
 
     def check(self) -> int:
@@ -205,9 +215,9 @@ class OpenBackup:
         return audit_records + (self.cover.head.listed or self.cover.head.records)
 
     def founding_records(self) -> tuple[ClusterRecord, AuthorityRecord]:
-        """Return the cluster, and the authority that signs managers' and operators' certificates.
+        """Return the backup's cluster record and the record of its active control authority.
 
-        Both are among the first records. Raises IntegrityError if one is missing.
+        Both are near the start of the backup. Raises IntegrityError if either is missing.
         """
         cluster: ClusterRecord | None = None
         control: AuthorityRecord | None = None
@@ -239,9 +249,10 @@ class OpenBackup:
             ) from None
 
     def entries(self) -> Generator[Sealed, None, None]:
-        """Yield every record, then the audit records in commit order.
+        """Yield every record of the backup, and then the audit records in commit order.
 
-        Raises IntegrityError, at the end at the latest, for a file that was cut off or changed.
+        Raises IntegrityError if a file was truncated or changed, possibly only after the last entry
+        was yielded.
         """
         if len(self.paths) > 1:
             yield from self._join_files()
@@ -251,7 +262,10 @@ class OpenBackup:
                 yield self._entry_in(part)
 
     def export_pieces(self) -> Iterator[ExportPiece]:
-        """Yield the audit exports of all files. Raises IntegrityError as `entries` does."""
+        """Yield the chunks of the exported audit logs that the backup contains.
+
+        Raises IntegrityError if a backup file was truncated or changed.
+        """
         for number, cover in enumerate(self.covers):
             for part in self._read_parts_of(number) if cover.head.exports else ():
                 if part.type is PartType.EXPORT:
@@ -293,9 +307,9 @@ class OpenBackup:
                     yield self._entry_in(part)
 
     def _read_newest_records(self) -> Generator[Sealed, None, None]:
-        """Yield the last content of every record that the last file lists."""
+        """Yield the latest copy of every record that the newest increment lists as existing."""
         wanted: dict[bytes, int] = {}
-        """Generation by engine key of the records that are still to be found."""
+        """The records not found yet: maps each record's storage key to its expected generation."""
         last = len(self.paths) - 1
         for number in range(last, -1, -1):
             for part in self._read_parts_of(number):
@@ -314,7 +328,7 @@ class OpenBackup:
             raise _incomplete_error()
 
     def _entry_in(self, part: Part) -> Sealed:
-        """Return the record or audit record in a part."""
+        """Return the sealed record or audit record that one part of a backup file contains."""
         key, sealed = entry_of(part)
         if part.type is PartType.AUDIT_RECORD:
             return Sealed(AUDIT_KIND, key, sealed)
@@ -327,7 +341,10 @@ class OpenBackup:
         return Sealed(kind, key, sealed)
 
     def _read_parts_of(self, number: int) -> Iterator[Part]:
-        """Yield the content parts of file `number`, and verify its END part."""
+        """Yield the parts that follow the header and keys in the backup file at index `number`.
+
+        The file's final END part is verified, but not yielded.
+        """
         count: Counter[PartType] = Counter()
         cover = self.covers[number]
         with self.paths[number].open("rb") as file, _name_file(self.paths[number], self.paths):
@@ -351,16 +368,16 @@ def _incomplete_error() -> errors.IntegrityError:
 
 
 class Verification:
-    """Verifies a backup and counts what it contains; `run` reads it."""
+    """Verifies a backup and counts its contents; iterate over `run` to do the work."""
 
     def __init__(self, backup: OpenBackup) -> None:
         self.records: Counter[str] = Counter()
         """The number of records of each kind."""
         self.audit_record_count = 0
         self.checkpoint: audit.AuditCheckpointRecord | None = None
-        """Where the audit was trimmed: earlier audit records are in export files."""
+        """The point up to which the audit log was trimmed; earlier records are in export files."""
         self.exports: set[str] = set()
-        """The names of the export files that the backup has."""
+        """The names of the audit log's export files that the backup contains."""
         self.nodes: list[dict[str, object]] = []
         """Name and labels of the nodes that are not evicted."""
         self.operators: list[dict[str, object]] = []
@@ -372,7 +389,7 @@ class Verification:
         self._summaries: dict[str, audit.AuditSummaryRecord] = {}
 
     def run(self) -> Iterator[int]:
-        """Verify everything; now and then yield the number of records and audit records read.
+        """Verify the whole backup, periodically yielding the number of entries read so far.
 
         Raises IntegrityError, and the errors of `OpenBackup.entries`.
         """
@@ -396,7 +413,10 @@ class Verification:
             self.exports.add(piece.name)
 
     def _verify_record(self, kind: Kind, sealed: Sealed) -> None:
-        """Check that a record decrypts and has the right key, and note it for `_check_chains`."""
+        """Check that a record decrypts, and is stored under the storage key for its id.
+
+        The record is remembered, so that `_check_chains` can compare it with the audit log.
+        """
         opened = self._backup.open_entry(sealed)
         record = decode(kind, opened.plaintext)
         if self._keyring.engine_key(kind.value, record.id) != sealed.key:

@@ -25,7 +25,7 @@ RETRY_S: Final = 30.0
 async def record_status(
     requests: Requests, own: Principal, manager_id: ManagerId, status: BackupStatus | None
 ) -> bool:
-    """Write the result into this manager's record; return whether it is there."""
+    """Store the result of a scheduled backup in the manager's record; return False on failure."""
 
     def decide(view: View) -> InternalDecision:
         stored = view.managers.get(manager_id)
@@ -48,6 +48,6 @@ async def record_status(
 
 
 async def clear_status(requests: Requests, own: Principal, manager_id: ManagerId) -> None:
-    """Record that this manager has no schedule, so that no backup counts as overdue."""
+    """Record that a manager has no backup schedule, so that no backup is reported as overdue."""
     while not await record_status(requests, own, manager_id, None):  # noqa: ASYNC110  # the store is unavailable
         await asyncio.sleep(RETRY_S)

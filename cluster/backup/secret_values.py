@@ -1,4 +1,7 @@
-"""Reads secrets' values from a backup, to prove that it has them before originals are deleted."""
+"""Reads secret values from a backup.
+
+This proves that the values are backed up before their originals are deleted.
+"""
 
 from collections.abc import Collection, Sequence
 from pathlib import Path
@@ -15,7 +18,11 @@ from strongroom.cluster.store.records.secrets import SecretValueRecord, value_id
 def read_verified_values(
     paths: Sequence[Path], key: OpeningKey, versions: Collection[tuple[str, int]]
 ) -> dict[tuple[str, int], SecretBytes]:
-    """Verify a backup as a restore does; return those of `versions` (id and number) that it has."""
+    """Verify a backup as a restore would, and return the values of the requested versions.
+
+    `versions` contains (secret id, version number) pairs. Versions that the backup lacks are
+    omitted from the result.
+    """
     backup = OpenBackup.open(paths[0], key, *paths[1:])
     for _ in Verification(backup).run():
         pass

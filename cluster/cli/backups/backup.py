@@ -405,7 +405,10 @@ def _restore(args: Namespace) -> None:
 
 
 def _show_step(step: str) -> None:
-    """Print a restore step, or update the progress line if it reports copied records."""
+    """Print a progress message of a restore.
+
+    A count of copied records overwrites the progress line instead of starting a new line.
+    """
     if step.startswith("copied "):
         output.show_progress(step)
     elif step:

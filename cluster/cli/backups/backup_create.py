@@ -23,9 +23,9 @@ from strongroom.cluster.protocol.api.admin import read_local_status
 from strongroom.cluster.protocol.api.status import read_status
 
 TIMEOUT_S: Final = 60.0
-"""The longest time without any data from the manager."""
+"""How long a backup download waits for more data from the manager before it fails."""
 COPY_TIMEOUT_S: Final = 600.0
-"""The longer timeout for a manager that must first copy and open its engine's data."""
+"""The download timeout if the manager must first copy and open its storage engine's data."""
 SHOWN_EVERY: Final = 1_000
 _SCHEDULED_NAME: Final = re.compile(r"strongroom-.+-\d{4}-\d\d-\d\dT\d\d-\d\d-\d\dZ\.backup")
 
@@ -82,7 +82,10 @@ def _waits_for_quorum(args: Namespace) -> bool:
 
 
 def _request_increment(name: str) -> str:
-    """Return the request for an increment of a backup. Raises IntegrityError if it is damaged."""
+    """Return the URL path and query that request the changes since the backup file `name`.
+
+    Raises IntegrityError if that file is damaged.
+    """
     from strongroom.cluster.backup.reading import check_file, digest_of, read_cover
     from strongroom.cluster.cli.backups.backup_input import backup_files
 
@@ -93,7 +96,10 @@ def _request_increment(name: str) -> str:
 
 
 def _receive(chunks: Iterator[bytes], write: Write) -> tuple[Head, int]:
-    """Write a backup while checking it; return its head and the number of audit records."""
+    """Pass a downloading backup to `write`, while checking the backup for damage.
+
+    Returns the backup's header and the number of audit records.
+    """
     parts = _explain_damage(read_parts(io.BufferedReader(_Received(chunks, write)).read))
     head = decode_head(next(parts).content)
     records = audit_records = 0
@@ -118,7 +124,7 @@ def _explain_damage(parts: Iterator[Part]) -> Iterator[Part]:
 
 
 def _report_stored(connection: Connection, head: Head) -> None:
-    """Tell the manager that the backup was saved, so that `status` stops asking for one."""
+    """Tell the manager that the backup was saved, so that `status` stops asking for a backup."""
     try:
         due = connection.send(api.record_stored_backup(body=api.StoredBackup(keys=head.keys)))
     except (errors.ClusterError, TimeoutError):
@@ -161,7 +167,7 @@ class _Received(io.RawIOBase):
         self._rest = memoryview(b"")
 
     def readable(self) -> bool:
-        """Return True."""
+        """Return True, because this stream supports reading."""
         return True
 
     def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]  # BufferedReader passes one
@@ -199,7 +205,7 @@ class _StandardOutput:
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
     def finish(self) -> None:
-        """Raise Conflict if the backup did not fit."""
+        """Raise Conflict if the disk filled up before the whole backup was written."""
         if self._is_full:
             raise errors.Conflict(
                 f"the backup needs {format_needed(self._size)} of disk space, and standard output "
@@ -209,9 +215,10 @@ class _StandardOutput:
 
 @contextmanager
 def _new_file(name: str, base: str | None) -> Iterator[tuple[Write, str]]:
-    """Yield the write function and the name of a new 0600 file; `-` is standard output.
+    """Create a backup file with mode 0600, and yield its write function and its name.
 
-    It has a temporary name until the end of the block, and is deleted after an error.
+    The name `-` means standard output. The file has a temporary name until the `with` block ends,
+    and is deleted if the block raises.
     """
     if name == "-":
         if sys.stdout.isatty():

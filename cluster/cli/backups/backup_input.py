@@ -1,7 +1,7 @@
 """Makes a command's backup arguments available as regular files, even if they are pipes.
 
-A backup is read several times, and from its end, which a pipe does not allow. So it is copied to
-a temporary directory first; it is ciphertext.
+A backup is read several times, and from its end, which a pipe does not allow. So a piped backup is
+first copied to a temporary directory. This is safe, because a backup is encrypted.
 """
 
 import shutil

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def add_rights_verbs(verbs: Verbs) -> None:
-    """Add the verb `rights`, and the verbs below it."""
+    """Add `strongroom backup rights` and its subcommands `ls`, `admit` and `discard`."""
     rights = verbs.add_parser(
         "rights", help="admit or discard the rights that wait after a restore or a quorum recovery"
     )
@@ -51,7 +51,10 @@ def add_rights_verbs(verbs: Verbs) -> None:
 def print_rights(
     args: Namespace, rights: "Sequence[Right]", admin_socket: str | None = None
 ) -> None:
-    """Print rights in the requested format; for people, as commands below their descriptions."""
+    """Print the access rights that wait for admission after a restore.
+
+    The text format shows each right's description, followed by the command that admits it.
+    """
     from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
 
     if args.format == "json" and not args.quiet:

@@ -18,13 +18,16 @@ _REFUSALS: Final = (
     errors.PermissionDenied,
     errors.StorageFull,
 )
-"""The errors that prove that the manager aborted the restore; a lost connection does not."""
+"""The errors after which the manager has certainly aborted the restore.
+
+After other errors, such as a lost connection, the restore may still have succeeded.
+"""
 
 
 def send_backup(socket_path: str, paths: list[Path], engine: str) -> None:
     """Upload a backup to the local manager, which may be unable to read the files itself.
 
-    Raises StorageFull before anything is sent if the whole restore does not fit on its disk.
+    Raises StorageFull before anything is sent if the manager lacks disk space for the restore.
     """
     covers = read_covers(paths)  # refuses other files at once
     if len(paths) > 1:

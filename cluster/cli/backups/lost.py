@@ -187,7 +187,7 @@ def _explain_new(found: api.LostList) -> None:
 
 
 def _print_lost(args: Namespace, rows: Sequence[api.LostSecret]) -> None:
-    """Print a line for each secret and node; JSON has one object for each secret."""
+    """Print the lost versions, with one row per secret and node, or one JSON object per secret."""
     if args.quiet or args.format == "json":
         print_rows(args, rows, _NAMES)
         return

@@ -1,6 +1,7 @@
-"""What `backup restore` and `store recover-quorum` print: the commands that give access back.
+"""Prints the final reports of `backup restore` and `store recover-quorum`.
 
-Each line that begins with `strongroom` works as it is printed, in the order of printing.
+The reports list the commands that give nodes and operators access again. The lines that begin with
+`strongroom` can be run unchanged, from top to bottom.
 """
 
 import shlex
@@ -16,9 +17,10 @@ from strongroom.cluster.protocol.api import admin as api
 
 
 def choose_context_name(files: ContextFiles, wanted: str | None) -> str:
-    """Return the name of the new context. Raises AlreadyExists if `wanted` is taken.
+    """Return an unused name for the restored cluster's context.
 
-    An existing context is never replaced: in a drill it is the one of the real cluster.
+    Raises AlreadyExists if `wanted` is taken. An existing context is never replaced, because during
+    a practice restore it belongs to the production cluster.
     """
     if wanted is None and files.exists(DEFAULT_NAME):
         return choose_free_name("restored", files.exists)
@@ -91,7 +93,10 @@ def advise_on_old_passwords(names: Sequence[str], context: str | None = None) ->
 
 
 def _select_context(context: str) -> PrintedCommands:
-    """Make sure that the commands that follow go to the restored cluster."""
+    """Return a printer for suggested commands that will run against the restored cluster.
+
+    If necessary, `context use` is printed first, or each command gets `--context`.
+    """
     settings, for_people = read_settings(), sys.stdout.isatty()
     if settings.context not in {None, context}:
         # The variable would override `context use`.
@@ -116,7 +121,11 @@ def _print_node_steps(commands: PrintedCommands, result: api.Restored) -> None:
 
 
 def _print_trust_steps(commands: PrintedCommands, result: api.Restored) -> None:
-    """Print the commands that make each node trust the new authorities, and the final steps."""
+    """Print what the operator must do after a restore with `--new-authorities`.
+
+    The steps are to make each node trust the new CAs, create a recovery key, and rotate all
+    secrets.
+    """
     addresses = result["reply"].get("join_addresses")
     address = cell(addresses[0]) if addresses else "HOST:7444"
     for name in (cell(node.get("name")) for node in result["nodes"]):

@@ -15,7 +15,10 @@ _CONSENT: Final = "data may be lost"
 
 
 def recover(args: Namespace) -> None:
-    """Make the local manager the cluster's only one, after the operator accepts the loss."""
+    """Run `store recover-quorum`, which removes all managers except the local manager.
+
+    The operator must first confirm that data may be lost.
+    """
     loss = admin_socket.send(args.admin_socket, api.inspect_lost_quorum())
     _explain_loss(loss)
     if not args.await_admission:

@@ -1,13 +1,13 @@
 """`secret where`, `node exposure` and `node evict`: which nodes may have received which secrets.
 
-When a node is stolen, the first question is what the thief has. A manager writes a *receipt* before
-it sends a value, so the receipts show that without trusting the node: by secret in `secret
-where`, and by node in `node exposure`. That a node has dropped a file is only the node's own
-report.
+When a node is stolen, the operator needs to know which secrets the thief has. A manager writes a
+*receipt* before it sends a value, so the receipts list these secrets without relying on the node.
+`secret where` shows the receipts for one secret, and `node exposure` the receipts for one node.
+Whether a node has deleted a file is known only from the node's own report.
 
-`node evict` acts on that list. One request shuts the node out, and with `--rotate` starts the
-rotations of its secrets. The rest of the command only watches: it waits briefly for the node to
-report that it wiped its files, and then until the old versions no longer work.
+`node evict` sends a single request, which removes the node and, with `--rotate`, starts rotating
+the node's secrets. The command then waits briefly for the node to report that it wiped its files,
+and finally waits until the old versions no longer work.
 """
 
 import time
@@ -36,19 +36,25 @@ from strongroom.cluster.protocol.api.services import Volume
 from strongroom.cluster.protocol.errors import IntegrityError, PayloadTooLarge, Unavailable
 
 WIPE_S: Final = 4.0
-"""How long to wait for the node's wipe. A manager waits 2 s for the report, then records it."""
+"""How long `node evict` waits for the node to report that it wiped its files.
+
+The manager itself waits 2 s for this report, and then needs time to store it.
+"""
 _ROTATING: Final = "rotating"
 _MUST_ROTATE: Final = "must be rotated"
 
 
 def _secret_cell(receipt: api.Receipt) -> str:
-    """Return the name, with configs marked: a config and a secret may share a name."""
+    """Return the secret's name for a table, with " (config)" appended for a config.
+
+    The suffix is needed because a config and a secret may have the same name.
+    """
     name = cell(receipt.get("secret"))
     return f"{name} (config)" if receipt.get("config") else name
 
 
 def _in_use_cell(receipt: api.Receipt) -> str:
-    """Return a receipt's IN USE column, which is "no" only if no revocation is outstanding."""
+    """Return the IN USE cell for a delivered version: "yes", "unrevoked", "unknown" or "no"."""
     if receipt.get("live"):
         return "yes"
     if receipt.get("revocation_owed"):
@@ -87,7 +93,7 @@ _REPORT: Final[Columns[api.SecretOutcome]] = (
 )
 
 Place = tuple[str | None, Sequence[Volume] | None, str | None]
-"""A file's node, the volumes that hold it there, and the error that its row shows."""
+"""Where a delivered file is: (node name, Docker volumes, error shown in the file's table row)."""
 
 
 def add_where(verbs: Verbs) -> None:
@@ -171,7 +177,7 @@ def _place_of(receipt: api.Receipt) -> Place:
 
 
 def _list_volume_errors(place: Place) -> list[str]:
-    """Return the errors of a row's volumes that the row does not show itself."""
+    """Return a warning for each volume error that the file's table row does not already show."""
     node, volumes, row_error = place
     return [
         f"volume {cell(volume.get('name'))} on node {cell(node)}: {volume['error']}"
@@ -185,7 +191,11 @@ def _containers_cell(volumes: Sequence[Volume]) -> str:
 
 
 def _describe_readers(volume: Volume) -> str:
-    """Return a volume's containers. One with a stale or covered file is in its error instead."""
+    """Return the containers that read a volume, as text for a table cell.
+
+    A container whose file is outdated or hidden by another mount is named in the volume's error
+    message instead.
+    """
     none = "none reads it" if volume.get("error") else "none runs"
     return " ".join(volume["containers"]) or none
 
@@ -294,7 +304,10 @@ def _evict(args: Namespace) -> int:
 
 
 def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.NodeExposure | None:
-    """Return the node's exposure after its agent reported the wipe, or after `WIPE_S`."""
+    """Wait up to `WIPE_S` for an evicted node to report that it wiped its files.
+
+    Returns the report of what the node has received, or None if the managers are unavailable.
+    """
     end_s = connection.clock.monotonic_s() + WIPE_S
     while True:
         exposure = _fetch_exposure(connection, response)
@@ -308,7 +321,11 @@ def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.
 def _fetch_exposure(
     connection: Connection, response: api.EvictionReport, max_bytes: int = 0
 ) -> api.NodeExposure | None:
-    """Return the evicted node's exposure, by default with the necessary receipts only."""
+    """Fetch the report of what an evicted node received; return None during an outage.
+
+    The report covers every secret and every version in use. Older receipts are included only as far
+    as `max_bytes` allows.
+    """
     try:
         return connection.send(api.show_node_exposure(response["id"], max_bytes=max_bytes))
     except Unavailable:
@@ -368,7 +385,7 @@ def _wait_for_rotations(
 def _present_outcomes(
     exposure: api.NodeExposure, report: Mapping[str, api.SecretOutcome]
 ) -> dict[str, api.SecretOutcome]:
-    """Return the outcome of each secret by its name."""
+    """Return the current rotation outcome of each secret of an evicted node, by secret name."""
     if "secrets" in exposure:
         return {row["secret"]: row for row in exposure["secrets"]}
     # An older manager tells only whether the node had the primary version.
@@ -382,9 +399,9 @@ def _present_outcomes(
 
 
 def _update_row(row: api.SecretOutcome, present: api.SecretOutcome | None) -> api.SecretOutcome:
-    """Return the row of a secret that was rotating, with its present outcome.
+    """Return a secret's row of the eviction report, updated with its current state, `present`.
 
-    If that is no longer "rotating" or "must be rotated", the rotation is done.
+    The row is marked as done unless the current outcome is "rotating" or "must be rotated".
     """
     if present is not None and present.get("outcome") in {_ROTATING, _MUST_ROTATE}:
         return {**row, **present}

@@ -15,7 +15,10 @@ _FORMAT_WITH_CONFINEMENT = 3
 
 
 def update_reservation(args: Namespace, *, has_other_changes: bool) -> ExitCode | None:
-    """Change a node's reservation. Return None if the command goes on with other changes."""
+    """Change a node's reservation.
+
+    Returns the exit code, or None if the command still has other changes to apply.
+    """
     connection = connect(args)
     change = api.RestrictionChange(add=args.reserve, remove=args.reserve_rm)
     preview = connection.send(api.preview_reservation(args.name, body=change))
@@ -47,7 +50,10 @@ def print_node_preview(args: Namespace, node: NodePreview) -> None:
 
 
 def update_confinement(args: Namespace, *, has_other_changes: bool) -> ExitCode | None:
-    """Change a secret's confinement. Return None if the command goes on with other changes."""
+    """Change a secret's confinement.
+
+    Returns the exit code, or None if the command still has other changes to apply.
+    """
     connection = connect(args)
     change = api.RestrictionChange(add=args.confine, remove=args.confine_rm)
     preview = connection.send(api.preview_confinement(args.name, body=change))
@@ -67,7 +73,10 @@ def update_confinement(args: Namespace, *, has_other_changes: bool) -> ExitCode 
 
 
 def require_confinement(connection: Connection) -> None:
-    """Raise Conflict unless the cluster confines secrets: older managers ignore the request."""
+    """Raise Conflict if the cluster does not support confining secrets yet.
+
+    Older managers would silently ignore a confinement.
+    """
     if connection.send(read_status())["format"] < _FORMAT_WITH_CONFINEMENT:
         raise Conflict(
             "confining a secret needs the upgrade to be finished; once every manager runs this "
@@ -76,7 +85,7 @@ def require_confinement(connection: Connection) -> None:
 
 
 def describe_tagged(service: str) -> str:
-    """Return the warning about a service that had a label before nodes were reserved for it."""
+    """Return the warning that `service` already has the label for which a node gets reserved."""
     return (
         f"service {service} has the label already, so it may run there, but operators without "
         f"rights to the label control it; if that is not intended, run `strongroom service update "
@@ -87,9 +96,10 @@ def describe_tagged(service: str) -> str:
 def _ask_for_consent(
     args: Namespace, preview: api.RestrictionImpact, outcome: str, question: str
 ) -> bool:
-    """Show the preview and ask if necessary; return False for `--dry-run`.
+    """Show the effects of a reservation or confinement, and ask for confirmation if required.
 
-    Raises InvalidRequest if the operator declines.
+    Returns whether to apply the change, which is False for `--dry-run`. Raises InvalidRequest if
+    the operator declines.
     """
     lines = list(describe_impact(preview))
     if args.dry_run:
@@ -123,7 +133,11 @@ def _report(
 
 
 def describe_impact(impact: api.RestrictionImpact) -> Iterator[str]:
-    """Yield a line for each task that a restriction ends, and for each gap that remains."""
+    """Yield lines that describe the effects of a new reservation or confinement.
+
+    The lines name the tasks that lose their files, and the services and nodes that may unexpectedly
+    retain access.
+    """
     for task in impact["tasks"]:
         late = "" if task["is_connected"] else ", once that node is connected again"
         yield f"service {task['service']} loses its files on node {task['node']}{late}"
