@@ -1,12 +1,12 @@
-"""Arranges what a program sees: its own service's files and socket, and nothing of the others.
+"""Sets up mounts so that a program sees only its own service's files and socket.
 
-On the node, each service's files are under its own name, beside those of all others. File modes
-keep a program out of them, but it could still list mounts and learn which services run here, and it
-would have to know its own path. So `exec` gives it a *mount namespace*, a private copy of the table
-of mounts, and changes that copy:
+On the node, each service has a directory that is named after the service. File modes keep a program
+out of other services' directories, but the program could still list the mounts and learn which
+services run here. It would also have to know the path of its own directory. So `exec` gives the
+program a *mount namespace*, a private copy of the mount table, and changes that copy:
 
     /run/secrets              the service's tmpfs, read-only
-    /run/strongroom           the directory of its workload socket, read-only
+    /run/strongroom           the directory of the service's workload socket, read-only
     the agent's directories   unmounted, and covered by an empty tmpfs
 
 Standard library only. Source: mount_namespaces(7).
@@ -28,7 +28,10 @@ _PATH_FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 def arrange_mounts(launch: Launch) -> None:
-    """Hide all services, and show this one in /run. Call it in a new mount namespace."""
+    """Mount the launched service's files and socket in /run, and hide all other services.
+
+    Call this function in a new mount namespace.
+    """
     # From here on, no mount or unmount passes between this namespace and the machine's.
     linux.mount("none", "/", "", linux.MS_REC | linux.MS_PRIVATE)
     secrets = _private_copy(launch.mount_path)
@@ -50,7 +53,10 @@ def arrange_mounts(launch: Launch) -> None:
 
 
 def mount_private_directory() -> None:
-    """Mount an empty tmpfs that ends with this namespace. Only root can write at its top."""
+    """Mount an empty tmpfs at `PRIVATE_DIRECTORY`, for this mount namespace only.
+
+    Only root can write to the top directory of the tmpfs.
+    """
     options: dict[str, str | None] = {"size": "64m", "nr_inodes": "16k", "mode": "0755"}
     # Not noexec: runtimes unpack native libraries into their home.
     attributes = linux.MOUNT_ATTR_NOSUID | linux.MOUNT_ATTR_NODEV
@@ -67,7 +73,10 @@ def cover_file(original: Path, replacement: Path) -> None:
 
 
 def _private_copy(path: Path) -> int:
-    """Return a read-only copy of the mount at `path`. Call it before the original is covered."""
+    """Return a file descriptor for a read-only clone of the mount at `path`.
+
+    Call this function before another mount hides `path`.
+    """
     with linux.opened(path, _PATH_FLAGS) as source:
         copy = linux.clone_mount(source)
     linux.set_mount_attributes(
@@ -111,6 +120,9 @@ def _attach(mount_fd: int, directory: str) -> None:
 
 
 def mount_proc(options: str = "hidepid=2") -> None:
-    """Mount the /proc of the caller's pid namespace; by default it hides other users' processes."""
+    """Mount /proc for this process's pid namespace.
+
+    The default `options` hide the processes of other users.
+    """
     flags = os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
     linux.mount("proc", "/proc", "proc", flags, options)

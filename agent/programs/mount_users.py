@@ -1,8 +1,8 @@
-"""Finds in one pass over /proc which processes use which of the agents' mounts.
+"""Scans /proc once to find the processes that use each service's tmpfs.
 
-`exec`, a unit's bind mount and a container engine each put a mount at another place, in a mount
-namespace of their own. Namespaces of jobs are left out (`agent.programs.processes`). Source:
-proc_pid_mountinfo(5).
+`exec`, systemd and container engines bind-mount a service's tmpfs at a different path, in a
+separate mount namespace. The scan ignores the namespaces of jobs, such as `exec --job` (see
+`agent.programs.processes`). Source: proc_pid_mountinfo(5).
 """
 
 import os
@@ -17,14 +17,14 @@ from strongroom.agent.programs.processes import is_job
 
 @dataclass(frozen=True, slots=True)
 class MountUser:
-    """A mount in another namespace, with the process there that has the lowest pid."""
+    """A mount in another mount namespace, and that namespace's process with the lowest pid."""
 
     process: Path
     mount: linux.MountEntry
 
     @property
     def has_files(self) -> bool:
-        """Whether a set of files is published in the mount."""
+        """Whether the agent has written the service's files to the mount."""
         return os.path.lexists(f"{self.process}/root{self.mount.mount_point}/..data")
 
 
@@ -34,7 +34,10 @@ class MountUsers:
     def __init__(self) -> None:
         self._by_device = defaultdict[int, list[MountUser]](list)
         self.uids: set[int] = set()
-        """The uids of processes outside `exec` and containers, which see mounts at their paths."""
+        """The uids of the processes that run neither under `exec` nor in a container.
+
+        These processes see the services' mounts at the same paths as the agent does.
+        """
         own = Path("/proc/self")
         own_pids = _read_namespace(own, "pid")
         first: dict[str, Path] = {}
@@ -56,12 +59,15 @@ class MountUsers:
                     self._by_device[mount.device].append(MountUser(process, mount))
 
     def of(self, device: int) -> list[MountUser]:
-        """Return the namespaces that have a device mounted, even those that only inherited it."""
+        """Return the mounts of `device` in other mount namespaces, including inherited mounts."""
         return self._by_device.get(device, [])
 
 
 def _read_namespace(process: Path, kind: str) -> str:
-    """Return the id of a process's namespace, or a unique text if it cannot be read."""
+    """Return the id of a process's namespace of type `kind`, such as "pid" or "mnt".
+
+    If permission is denied, return a string that is unique to the process.
+    """
     try:
         return str((process / "ns" / kind).readlink())
     except PermissionError:

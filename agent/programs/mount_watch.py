@@ -1,9 +1,9 @@
-"""Ends a program whose service has a new mount.
+"""Terminates a program when its service's tmpfs has been replaced by a new mount.
 
-A program keeps the mount that it started with. After `node drain` and `node activate`,
-`--replicas 0` and back, or a change of the service's ids, that one is empty for ever and the
-files are in a new one. So the program is ended, and its supervisor starts it again. Source:
-docs/how-to/services.md.
+A program keeps the mount that it started with. The agent creates a new mount after `node drain` and
+`node activate`, after scaling to 0 replicas and up again, and after a change of the service's uid
+or gid. The old mount then stays empty for ever. So the program is terminated, and a service manager
+such as systemd starts it again. Source: docs/how-to/services.md.
 """
 
 import os
@@ -15,12 +15,19 @@ from typing import Final
 from strongroom.agent.programs.launch import complain
 
 REPLACED: Final = 75
-"""The exit code: EX_TEMPFAIL of sysexits.h, "try again". Not 0, for `Restart=on-failure`."""
+"""The exit code of `exec` after the service's mount was replaced.
+
+This is EX_TEMPFAIL ("try again") of sysexits.h. It is not 0, so that systemd restarts a unit with
+`Restart=on-failure`.
+"""
 _LOOKS_UNTIL_KILLED: Final = 45
 
 
 class MountWatch:
-    """Watches a service's mount. Create it before the process leaves its mount namespace."""
+    """Terminates a program when its service's mount is replaced.
+
+    Create the watch before this process enters a new mount namespace.
+    """
 
     period_s = 2.0
     is_idle = False
@@ -32,14 +39,17 @@ class MountWatch:
         # A unit's own namespace would lose its mounts when this process, its only one, leaves it.
         self._namespace = os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
         self.mount_table = os.open("/proc/self/mountinfo", os.O_RDONLY | os.O_CLOEXEC)
-        """Reports POLLPRI when a mount of that namespace is added or removed."""
+        """A file descriptor that reports POLLPRI when a mount is added or removed.
+
+        It refers to the mount namespace in which the watch was created.
+        """
         self._known = {path.stat().st_dev, os.fstat(self._parent).st_dev}
         self._looks = 0
         """The number of calls to `look` since SIGTERM was sent, including the one that sent it."""
 
     @property
     def has_terminated_program(self) -> bool:
-        """Whether `look` has told the program to end."""
+        """Whether this watch has sent SIGTERM to the program."""
         return self._looks > 0
 
     def look(self, child: int) -> None:
@@ -55,16 +65,19 @@ class MountWatch:
                 os.kill(child, signal.SIGKILL)
 
     def note_signal(self, number: int) -> None:
-        """Do nothing: no signal changes the mount."""
+        """Do nothing, because this watch does not depend on the signals that `exec` receives."""
 
     def close(self) -> None:
-        """Close the descriptors."""
+        """Close the watch's file descriptors."""
         os.close(self._parent)
         os.close(self._namespace)
         os.close(self.mount_table)
 
     def _is_replaced(self) -> bool:
-        """Return whether a new file system is mounted at the path. A drained node has none."""
+        """Return whether a new file system is mounted at the service's directory.
+
+        Return False if nothing is mounted there, as on a drained node.
+        """
         try:
             return os.stat(self._name, dir_fd=self._parent).st_dev not in self._known
         except OSError:

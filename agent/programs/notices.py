@@ -1,8 +1,10 @@
-"""Tells the managers why a service's programs do not use its present files yet.
+"""Tells the managers why a service's programs do not use the current files yet.
 
-A *notice* is that reason; "" means that nothing is outstanding. It is derived from the debts of
-`agent.programs.on_change` and the records of `agent.programs.starts`. It travels with each ack, so
-that no manager sees new files without it. Source: docs/design/internals.md#notifications.
+A *notice* is a text that gives the reason, for example that a program is still restarting. An empty
+notice means that nothing is pending. Notices are derived from pending notifications
+(`agent.programs.on_change`) and from the records of program starts (`agent.programs.starts`). Each
+ack includes the notices, so a manager never learns of delivered files without their notice. Source:
+docs/design/internals.md#notifications.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -23,7 +25,10 @@ from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, 
 
 _PERIOD_S: Final = 0.25
 _REPEAT_S: Final = 30.0
-"""How often `fixed_programs` is resent, because managers drop it until their upgrade ends."""
+"""The interval at which the agent resends `ServiceResult.fixed_programs`.
+
+Managers discard this field until the cluster's upgrade is complete.
+"""
 
 
 class ContainerNotices(NamedTuple):
@@ -34,7 +39,7 @@ class ContainerNotices(NamedTuple):
 
 
 class Notices:
-    """Tracks why the programs of this node's services do not use their present files yet."""
+    """Tracks, for each service, why its programs do not use the current secret files yet."""
 
     def __init__(
         self,
@@ -52,12 +57,15 @@ class Notices:
         self._on_change = on_change
         self._of_starts: dict[str, str] = {}
         self._fixed: dict[str, dict[str, tuple[str, ...]]] = {}
-        """By service id: `ServiceResult.fixed_programs`. They are no notice, and delay nothing."""
+        """For each service id, the programs that keep the secret values that they started with.
+
+        They are reported as `ServiceResult.fixed_programs`, which does not delay a rollout.
+        """
         self._look_at_s = self._repeat_at_s = 0.0
         self._reported: dict[str, tuple[int, int, OnChangeResult] | None] = {}
-        """The last result sent for each service, with its connection and spec number.
+        """For each service id, the last report sent: (connection id, spec number, result).
 
-        A manager forgets the result when either of the two changes.
+        A manager forgets the result when the connection or the spec number changes.
         """
 
     @property
@@ -67,7 +75,7 @@ class Notices:
         return {i for i in known if notices.RESTARTING in notices.parts_of(self._get_notice(i))}
 
     def look(self) -> None:
-        """Compare the files that programs started with to the present ones."""
+        """Check which programs started with outdated files, and update the services' notices."""
         self._of_containers = self._containers.find_notices()
         starts: dict[str, list[Start]] = {}
         for start in load_starts(self._run_dir):
@@ -91,7 +99,7 @@ class Notices:
                 self._follow_failure(service, starts.get(service_id, []))
 
     def _follow_failure(self, service: ServiceAssignment, starts: list[Start]) -> None:
-        """Keep a notice after a failed program has ended, until another one runs."""
+        """Keep reporting a service's failed restart until a new program of the service runs."""
         service_id = service.service_id
         parts = notices.parts_of(self._get_notice(service_id))
         if notices.RESTART_FAILED in parts:
@@ -114,7 +122,10 @@ class Notices:
             )
 
     def look_if_due(self, now_s: float) -> bool:
-        """Call `look` if its interval has passed; return whether `restarting` has changed."""
+        """Check the programs if the polling interval has passed.
+
+        Return whether the set of restarting services has changed.
+        """
         before = self.restarting
         if now_s >= self._look_at_s:
             self._look_at_s = now_s + _PERIOD_S
@@ -127,7 +138,7 @@ class Notices:
         return self.restarting != before
 
     def add_to(self, results: Iterable[ServiceResult]) -> tuple[ServiceResult, ...]:
-        """Return the results of an ack with their notices."""
+        """Return copies of `results` with the fields `notice` and `fixed_programs` filled in."""
         completed = []
         for result in results:
             notice = self._get_notice(result.service_id)
@@ -140,9 +151,10 @@ class Notices:
         return tuple(completed)
 
     def results(self, connection_id: int, *, failures_only: bool) -> tuple[OnChangeResult, ...]:
-        """Return the notices not sent on this connection yet, and mark them as sent.
+        """Return the services' notices that are new on this connection, and mark them as sent.
 
-        `failures_only`: for a manager that would show any notice as a failure.
+        A notice says why a service's programs do not use the current files yet. Set `failures_only`
+        for an older manager, which would show every notice as a failure.
         """
         news = []
         known = {*self._reported, *self._of_starts, *self._of_containers, *self._on_change.owed}

@@ -1,7 +1,9 @@
-"""Relays a program's notifications to systemd, which by default hears only a unit's main process.
+"""Relays a program's sd_notify messages to systemd.
 
-That process is root's, so systemd would obey it in everything. Only readiness, reload, stop,
-status and watchdog pass, and no descriptor. Standard library only. Source: sd_notify(3).
+By default, systemd accepts these messages only from a unit's main process, which is `exec`. Because
+`exec` runs as root, systemd would obey any message from it. So only readiness, reload, stop, status
+and watchdog messages are relayed, and file descriptors are never relayed. Standard library only.
+Source: sd_notify(3).
 """
 
 import os
@@ -23,19 +25,28 @@ _RELAYED: Final = re.compile(
     rb"(READY|RELOADING|STOPPING)=1|MONOTONIC_USEC=\d+|STATUS=[^\0]*|WATCHDOG=(1|trigger)"
 )
 _MESSAGE_BYTES: Final = 4096
-"""The largest notification, the same size as in systemd."""
+"""The maximum size of an sd_notify message. systemd has the same limit."""
 _SEND_TIMEOUT_S: Final = 5.0
 _BATCH: Final = 64
-"""The most messages relayed at once, so that a flood cannot delay signals and watches."""
+"""The maximum number of sd_notify messages relayed in one call.
+
+The limit keeps a flood of messages from delaying signal handling and periodic checks.
+"""
 
 
 def select_lines(message: bytes) -> list[bytes]:
-    """Return the lines that are relayed. As in systemd, a carriage return also ends a line."""
+    """Return the lines of an sd_notify message that may be relayed to systemd.
+
+    As in systemd, a carriage return also ends a line.
+    """
     return [line for line in message.splitlines() if _RELAYED.fullmatch(line)]
 
 
 class NotifyRelay:
-    """A socket for the program. Create it as root, with the private directory in place."""
+    """Receives a program's sd_notify messages on a socket, and relays them to systemd.
+
+    Create the relay as root, after `PRIVATE_DIRECTORY` has been mounted.
+    """
 
     def __init__(self, launch: Launch, inherited: Mapping[str, str]) -> None:
         self._address = inherited["NOTIFY_SOCKET"]
@@ -47,12 +58,16 @@ class NotifyRelay:
         _SOCKET.chmod(0o600)
         os.chown(_SOCKET, launch.uid, launch.gid)
         self.variables = {"NOTIFY_SOCKET": str(_SOCKET)}
-        """What the program needs in its environment."""
+        """The environment variables that the program needs to send sd_notify messages."""
         if _has_watchdog(inherited):
             self.variables["WATCHDOG_USEC"] = inherited["WATCHDOG_USEC"]
 
     def relay(self) -> None:
-        """Relay the waiting messages. The kernel closes their descriptors, which ends a barrier."""
+        """Relay the program's queued sd_notify messages to systemd.
+
+        The kernel closes any file descriptors attached to the messages, so a program that waits in
+        sd_notify_barrier(3) continues.
+        """
         with suppress(OSError):
             for _ in range(_BATCH):
                 message = self.socket.recv(_MESSAGE_BYTES, _socket.MSG_DONTWAIT)
@@ -63,7 +78,7 @@ class NotifyRelay:
 
 
 def feed_watchdog(inherited: Mapping[str, str]) -> None:
-    """Feed the unit's watchdog, if it has one, in place of a program that cannot."""
+    """Send WATCHDOG=1 to systemd on the program's behalf, if the unit has a watchdog."""
     if "NOTIFY_SOCKET" in inherited and _has_watchdog(inherited):
         with suppress(OSError):
             _send(inherited["NOTIFY_SOCKET"], b"WATCHDOG=1")

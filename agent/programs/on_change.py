@@ -1,9 +1,12 @@
-"""Notifies a service that its files changed: by a signal, or by a command that runs as the service.
+"""Notifies a service that its files changed, by sending a signal or running a command.
 
-A notification is a *debt* until it arrives, or until newer programs have replaced those that ran at
-the change. Debts are retried, and saved for the agent's next process. For kernel mounts only: with
-given volumes the agent has no rights in the service's container. Source:
-docs/design/internals.md#notifications.
+The command runs with the service's rights. A notification stays pending (the code calls it a
+*debt*) until it is delivered, or until all programs that ran when the files changed have been
+replaced. Pending notifications are retried, and are saved so that they survive a restart of the
+agent.
+
+This works only for kernel mounts. With given volumes, the agent has no rights in the service's
+container. Source: docs/design/internals.md#notifications.
 """
 
 import asyncio
@@ -29,20 +32,20 @@ _KILLED: Final = 128 + signal.SIGKILL
 _ENDING: Final = {signal.SIGTERM, signal.SIGINT, signal.SIGQUIT}
 _FIRST_LOOK_S: Final = 0.25
 _LAST_LOOK_S: Final = 4.0
-"""The longest pause between two checks of the programs. The pause doubles up to it."""
+"""The maximum backoff between checks of the programs that have yet to be notified."""
 FIRST_RETRY_S: Final = 10.0
 _LAST_RETRY_S: Final = 300.0
-"""The pause after a failed command doubles up to this."""
+"""The maximum backoff before a failed on-change command is retried."""
 
 InPlace = Callable[[], Mapping[str, ServiceAssignment]]
-"""Returns the mounted services by id."""
+"""A function that returns the assignments of the mounted services, keyed by service id."""
 
 
 class _Debt(msgspec.Struct):
-    """A pending notification of a service about the last change of its files."""
+    """An undelivered notification that tells a service that its files have changed."""
 
     programs: frozenset[str]
-    """The identities of the programs that ran at the change."""
+    """The identities (pid and start time) of the programs that ran when the files changed."""
     unsignalled: set[str] = set()  # msgspec copies it
     signal_error: str = ""
     command_error: str = ""
@@ -53,9 +56,10 @@ class _Debt(msgspec.Struct):
 
 
 class OnChange:
-    """Notifies services of new files.
+    """Notifies services that their files have changed, by a signal or an on-change command.
 
-    A service runs one command at a time. All changes during a command lead to one further run.
+    Each service runs at most one command at a time. If the files change while the command runs,
+    however often, the command runs once more afterwards.
     """
 
     def __init__(
@@ -68,9 +72,10 @@ class OnChange:
         *,
         finds_programs: bool = True,
     ) -> None:
-        """`path_of`: returns the path of a mounted service's files by its id. `file`: saves debts.
+        """Load the pending notifications from `file`, where they are also saved later.
 
-        `finds_programs`: False if the services' programs cannot be told apart.
+        `path_of` takes a service id and returns the directory of that service's files. Pass
+        `finds_programs=False` if the agent cannot tell which service a process belongs to.
         """
         self._finds_programs = finds_programs
         self._commands = commands
@@ -80,7 +85,10 @@ class OnChange:
         self._file = file
         saved = load_state(file, dict[str, _Debt]) or {}
         self._services = {i: service for i, service in in_place().items() if i in saved}
-        """The services with a pending notification, as they were when their files changed."""
+        """The assignment of each service with a pending notification, keyed by service id.
+
+        Each assignment dates from the moment when the service's files changed.
+        """
         self._debts = {i: saved[i] for i in self._services}
         self._saved = msgspec.json.encode(saved)
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -92,7 +100,7 @@ class OnChange:
         return self._debts.keys()
 
     def get_notice(self, service_id: str) -> str:
-        """Return why a service's notification has not arrived, or ""."""
+        """Return why a service has not been notified of its new files, or "" if it has been."""
         debt = self._debts.get(service_id)
         if debt is None:
             return ""
@@ -101,14 +109,14 @@ class OnChange:
         return "; ".join(filter(None, (debt.signal_error, debt.command_error)))
 
     def notify(self, services: Iterable[ServiceAssignment]) -> None:
-        """Signal the services whose files have changed, and record what is still pending."""
+        """Send each of `services` its on-change signal, and save the unfinished notifications."""
         for service in services:
             if service.on_change_signal or service.on_change_command:
                 self._start_notification(service, self._find_identities(service))
         self._save()
 
     def begin_due(self, without: Collection[str]) -> None:
-        """Start a task for each pending notification, except for the services in `without`."""
+        """Start delivering the pending notifications, except to the services in `without`."""
         for service_id in self._debts.keys() - self._tasks.keys() - set(without):
             self._tasks[service_id] = self._group.create_task(
                 self._complete_notification(service_id)
@@ -137,7 +145,7 @@ class OnChange:
         self._save()
 
     def cancel(self) -> None:
-        """Cancel all tasks. Pending notifications stay saved for the agent's next process."""
+        """Stop delivering notifications. They stay saved, and resume when the agent restarts."""
         for service_id in list(self._tasks):
             self._cancel(service_id)
 
@@ -175,7 +183,7 @@ class OnChange:
         del self._debts[service_id], self._services[service_id], self._tasks[service_id]
 
     async def _retry(self, service_id: str, debt: _Debt) -> None:
-        """Retry a notification until it arrives, or until a later change replaces it."""
+        """Retry a notification until it is delivered or a newer notification replaces it."""
         look_s, retry_s, command_in_s = _FIRST_LOOK_S, FIRST_RETRY_S, 0.0
         while True:
             service = self._in_place()[service_id]
@@ -200,11 +208,12 @@ class OnChange:
         debt: _Debt,
         handles: Callable[[Program, signal.Signals], bool],
     ) -> None:
-        """Send the service's signal to the programs that have not received it yet.
+        """Send the service's on-change signal to the programs that have not received it yet.
 
-        HUP, USR1 and USR2 go only to programs that handle them: they would end any other, such as a
-        backup or a shell. Those are no error beside a program that handles the signal. TERM, INT
-        and QUIT are there to end programs, and go to all of them.
+        HUP, USR1 and USR2 go only to programs that handle the signal, because it would kill other
+        programs, such as a backup or a shell. Skipping a program is not an error if another program
+        handles the signal. TERM, INT and QUIT are meant to end programs, so they go to every
+        program.
         """
         number = signal.Signals[_signal_name(service)]
         waiting = set()
@@ -226,7 +235,7 @@ class OnChange:
             debt.signal_error = ""
 
     async def _run_command(self, service: ServiceAssignment) -> str:
-        """Run the service's command; return what went wrong, or ""."""
+        """Run the service's on-change command; return an error message, or "" on success."""
         if service.signing is not None:
             return (
                 "the command does not run under a signing policy; use the volume's option signal or"
@@ -249,7 +258,7 @@ class OnChange:
         return f"the command ended with exit status {code}" if code else ""
 
     def _is_replaced(self, service: ServiceAssignment, debt: _Debt) -> bool:
-        """Return whether programs run, and all of them started after the change."""
+        """Return whether the service has running programs, all started after its files changed."""
         running = self._find_identities(service)
         return bool(running) and running.isdisjoint(debt.programs)
 
@@ -266,7 +275,7 @@ def _identity(service: ServiceAssignment) -> tuple[str, int, int]:
 
 
 def _get_method(service: ServiceAssignment) -> tuple[str, tuple[str, ...], float]:
-    """Return how a service is notified."""
+    """Return a service's on-change signal, on-change command and command timeout."""
     return service.on_change_signal, service.on_change_command, service.on_change_timeout_s
 
 

@@ -1,13 +1,13 @@
-"""Copies a program's output to the caller's streams, and reports output that did not arrive.
+"""Copies a program's output to the standard streams of `exec`, and reports lost output.
 
     program --pipe--> copier --> the standard output and error of `exec`
 
 The program's writes succeed as long as the pipe has room, so it never learns of a full disk or a
 closed reader. The copier therefore reports its first error to the supervisor, and `exec` fails in
-the program's place. It also closes a job's pipe then, so that the job gets SIGPIPE. Any other
-program continues: a server must not end with its log.
+the program's place. Under `exec --job`, the copier also closes the pipe, so that the program gets
+SIGPIPE. Any other program continues, because a server must not exit when its log fails.
 
-The copier is a process of root that outlives the program. Standard library only. Source:
+The copier runs as root, and outlives the program. Standard library only. Source:
 docs/design/exec.md#standard-streams.
 """
 
@@ -26,20 +26,30 @@ from strongroom.cluster.host.system import Clock
 from strongroom.cluster.host.tracebacks import report_uncaught
 
 STALLED_S: Final = 10.0
-"""How long a copier may make no progress after its program has ended."""
+"""How long the copying of output may stall after the program has exited."""
 FINISH_S: Final = 120.0
-"""The total time that a copier gets to finish. An outside process could write for ever."""
+"""The total time allowed for copying the remaining output after the program has exited.
+
+Without a limit, another process that has the pipe open could keep writing for ever.
+"""
 _TICK_MS: Final = 1_000
 _CHUNK: Final = 65_536
 _PROGRESS: Final = 255
-"""The byte by which a copier reports progress. Its last byte is an errno instead, or 0."""
+"""The byte that the copying process sends to the supervisor after each chunk of output.
+
+When copying ends, the process sends an errno instead, or 0 for success.
+"""
 
 
 class Copier:
-    """The loop of the copying process."""
+    """Copies a program's output from pipes to standard output and standard error."""
 
     def __init__(self, targets: Mapping[int, int], reports: int, *, is_job: bool) -> None:
-        """`targets`: each pipe's standard stream. `reports`: a non-blocking pipe to `Captured`."""
+        """Prepare to copy from pipes to standard streams.
+
+        `targets` maps the file descriptor of each pipe to its destination stream. `reports` is a
+        non-blocking pipe on which progress and errors are reported to the supervisor.
+        """
         self._targets = dict(targets)
         self._reports = reports
         self._is_job = is_job
@@ -51,11 +61,12 @@ class Copier:
         readers: Mapping[int, Callable[[], None]] | None = None,
         tick: Callable[[], object] | None = None,
     ) -> None:
-        """Copy until all pipes are closed.
+        """Copy the program's output until all pipes are closed.
 
-        `observe` gets a stream's number with its data, and with b"" at its end. `readers`: further
-        descriptors, each with the function to call when it is readable. `tick` is called before
-        each wait, which then lasts a second at most.
+        `observe(stream, data)` is called for each chunk of output, and with empty data when a
+        stream ends. `readers` maps additional file descriptors to callbacks, which run when the
+        descriptor is readable. If `tick` is given, it is called before each poll, and each poll
+        waits at most one second.
         """
         readers = readers or {}
         while self._targets:
@@ -76,12 +87,15 @@ class Copier:
                     del self._targets[pipe]
 
     def report_result(self) -> None:
-        """Tell the supervisor that the copy is complete, or why it is not."""
+        """Send the supervisor 0 if all output was copied, or else the errno of the failure."""
         with suppress(BrokenPipeError):  # the supervisor was killed
             write_all(self._reports, bytes([self._error]))
 
     def _poll(self, readers: Mapping[int, object], timeout_ms: int | None) -> set[int]:
-        """Wait for readable descriptors, and for a job's streams whose reader has left."""
+        """Wait for input, and return the file descriptors that are readable.
+
+        Under `exec --job`, also return the output streams whose reading end was closed.
+        """
         poller = select.poll()
         for descriptor in (*self._targets, *readers):
             poller.register(descriptor, select.POLLIN)
@@ -91,7 +105,7 @@ class Copier:
         return {descriptor for descriptor, _ in poller.poll(timeout_ms)}
 
     def _pass_on(self, target: int, data: bytes) -> bool:
-        """Write data; return whether the program may write more."""
+        """Write `data` to `target`; return False if the program's pipe should now be closed."""
         try:
             write_all(target, data)
         except OSError as error:
@@ -106,21 +120,29 @@ class Copier:
 
 
 class Captured:
-    """The supervisor's handle on a copier, which receives its output until `finish`."""
+    """The supervisor's handle on the process that copies the program's output.
+
+    The supervisor's own output also goes through that process until `finish` is called.
+    """
 
     def __init__(
         self, copier: int, reports: int, originals: Mapping[int, int], *, is_job: bool
     ) -> None:
-        """`originals`: copies of the streams as they were, by number."""
+        """Create a handle on the output-copying process whose pid is `copier`.
+
+        `originals` maps each redirected file descriptor (1 or 2) to a duplicate that was made
+        before the redirection.
+        """
         self._copier = copier
         self._reports = reports
         self._originals = originals
         self._is_job = is_job
 
     def finish(self, *, was_signalled: bool) -> int:
-        """Restore the streams and wait for the copier; return 0, or the exit code for lost output.
+        """Restore standard output and error, and wait until the remaining output is copied.
 
-        A job waits for a slow reader, such as `less`, unless a signal has ended it.
+        Return 0, or a non-zero exit code if output was lost. Under `exec --job` there is no
+        timeout, to allow for a slow reader such as `less`, unless a signal ended the job.
         """
         for number, original in self._originals.items():
             os.dup2(original, number)
@@ -139,9 +161,10 @@ class Captured:
         return OUTPUT_LOST
 
     def _await_result(self, *, is_limited: bool) -> int | None:
-        """Return the copier's errno or 0; None if it has died, or exceeded a limit and was killed.
+        """Wait for the copying process, and return the errno that it reports, or 0 for success.
 
-        Its exit status cannot tell, because the supervisor may have reaped it with the program.
+        Return None if the process died, or was killed after a timeout. The result comes through a
+        pipe instead of the exit status, because the supervisor may already have reaped the process.
         """
         clock = Clock()
         until_s = clock.monotonic_s() + FINISH_S
@@ -161,9 +184,10 @@ class Captured:
 def capture(
     launch: Launch, groups: Sequence[Sequence[int]], run: Callable[[Copier], None] = Copier.run
 ) -> Captured:
-    """Start a copier, and replace each group of standard streams with one pipe to it.
+    """Fork a process that copies output, and redirect the standard streams to that process.
 
-    Call it in a single-threaded process, before its namespaces change.
+    Each item of `groups` lists the file descriptors that share one pipe. The calling process must
+    be single-threaded, and must not have changed its namespaces yet.
     """
     pipes = [(*os.pipe(), streams) for streams in groups]
     reports, reporting = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -204,7 +228,7 @@ def _run_copier(copier: Copier, run: Callable[[Copier], None]) -> NoReturn:
 
 
 def write_all(target: int, data: bytes) -> None:
-    """Write all data, also to a non-blocking descriptor. Raises OSError."""
+    """Write all of `data` to `target`, even if `target` is non-blocking. Raises OSError."""
     while data:
         try:
             data = data[os.write(target, data) :]

@@ -1,4 +1,8 @@
-"""Takes root's rights from a service's process, and limits the agent's own commands.
+"""Drops root privileges for a service's program, and sets resource limits for commands.
+
+`exec` needs root to set up a program's mounts, but the program must have no privileges. Changing
+the uid is not enough: groups and capabilities can survive the change, and a setuid program could
+regain root. `drop_rights` prevents all three.
 
 `exec` needs root to arrange a program's mounts, and the program must keep none of that. Changing
 the uid is not enough: groups and capabilities can survive it, and a setuid program could give root
@@ -28,10 +32,11 @@ from strongroom.agent.programs.launch import complain
 # node would lose its agent.
 
 PROCESSES: Final = 256
-"""How many processes and threads a command may add to those that its service has."""
+"""How many processes and threads a health check or on-change command may start."""
 MEMORY_BYTES: Final = 1024 * 1024 * 1024
-"""Data memory per process. Address space is not limited: many runtimes reserve much more than they
-use.
+"""The data memory limit (RLIMIT_DATA) per process of a health check or on-change command.
+
+Address space is not limited, because many runtimes reserve much more than they use.
 """
 FILE_BYTES: Final = 1024 * 1024 * 1024
 OPEN_FILES: Final = 4096
@@ -41,10 +46,10 @@ _KILLED_FIRST: Final = "1000"
 
 
 def restriction(uid: int) -> Callable[[], None]:
-    """Return a function that applies these limits to the calling process and its children.
+    """Return a function that sets the resource limits of a health check or on-change command.
 
-    Call `restriction` in the machine's pid namespace, and the result before the process changes to
-    `uid`.
+    The limits apply to the calling process and its children. Call `restriction` in the host's pid
+    namespace. Call the returned function before the process switches to `uid`.
     """
     # The kernel counts all processes of a uid, including the service's own.
     processes = _count_processes(uid) + PROCESSES
@@ -63,7 +68,10 @@ def restriction(uid: int) -> Callable[[], None]:
 
 
 def _lower_limit(what: int, most: int, soft: int | None = None) -> None:
-    """Lower a limit; keep one that is already lower."""
+    """Lower the hard limit of the resource `what` to `most`, unless it is already lower.
+
+    The soft limit becomes `soft`, which defaults to the hard limit.
+    """
     before = resource.getrlimit(what)[1]
     hard = most if before == resource.RLIM_INFINITY else min(most, before)
     resource.setrlimit(what, (hard if soft is None else min(soft, hard), hard))

@@ -1,9 +1,11 @@
-"""Finds the running programs of a service by what the kernel says about them.
+"""Finds the running programs of a service by reading /proc.
 
-A program has the service's uid and sees the service's tmpfs at /run/secrets. `exec` started it, or
-a unit of the node that binds the tmpfs there; then its first process counts. Programs that run
-beside the service (`exec --job`, and the agent's own commands) are left out. Standard library only,
-because `exec` uses it. Source: docs/how-to/services.md, proc_pid_status(5).
+A process counts as a service's program if it has the service's uid and sees the service's tmpfs at
+/run/secrets. It must also have been started by `exec`, or be the first process of a systemd unit
+that bind-mounts the tmpfs. Jobs (`exec --job`, health checks and on-change commands) do not count.
+
+Standard library only, because `exec` imports this module. Source: docs/how-to/services.md,
+proc_pid_status(5).
 """
 
 import io
@@ -20,33 +22,36 @@ from strongroom.cluster.host.system_calls import open_pidfd
 _FIRST_PID: Final = "2"
 """The program's pid in its namespace: `agent.programs.sandbox` forks it as pid 1's first child."""
 _JOB: Final = "strongroom-job"
-"""The name of a job's supervisor. Only root can change it."""
+"""The process name that marks the supervisor of `exec --job`. Only root can rename it."""
 _SIGTIMEDWAIT: Final = {"x86_64": "128"}.get(os.uname().machine, "137")
 """The number of the system call rt_sigtimedwait."""
 _START_TIME: Final = 19
-"""The start time's place in /proc/PID/stat, after the name."""
+"""The index of the start time among the fields that follow the name in /proc/PID/stat."""
 
 
 class Program(NamedTuple):
-    """A running program. `pidfd` is valid only until the iteration continues."""
+    """A running program of a service, as yielded by `programs_of`.
+
+    `pidfd` is closed when the generator advances to the next program.
+    """
 
     pidfd: int
     own_namespace: bool
-    """Whether `exec` gave it a pid namespace."""
+    """Whether `exec` started the program in a separate pid namespace."""
     started: int
     """The program's start time, in clock ticks since boot."""
     handled: int
-    """The signals that it handles or waits for, as a mask."""
+    """A bit mask of the signals that the program catches, blocks or waits for."""
     identity: str
     """The pid and start time, as `identify` returns them."""
     masked: int
-    """The signals in `handled` that count only because the program blocks all signals.
+    """A bit mask of the signals that seem handled only because the program blocks all signals.
 
-    Shells and the C library do that for a moment around each fork.
+    Shells and the C library briefly block all signals around each fork.
     """
 
     def handles(self, number: signal.Signals) -> bool:
-        """Return whether a signal reaches the program's own code instead of ending it."""
+        """Return whether the program catches, blocks or waits for the signal `number`."""
         return bool(self.handled >> (number - 1) & 1)
 
     def surely_handles(self, number: signal.Signals) -> bool:
@@ -55,7 +60,10 @@ class Program(NamedTuple):
 
 
 def identify(pid: int) -> str:
-    """Return a name that no later process with this pid has; "" if the process has ended."""
+    """Return "PID-STARTTIME", which identifies a process even if its pid is reused later.
+
+    Return "" if the process has exited.
+    """
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     except (FileNotFoundError, ProcessLookupError):
@@ -64,23 +72,28 @@ def identify(pid: int) -> str:
 
 
 def mark_as_job() -> None:
-    """Mark this supervisor as a job, so that its program does not count as the service's.
+    """Rename this process to mark it as the supervisor of a job, such as `exec --job`.
 
-    Call it as root, before the program starts.
+    The agent does not count a job among the service's running programs. Call this function as root,
+    before the job starts.
     """
     Path("/proc/self/comm").write_text(_JOB)
 
 
 def is_job(supervisor: Path) -> bool:
-    """Return whether a process in /proc supervises a job. Raises OSError if it has ended."""
+    """Return whether the process at /proc/PID supervises a job, such as `exec --job`.
+
+    Raises OSError if the process has exited.
+    """
     return (supervisor / "comm").read_bytes().strip() == _JOB.encode()
 
 
 def programs_of(device: int, uid: int) -> Iterator[Program]:
     """Yield the running programs of a service.
 
-    `device`: the mount's device number, because its path may belong to another service by now. Each
-    pidfd is opened before the checks, so a reused pid is never taken for a program.
+    `device` is the device number of the service's tmpfs. A path would be unreliable, because
+    another service may have taken it over. Each process's pidfd is opened before the process is
+    examined, so a reused pid is never mistaken for a program.
     """
     for entry in _list_processes(uid):
         with suppress(OSError, LookupError), linux.closing(open_pidfd(int(entry.name))) as pidfd:
@@ -90,9 +103,10 @@ def programs_of(device: int, uid: int) -> Iterator[Program]:
 
 
 def find_running(device: int, uid: int, last_found: Path | None) -> Path | None:
-    """Return the /proc directory of one running program of a service, or None.
+    """Return the /proc directory of any running program of a service, or None.
 
-    `last_found`: the previous result. While that is a program, no other process is read.
+    `last_found` is the result of the previous call. If that program still runs, it is returned
+    without a scan of /proc.
     """
 
     def is_program(process: Path) -> bool:
@@ -106,7 +120,11 @@ def find_running(device: int, uid: int, last_found: Path | None) -> Path | None:
 
 
 def _list_processes(uid: int) -> list[Path]:
-    """Return the processes whose real uid is `uid`. It avoids parsing, as each command calls it."""
+    """Return the /proc directories of the processes whose real uid is `uid`.
+
+    This runs for every health check and on-change command, so for speed the status files are
+    searched instead of parsed.
+    """
     line = f"\nUid:\t{uid}\t".encode()
     found = []
     for entry in os.scandir("/proc"):
@@ -118,9 +136,9 @@ def _list_processes(uid: int) -> list[Path]:
 
 
 def open_namespace(device: int, uid: int) -> int | None:
-    """Return a pidfd of the program that `exec` started first, or None if none runs.
+    """Return a pidfd of the service's oldest program under `exec`, or None if none runs.
 
-    The first is the service's server: a second one is rarely more than a tool beside it.
+    The oldest program is taken to be the server, because later programs are usually tools.
     """
     first: tuple[int, int] | None = None
     for program in programs_of(device, uid):
@@ -180,6 +198,9 @@ def _sees(process: Path, device: int) -> bool:
 
 
 def read_status(process: Path) -> dict[str, list[str]]:
-    """Return the fields of a process in /proc. Its name can have any bytes."""
+    """Parse /proc/PID/status, and return the words of each field, keyed by field name.
+
+    Undecodable bytes, which can occur in a process name, are replaced.
+    """
     lines = (process / "status").read_text(errors="replace").splitlines()
     return {name: value.split() for name, _, value in (line.partition(":") for line in lines)}
