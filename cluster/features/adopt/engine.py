@@ -1,4 +1,7 @@
-"""Inspects images and containers with the user's `docker`, whose errors are never shown."""
+"""Inspects images and containers by running the `docker` command.
+
+The command's error output is never shown, because it may quote secret values.
+"""
 
 import io
 import tarfile
@@ -15,7 +18,7 @@ from strongroom.cluster.features.adopt.project import (
 
 
 class Image(NamedTuple):
-    """How an image starts its program."""
+    """A Docker image's default commands, and whether the image has a shell."""
 
     entrypoint: tuple[str, ...]
     command: tuple[str, ...]
@@ -25,7 +28,11 @@ class Image(NamedTuple):
 
 @cache
 def inspect_image(name: str) -> Image | None:
-    """Return an image that the engine has, or None. Runs its shell once, without a network."""
+    """Return the details of a local Docker image, or None if the image is not available.
+
+    To find out whether the image has a shell, this runs `/bin/sh` once in a container without a
+    network.
+    """
     found = _inspect("image", [name])
     if not found:
         return None
@@ -38,7 +45,10 @@ def inspect_image(name: str) -> Image | None:
 
 
 def list_containers(project: str) -> list[Tree] | None:
-    """Return `docker inspect` of a project's containers; None if the engine does not respond."""
+    """Return the `docker inspect` data of each container of a compose project.
+
+    Returns None if the Docker Engine does not respond.
+    """
     label = f"label=com.docker.compose.project={project}"
     listed = run_program(["docker", "ps", "--all", "--quiet", "--filter", label])
     if listed is None:
@@ -52,12 +62,15 @@ def container_name(container: Tree) -> str:
 
 
 def compose_label(container: Tree, key: str) -> str:
-    """Return one of the labels that compose gives its containers."""
+    """Return the container's label `com.docker.compose.<key>`, or "" if it is not set."""
     return str(mapping(container, "Config", "Labels").get(f"com.docker.compose.{key}", ""))
 
 
 def read_container_file(container: Tree, path: str) -> bytes | None:
-    """Return a file as the container sees it, or None. Needs no program in the image."""
+    """Return the content of a file in a container, or None if the file cannot be read.
+
+    This uses `docker cp`, so it also works for an image without a shell.
+    """
     archive = run_program(["docker", "cp", "--follow-link", f"{container.get('Id')}:{path}", "-"])
     if not archive:
         return None
@@ -68,7 +81,7 @@ def read_container_file(container: Tree, path: str) -> bytes | None:
 
 
 def run_in_container(container: Tree, script: str) -> bytes | None:
-    """Return the output of a shell script that runs as the container's user, or None."""
+    """Run a shell script with `docker exec`, and return its output, or None if it fails."""
     return run_program(["docker", "exec", str(container.get("Id")), "/bin/sh", "-c", script])
 
 

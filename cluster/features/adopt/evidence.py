@@ -1,4 +1,8 @@
-"""Verifies that a backup and the containers have the values before the originals are deleted."""
+"""The safety checks of `compose adopt --remove-originals`.
+
+Before passwords are deleted from a compose project's files, these functions verify that the
+passwords are in a backup, and that the containers receive them from Strongroom.
+"""
 
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
@@ -18,7 +22,10 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 def find_backup(args: Namespace) -> list[Path]:
-    """Return the files of `--backup`; for a directory, create a new backup in it."""
+    """Return the paths of the backup files that were given with `--backup`.
+
+    If the flag names a directory, create a new backup there, and return the new file's path.
+    """
     paths = [*map(Path, args.backup)]
     if len(paths) > 1 or not paths[0].is_dir():
         return paths
@@ -31,7 +38,7 @@ def find_backup(args: Namespace) -> list[Path]:
 def read_backup(
     paths: Sequence[Path], key: OpeningKey, names: Sequence[str], secrets: Mapping[str, Secret]
 ) -> dict[str, bytes]:
-    """Verify a backup, and return from it the value that each of these secrets has now."""
+    """Verify a backup, and read from it the primary version of each secret in `names`."""
     wanted = {name: (secrets[name]["id"], _primary_version(secrets[name])) for name in names}
     found = read_verified_values(paths, key, wanted.values())
     if missing := [name for name, version in wanted.items() if version not in found]:
@@ -45,7 +52,7 @@ def read_backup(
 def require_originals_stored(
     originals: Sequence[Original], values: Mapping[str, bytes], secrets: Mapping[str, Secret]
 ) -> None:
-    """Raise InvalidRequest if a value in the user's files differs from its secret.
+    """Raise InvalidRequest if a password in the project's files differs from the stored value.
 
     Secrets that have been rotated are expected to differ, and are skipped.
     """
@@ -65,7 +72,7 @@ def _primary_version(secret: Secret) -> int:
 
 
 def containers_of(move: Move, containers: Sequence[Tree]) -> list[Tree]:
-    """Return a service's containers, without those of `compose run`."""
+    """Return the containers of `move.service`, except one-off `compose run` containers."""
     return [
         container
         for container in containers
@@ -75,7 +82,11 @@ def containers_of(move: Move, containers: Sequence[Tree]) -> list[Tree]:
 
 
 def require_same_bytes(move: Move, container: Tree, values: Mapping[str, bytes], up: str) -> None:
-    """Raise InvalidRequest unless the container has the override, runs, and holds the values."""
+    """Raise InvalidRequest unless a container receives the secret `values` from Strongroom.
+
+    The container must also have been created with the compose override file, and must be healthy or
+    have exited with status 0. `up` is the compose command to suggest in the error message.
+    """
     name, state = engine.container_name(container), mapping(container, "State")
     if not _has_override(move, container):
         raise InvalidRequest(f"container {name} was not recreated with the override; run `{up}`")

@@ -1,4 +1,7 @@
-"""Reads the variables back from a wrapper's script, which the user may have edited. Pure."""
+"""Parses the `export` commands in the wrapper script of an adopted service. Pure.
+
+`compose adopt` generates that script, but the user may have edited it since.
+"""
 
 import re
 import shlex
@@ -32,7 +35,11 @@ def read_export(move: Move, variable: Variable, running: Tree) -> Text | None:
 
 
 def follow_edits(move: Move, service: Tree, running: Tree) -> Move:
-    """Update a move with the edits that the user made in both compose file and wrapper."""
+    """Return `move` updated with the user's edits of environment variables.
+
+    An edit is accepted only if it was made both in the compose file (`service`) and in the wrapper
+    script (the entrypoint of `running`).
+    """
 
     def follow(variable: Variable) -> Variable:
         text = None if variable.setting else read_export(move, variable, running)

@@ -1,4 +1,7 @@
-"""The flags of `strongroom compose adopt`. The rest of the package is imported when it runs."""
+"""The flags of `strongroom compose adopt`.
+
+The rest of this package is imported only when that command runs.
+"""
 
 from argparse import SUPPRESS, ArgumentTypeError, Namespace
 

@@ -1,9 +1,9 @@
-"""Locates already moved secrets in a variable or command that the user has since edited. Pure.
+"""Finds the secrets again in a variable or command that was edited after adoption. Pure.
 
-The override's copy of the text is compared with the project's current text, token by token. Where
-the copy has a secret, the current text has a value, `PLACEHOLDER`, or nothing if the variable was
-emptied. If the match is uncertain, the copy stays unchanged, and `originals.find_hidden_edits`
-reports the edit.
+The compose override file has a copy of each such text, made before the edit. This module compares
+the copy with the current text, token by token. Where the copy refers to a secret, the current text
+should have a password, `PLACEHOLDER`, or nothing (if the password's variable was emptied). If the
+match is uncertain, the copy stays unchanged, and `originals.find_hidden_edits` reports the edit.
 """
 
 import re
@@ -18,7 +18,10 @@ from strongroom.cluster.features.imports.patterns import PLACEHOLDER
 
 Lexeme = str | Insert | credentials.Credential
 Aligned = list[list[Lexeme]]
-"""The current words of a text, with known secrets and new credentials marked in them."""
+"""A command or a variable's value, as a list of words.
+
+Each word consists of literal text, placeholders for existing secrets, and new credentials.
+"""
 
 _LONGEST: Final = 128 * 1024
 """The maximum length of a text to compare.
@@ -31,9 +34,9 @@ _NEXT_WORD: Final = "\0"
 _VALUE: Final = "\1"
 _LEXEME: Final = re.compile(rf"{PLACEHOLDER}|(?:(?!{PLACEHOLDER})\w)+|\n[ \t]*|.", re.DOTALL)
 _EMPTIED: Final = re.compile(r"\0?\x01|\x01\0")
-"""Matches the part of a text that disappears when a variable is emptied.
+"""Matches the marker of a secret value, with at most one adjacent word separator.
 
-If the value was a whole word, the word separator disappears too.
+This much of a command disappears when the variable that supplied the value is emptied.
 """
 _SETTING: Final = re.compile(r"\0?\w[\w.-]*\0?")
 
@@ -41,9 +44,10 @@ _SETTING: Final = re.compile(r"\0?\w[\w.-]*\0?")
 def align_copies(
     resolved: credentials.Resolved, move: Move, found: credentials.Findings
 ) -> dict[str, Aligned]:
-    """Return the current text of each variable or field that differs from the override.
+    """Return the variables and commands that differ from their copies in the override file.
 
-    Also sets `Credential.recorded` for the credentials in those texts.
+    The result maps each variable or field name to the current text. As a side effect, this sets
+    `Credential.recorded` for the credentials in the compared texts.
     """
     changed = {}
     for key, copy in move.copies().items():
@@ -55,14 +59,14 @@ def align_copies(
 
 
 def list_added(words: Aligned) -> list[credentials.Credential]:
-    """Return the credentials in these words that have no secret yet."""
+    """Return the credentials in `words` that are not yet stored as secrets."""
     return [part for word in words for part in word if isinstance(part, credentials.Credential)]
 
 
 def is_copied(
     resolved: credentials.Resolved, move: Move | None, credential: credentials.Credential
 ) -> bool:
-    """Return whether an earlier run copied this credential into the override as plain text."""
+    """Return whether `compose adopt` has copied `credential` into the override file in clear."""
     words = move.copies().get(credential.key, ()) if move else ()
     needle = resolved.needle(credential.value)
     return any(needle.is_in(part) for word in words for part in word if isinstance(part, str))
@@ -131,9 +135,9 @@ def _align(
 
 
 def _compare(old: Sequence[str], new: Sequence[str]) -> Iterator[tuple[str, int, int, int, int]]:
-    """Yield the opcodes of `SequenceMatcher`, without searching the common start and end.
+    """Yield the `SequenceMatcher` opcodes that turn `old` into `new`.
 
-    On the whole of a long text, it would take quadratic time.
+    Most of the common prefix and suffix is not passed to the matcher, which takes quadratic time.
     """
     start = max(0, _count_equal(old, new) - _CONTEXT)
     rest = max(0, _count_equal(old[start:][::-1], new[start:][::-1]) - _CONTEXT)
@@ -162,7 +166,10 @@ def _is_plain_in_copy(resolved: credentials.Resolved, move: Move, lexeme: Lexeme
 
 
 def _merge(before: list[Lexeme], after: list[Lexeme], *, begins_word: bool) -> list[Lexeme] | None:
-    """Return the tokens to use for an edited section, or None if the edit is ambiguous."""
+    """Combine the old and new tokens of an edited passage, without losing its secrets.
+
+    Returns None if the edit is ambiguous.
+    """
     old, new = ("".join(map(_key_of, lexemes)) for lexemes in (before, after))
     if PLACEHOLDER in after:
         return None  # its value is not known

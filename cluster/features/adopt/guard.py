@@ -1,8 +1,11 @@
-"""Stops compose from starting a project without the override once its values are removed. Pure.
+"""Stops compose from starting an adopted project without its override file. Pure.
 
-The guard is a mount of a volume that no file defines, at the directory of the service's secrets.
-Compose merges mounts by their target, so the override's mount replaces it, and the project resolves
-as it did without a guard. Otherwise compose stops, and prints the volume's name.
+Once the passwords are removed from the project's files, such a start would run the services without
+them. So each service gets a *guard*: a mount of an undefined volume at the service's secrets
+directory.
+
+Compose merges mounts by their target, so the mount in the override file replaces the guard. Without
+the override file, compose fails and prints the name of the undefined volume.
 """
 
 import json
@@ -16,23 +19,24 @@ from strongroom.cluster.features.adopt import yaml_text
 from strongroom.cluster.features.adopt.moves import Move
 
 GUARD_VOLUME: Final = "_passwords-are-in-strongroom--start-with-its-override-file"
-"""The name of the undefined volume that a guard mounts.
+"""The name of an undefined volume, which makes compose fail without the override file.
 
-Compose skips its check for a profile's service that is started by name. The leading `_` makes
-Docker refuse to create the volume in that case.
+Compose does not check for undefined volumes if a service belongs to a profile and is started by
+name. In that case, the leading `_` makes Docker refuse to create the volume.
 """
 
 
 def guard_of(move: Move) -> str:
-    """Return a service's guard, as an item of `volumes:`."""
+    """Return the `volumes:` item that stops a service from starting without the override file."""
     return f"{GUARD_VOLUME}:{move.directory}"
 
 
 def add_guards(text: str, moves: Sequence[Move]) -> str:
-    """Return the compose file's text with a guard mount added to each moved service.
+    """Return the compose file `text` with a guard added to each service in `moves`.
 
-    A guard is omitted if a YAML anchor would share it with a service for which the override does
-    not replace it. Raises InvalidRequest.
+    A guard is a mount that makes compose fail unless the override file replaces the mount. A guard
+    is omitted if a YAML anchor would also apply it to another service, which could then never
+    start. Raises InvalidRequest.
     """
     guards = {move.service: guard_of(move) for move in moves}
     with yaml_text.refusing_bad_yaml():
@@ -45,7 +49,10 @@ def add_guards(text: str, moves: Sequence[Move]) -> str:
 def _plan_guards(
     text: str, services: Mapping[str, yaml.MappingNode], guards: Mapping[str, str]
 ) -> Iterator[yaml_text.Edit]:
-    """Yield the edits, in time that is linear in the number of services."""
+    """Yield the edits of `text` that add each mount in `guards` to its service.
+
+    The running time is linear in the number of services.
+    """
     sources = {name: _find_sources(service) for name, service in services.items()}
     # For each node, the services that an edit of it would reach, by the guard that they need.
     reached: dict[yaml.Node, dict[str | None, set[str]]] = defaultdict(lambda: defaultdict(set))
@@ -66,7 +73,11 @@ def _plan_guards(
 
 
 def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
-    """Return the YAML mappings searched for a service's `volumes`, then the list if found."""
+    """Return the YAML nodes that determine a service's `volumes`.
+
+    These are the service's mapping and the mappings merged into it, up to the first that has
+    `volumes`. The list of volumes, if there is any, is the last node.
+    """
     sources: list[yaml.Node] = []
     for source in yaml_text.merged_mappings(service):
         sources.append(source)

@@ -1,22 +1,22 @@
-"""Decides whether the text beside a moved value may be copied into the override and configs. Pure.
+"""Decides whether the text around a password may be copied to files that are not secret. Pure.
 
-When a password is moved out of a longer text, the rest of that text is copied to places that are
-not secret. But the rest may have a second credential, which the search did not recognise:
+When `compose adopt` takes a password out of a longer text, it copies the rest of the text into the
+override file and into configs. But the rest may contain a second, unrecognised credential:
 
     mysql://app:PASSWORD@db/shop?charset=utf8       the rest is harmless
-    mysql://app:PASSWORD@db/shop?x=Zk3vQ9pLw2Rt     `Zk3vQ9pLw2Rt` is in doubt
+    mysql://app:PASSWORD@db/shop?x=Zk3vQ9pLw2Rt     `Zk3vQ9pLw2Rt` is suspicious
 
-Text in doubt keeps its service from being moved, until the user makes it a variable or declares it
-`--harmless`. Messages give its line or word, never the text.
+A service with suspicious text is not adopted until the user puts that text into a `.env` variable
+or passes `--harmless`. Messages give the line or word number, never the text itself.
 
-No list of secrets is complete. So for a variable, the rules list what is harmless: the parts of a
-URL, names of options, switches, numbers, paths, and the values of options that are known settings.
-No such list can cover shell text. So in a command, a word is in doubt only if it comes from `.env`,
-looks secret, or follows a secret's option. A shell's variable counts like a moved value: it has no
-text that could leak.
+An environment variable is checked against an allowlist: parts of a URL, option names, switches,
+numbers, paths, and the values of well-known options. No allowlist can cover shell commands. So a
+word in a command is suspicious only if it comes from `.env`, looks like a secret, or follows an
+option such as `--password`. A reference to a shell variable reveals nothing, and is harmless.
 
-`find_doubts` first makes an *outline* of the text, with a mark for each moved value. `_Judge` then
-cuts that into *lexemes*, and judges each together with the option whose value it is.
+`find_doubts` first builds an *outline*: the text with a marker in place of each known secret.
+`_Judge` then splits the outline into tokens (*lexemes*), and checks each token together with the
+option that precedes it.
 """
 
 import re
@@ -33,7 +33,10 @@ from strongroom.cluster.features.imports.patterns import looks_secret
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _VALUE: Final = "\1"
-"""The marker that replaces a secret in an outline. NUL separates a command's words."""
+"""The character that replaces each known secret before a text is checked.
+
+It is not NUL, because NUL separates the words of a command.
+"""
 _LEXEME: Final = re.compile(
     r"""(?P<address>(?:(?<![\w+.-])[a-z][\w+.-]*+://(?:[\w.%@+-]*:\x01@)?|(?<![\w.-])[\w.-]++:\x01@)
                     (?P<host>\w+\([\w.:/-]*\)|(?:(?:\[[\w:]+\]|[\w.-]+)(?::[0-9]+)?,?)*+)
@@ -42,13 +45,13 @@ _LEXEME: Final = re.compile(
       | \x01 | [^\s\0\x01=:;,&?"'`<>(){}\[\]|]+""",
     re.VERBOSE,
 )
-"""An address with its path, a moved value, or a word between separators."""
+"""Matches one token: a network address with its path, a secret's marker, or a word."""
 _SECRET_NAME: Final = re.compile(
     r"(?i)(?:pass(?:wd|word|phrase)?|pwd?|secret(?:.?id)?|token|key|auth|authorization|bearer|salt"
     r"|pepper|psk|seed|licen[cs]e|credential|login|signature|cookie"
     r"|(?<![a-z])(?:pin|sig|otp|code))s?[0-9]*$|^(?:(?-i:-[apP])|basic)$"
 )
-"""An option whose value is likely to be secret."""
+"""Matches the names of options whose values are likely to be secret."""
 _SETTING_NAME: Final = re.compile(
     r"(?i)(?:host|server|addr|address|port|domain|endpoint|ur[li]|name|user|id|db|database|schema"
     r"|catalog|source|driver|dialect|adapter|engine|provider|backend|plugin|class|type|mode|method"
@@ -57,7 +60,7 @@ _SETTING_NAME: Final = re.compile(
     r"|timeout|interval|size|memory|replica.?set|email|from|sync|isolation|encryption|ssl|tls)s?$"
     r"|^(?:-[dhu]|-XX|w)$"
 )
-"""An option whose value is an ordinary setting."""
+"""Matches the names of options whose values are not secret, such as `host`."""
 _PASSPHRASE: Final = re.compile(r"[A-Z][a-z]+-\w+-|[!#^]")
 """Signs of a passphrase, such as `Correct-horse-battery`."""
 _SWITCH: Final = re.compile(
@@ -70,7 +73,7 @@ _PART: Final = re.compile(
     r"\w{0,5}|[A-Z]{1,16}|[A-Z]{0,5}(?:[a-z]{1,20}[A-Z]{0,4}){1,6}+"
     r"|(?:python|sqlite|sha|base|apache|postgres|psycopg|tools|utf8mb|[A-Z]+PDB|X?m[sx])[0-9]+[kmgMG]?"
 )
-"""A word of a name or a path."""
+"""Matches an ordinary, non-random word within a name or a path."""
 _PASSWORD_SHAPE: Final = re.compile(
     r"^[a-z]+(?:-[a-z]+){2,}$|\w[!#^]\w|[0-9][!#^]|[A-Za-z]{4}\W[0-9]{2,}$"
 )
@@ -85,7 +88,10 @@ _END_OF_COMMAND: Final = re.compile(r"""[|;&)}`]["']?\s|^[ "']*\n|`$""")
 _BEFORE_PROGRAM: Final = re.compile(r"(?:^|CMD|SHELL|sh.-\w*c|exec|--|[|;&(\n])[\0 \t]*$")
 """Text after which the next word is the name of a program."""
 _ADMIN: Final = re.compile(r"(?i)(?:^|[_-])admin$")
-"""An option that may take a password, but also an address or a number."""
+"""Matches option names that end in `admin`.
+
+The value of such an option may be a password, an address or a number.
+"""
 _PORT: Final = re.compile(r"[0-9]{1,5}")
 _ASSIGNS: Final = re.compile(r"[=>]|:.|.:")
 """Matches the separator between an option and its value.
@@ -93,16 +99,17 @@ _ASSIGNS: Final = re.compile(r"[=>]|:.|.:")
 A colon alone does not count, because it may join a user and a password.
 """
 _SHORT: Final = 3
-"""A value up to this length is harmless, except after a secret's option."""
+"""The length up to which a value is harmless, unless it follows an option like `--password`."""
 
 
 def accept_copies(
     resolved: Resolved, before: Move | None, after: Move, harmless: Sequence[str]
 ) -> Move:
-    """Check the text that a move copies into the override, and return the updated move.
+    """Check that the plan `after` copies no new, possibly secret text into the override file.
 
-    Texts that the user declared `harmless` are recorded in the result. Raises InvalidRequest if
-    `after` copies any other possibly secret text that `before` did not copy.
+    Text is new if the earlier plan `before` did not copy it. Raises InvalidRequest for such text,
+    unless the user has listed its variable or field in `harmless`. Returns `after` with those
+    exceptions recorded.
     """
     confirmed = set(after.harmless)
     for key in after.copies():
@@ -122,7 +129,7 @@ def accept_copies(
 def list_doubtful_copies(
     resolved: Resolved, moves: Sequence[Move], harmless: Sequence[str] = ()
 ) -> Iterator[str]:
-    """Yield a note for each possibly secret text that an earlier run put in the override."""
+    """Yield a warning for each possibly secret text that is already in the override file."""
     for move in moves:
         for key in move.copies():
             is_confirmed = key in move.harmless or selects(harmless, move.service, key)
@@ -147,9 +154,10 @@ def _advise(move: Move, key: str, further: str) -> str:
 
 
 def find_doubts(resolved: Resolved, move: Move, key: str) -> dict[str, int]:
-    """Return the possibly secret tokens of a copied text, with their line or word number.
+    """Return the possibly secret tokens that `move` copies into the override file for `key`.
 
-    `key`: the name of a variable, or one of `WORD_FIELDS`.
+    `key` is the name of a variable, or one of `WORD_FIELDS`. The result maps each token to its line
+    number in a variable, or to its word number in a command.
     """
     words, is_command = move.copies().get(key, ()), key in WORD_FIELDS
     service = mapping(resolved.configuration, "services", move.service)
@@ -176,7 +184,10 @@ def _split_names(names: str) -> frozenset[str]:
 
 
 def _mask_variable(match: re.Match[str], inserted: str) -> str:
-    """Return the outline's replacement for a shell variable, or for the prefix `${NAME:-`."""
+    """Return the text that masks a shell variable while a command is checked for secrets.
+
+    `match` is a whole reference such as `$NAME`, or only the prefix `${NAME:-`.
+    """
     name = match["braced"] or match["bare"]
     if match["bare"] and (match[0] in inserted or not (name.isupper() or _is_name(name))):
         return match[0]  # a password or a hash can contain `$` too
@@ -187,10 +198,10 @@ def _mask_variable(match: re.Match[str], inserted: str) -> str:
 
 
 class _Judge:
-    """Finds possibly secret tokens in an outline: a text whose moved values are masked.
+    """Finds possibly secret tokens in `outline`, a text whose known secrets are masked.
 
-    `names`: the project's services, images, users and the like, which are no secrets. `inserted`:
-    the text that compose took from `.env`.
+    `names` contains harmless words, such as the names of the project's services, images and users.
+    `inserted` is the text that compose substituted from `.env`.
     """
 
     def __init__(
@@ -239,7 +250,10 @@ class _Judge:
         return self._is_harmless_value(match, option)
 
     def _is_harmless_value(self, match: re.Match[str], option: str) -> bool:
-        """Return whether a token is harmless, given that its option does not suggest a secret."""
+        """Return whether a token is harmless as the value of `option`.
+
+        Options that suggest a secret, such as `--password`, must already have been ruled out.
+        """
         lexeme = match[0].rstrip("/")
         if len(lexeme) <= _SHORT or _NUMBER.fullmatch(lexeme) or lexeme in self._names:
             return True
@@ -256,7 +270,10 @@ class _Judge:
         return _is_name(lexeme) and not _PASSWORD_SHAPE.search(lexeme)
 
     def _is_option(self, match: re.Match[str]) -> bool:
-        """Return whether a lexeme names an option, a section, a tag or the user of a password."""
+        """Return whether the matched token is a name rather than a value.
+
+        It may name an option, an INI section, an XML tag, or the user in `user:password`.
+        """
         before = self._outline[max(0, match.start() - 2) : match.start()]
         after = self._outline[match.end() : match.end() + 40]
         if before.strip("\n") == "[":
@@ -269,7 +286,10 @@ class _Judge:
 
 
 def _option_in_command(earlier: str, word: str, gap: str) -> str:
-    """Return the option whose value comes after `word` and `gap`, if there is one."""
+    """Return `word` if it may be an option that takes the next word as its value, else "".
+
+    `earlier` is the option before `word`. `gap` is the text between `word` and the next word.
+    """
     if _END_OF_COMMAND.search(gap) or (earlier, word) == ("mkdir", "-p"):
         return ""
     if word[:1] == "-" or _ASSIGNS.search(gap):
@@ -280,9 +300,9 @@ def _option_in_command(earlier: str, word: str, gap: str) -> str:
 
 
 def _is_harmless_address(url: str, host: str, path: str) -> bool:
-    """Return whether an address has no token in it.
+    """Return whether a URL appears to contain no access token.
 
-    Notification URLs have one in the host's place, and webhooks have one in the path.
+    Notification URLs have a token in place of the host, and webhook URLs have a token in the path.
     """
     if "." not in host and looks_secret("", host):
         return False

@@ -1,7 +1,8 @@
-"""`--hook-network`: lets the small cluster's manager reach a database's container. Pure.
+"""Implements `compose adopt --hook-network`, which lets hooks reach a database. Pure.
 
-The network is in the override because a connection made by hand ends when compose recreates the
-container.
+The database's container joins a Docker network that the small cluster's manager is on. The network
+is declared in the compose override file, because a manual `docker network connect` is undone when
+compose recreates the container.
 """
 
 import json
@@ -18,9 +19,9 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 def with_hook_network(adoption: Adoption, configuration: Tree, services: Sequence[str]) -> Adoption:
-    """Return the adoption with these services added to the hook network.
+    """Return `adoption` with `services` added to the network on which hooks reach databases.
 
-    Services without moved credentials are ignored. Raises InvalidRequest.
+    Services that get no secrets from Strongroom are ignored. Raises InvalidRequest.
     """
     moved = {move.service for move in adoption.moves}
     networks = {
@@ -41,7 +42,10 @@ def _list_networks(name: str, service: Tree) -> tuple[str, ...]:
 
 
 def patch_networks(text: str, before: Adoption, after: Adoption) -> str:
-    """Return the override with the new networks; the user's edits stay. Raises InvalidRequest."""
+    """Return the override file `text`, updated to the networks in `after`.
+
+    The user's own edits of the file are preserved. Raises InvalidRequest.
+    """
     if before == after:
         return text
     if text == render_override(before):

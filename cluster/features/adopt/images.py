@@ -1,8 +1,11 @@
 """Lists the well-known images that read credentials from files or copy them to disk. Pure.
 
-Source: each image's start script or manual. An image that is not listed gets a wrapper, which is
-right for every image with a shell; a wrong row here would start a program without its password.
-A row has a wildcard only where the image loops over all such variables before anything reads them.
+The facts come from each image's start script or manual. A wrong entry would start a program without
+its password. A missing entry is safe: the service then gets a wrapper script, which works in every
+image with a shell.
+
+An entry uses a wildcard for variable names only if the image resolves all matching variables before
+any of them is read.
 """
 
 import re
@@ -18,14 +21,14 @@ class Convention(NamedTuple):
     """A pattern for the images' repository names, without registry and tag."""
     variables: str
     setting: str = "{}_FILE"
-    """The variable that gets the path."""
+    """The name of the variable that takes the file's path. `{}` is the original variable."""
     prefix: str = ""
     commands: tuple[str, ...] = ()
     """The commands, besides the default, for which the image's start script reads the file."""
     ignores_empty: bool = True
     """Whether the image reads the file even if the original variable is set to ""."""
     except_tags: str = ""
-    """Pattern of the tags that lack the convention."""
+    """A pattern for the image tags that cannot read credentials from files."""
 
 
 _CONVENTIONS: Final = (
@@ -88,11 +91,14 @@ _REGISTRY_OWNER: Final = re.compile(r"(?:[\w-]+\.)*([\w-]+)\.(?:com|io|org)(?::4
 
 
 def repository_of(image: str) -> str:
-    """Return `postgres` for `registry.example/mirror/library/postgres:17@sha256:...`.
+    """Return an image's repository name, without registry, tag and digest.
 
-    An image without a namespace is attributed to the owner of the registry's public domain. For
-    Docker's registry, that means an official image. A private registry's host stays in the result,
-    because the image may be somebody's own.
+    For example, `registry.example/mirror/library/postgres:17@sha256:...` gives `postgres`.
+
+    If the image has no namespace, the name in a public registry's domain is used instead, so
+    `registry.example.com/app` gives `example/app`. On Docker's registry, such an image is an
+    official image. A private registry's host stays in the result, because the image may be a custom
+    build.
     """
     parts = re.sub(r":[^/]*$", "", image.partition("@")[0]).split("/")[-2:]
     if domain := _REGISTRY_OWNER.fullmatch(parts[0].lower()):
@@ -101,7 +107,7 @@ def repository_of(image: str) -> str:
 
 
 def find_convention(image: str, variable: str) -> Convention | None:
-    """Return how the image reads this variable from a file, if it is known to."""
+    """Return how to make `image` read `variable` from a file, or None if no way is known."""
     repository = repository_of(image)
     tag = image.partition("@")[0].rpartition("/")[2].partition(":")[2] or "latest"
     for convention in _CONVENTIONS:
@@ -113,6 +119,6 @@ def find_convention(image: str, variable: str) -> Convention | None:
 
 
 def find_copy(image: str) -> str:
-    """Return where the image is known to write its credentials, or ""."""
+    """Describe where `image` is known to write its credentials to disk, or return ""."""
     repository = repository_of(image)
     return next((to for images, to in _COPIES.items() if re.fullmatch(images, repository)), "")

@@ -1,6 +1,6 @@
 """The linuxserver images that are documented to support `FILE__` variables.
 
-Others, such as `socket-proxy` and `ffmpeg`, have no such section.
+The manuals of other images, such as `socket-proxy` and `ffmpeg`, do not mention these variables.
 """
 
 from typing import Final

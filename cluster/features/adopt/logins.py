@@ -1,11 +1,11 @@
-"""Finds the server, such as a database, at which a client uses its password. Pure.
+"""Finds the compose service, such as a database, to which a client's password logs in. Pure.
 
-Passwords can be equal by accident. A client's password is a server's only if the client also names
-that server as its host, and no other user than the server does.
+Passwords can be equal by accident. So two equal passwords count as one credential only if the
+client names the server as its host, and the two services do not name different users.
 
-A database that shares an `env_file` with its client also receives the client's variables. It then
-has the password under several names, such as POSTGRES_PASSWORD and DATABASE_URL, and `_Evidence`
-decides which of them is its own.
+A database that shares an `env_file` with its client also receives the client's variables. The
+database then has the password under several names, such as POSTGRES_PASSWORD and DATABASE_URL.
+`_Evidence` decides which of these variables configures the database itself.
 """
 
 import re
@@ -35,11 +35,11 @@ class _Evidence(NamedTuple):
     has_same_user: bool
     is_read_by_image: bool
     is_no_login: bool
-    """Whether the credential is not itself a client login that points at this server."""
+    """False if the variable is a client's setting for reaching this server, like DATABASE_URL."""
 
 
 class Servers:
-    """The credentials of all services, by the host names under which a client can reach them."""
+    """An index of a compose project's credentials, by the host names of their services."""
 
     def __init__(self, configuration: project.Tree, credentials: Iterable[Credential]) -> None:
         self._services = project.mapping(configuration, "services")
@@ -53,10 +53,11 @@ class Servers:
                 self._credentials[host, credential.value].append(credential)
 
     def find_account(self, client: Credential, *, at_itself: bool = False) -> list[Credential]:
-        """Return the credentials of another service that best match the client's login.
+        """Return the server-side credentials that best match the host and user of `client`.
 
-        With `at_itself`, search the client's own service instead, and require more evidence than an
-        equal value. That mode is for values that are no longer known.
+        Normally the other services are searched. With `at_itself`, only the client's own service is
+        searched, and an equal password alone is not a match. That mode is for comparing
+        placeholders when the real passwords are no longer known.
         """
         hosts, users = _find_login(project.mapping(self._services, client.service), client)
         fitting = defaultdict(list)
@@ -76,7 +77,10 @@ class Servers:
         return found
 
     def _judge(self, server: Credential, users: set[str]) -> _Evidence | None:
-        """Return the evidence for a server's credential, or None if it is another user's."""
+        """Return the evidence that `server` is the password of one of `users`.
+
+        Returns None if the password belongs to a different user.
+        """
         service = project.mapping(self._services, server.service)
         hosts, login_users = self._find_login(server)
         is_login = bool(hosts & self._hosts[server.service])
@@ -96,7 +100,7 @@ class Servers:
 
 
 def _find_login(service: project.Tree, credential: Credential) -> tuple[set[str], set[str]]:
-    """Return the hosts and the users that the service names together with the password."""
+    """Return the host names and user names with which `service` uses `credential`."""
     key = credential.key
     text = project.environment_of(service).get(key) or " ".join(
         project.words_of(service, key) or ()

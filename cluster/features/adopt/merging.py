@@ -1,7 +1,8 @@
-"""Merges secrets that were already moved, when `--secret-name` gives one the name of another.
+"""Merges two secrets of an adopted compose project into one.
 
-Only the source of a file changes. Its name stays, and so do the templates, the services in the
-override and the running containers.
+The user requests a merge by passing the name of an existing secret to `--secret-name`. A mounted
+file then gets its content from that secret, but is not renamed. So the templates, the services in
+the override file and the running containers need no change.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -30,10 +31,11 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 def find_merges(
     moves: Sequence[Move], chosen: Mapping[str, str], given: Collection[str]
 ) -> tuple[dict[str, str], list[str]]:
-    """Return the merges that `--secret-name` requests, and notes on flags without effect.
+    """Return the secrets that `--secret-name` merges, and notes on flags that have no effect.
 
-    The merges map each old secret to its replacement. `given` has the selectors of this run:
-    selectors saved by earlier runs cause no merge.
+    The dictionary maps each old secret to its replacement. `chosen` maps `[SERVICE.]NAME` selectors
+    to secret names, and includes choices saved by earlier runs. Only the selectors in `given`,
+    which come from the current command line, cause a merge.
     """
     existing = {secret for move in moves for secret in move.secret_files().values()}
     merges, notes = {}, []
@@ -56,10 +58,10 @@ def find_merges(
 
 
 def list_split_passwords(resolved: Resolved, adoption: Adoption) -> Iterator[str]:
-    """Yield advice for each password that an earlier run stored as two secrets.
+    """Yield advice for each password that `compose adopt` once stored as two separate secrets.
 
-    Up to release 0.5.0, that happened to a database that also receives its client's variable. The
-    values may be gone from the project, so the recorded texts are compared with a placeholder.
+    Releases up to 0.5.0 did so if a database also received its client's password variable. The
+    passwords may no longer be in the project's files, so the search uses a placeholder for them.
     """
     for move in adoption.moves:
         service = mapping(resolved.configuration, "services", move.service)
@@ -84,7 +86,7 @@ def list_split_passwords(resolved: Resolved, adoption: Adoption) -> Iterator[str
 
 
 def merge_secrets(adoption: Adoption, merges: Mapping[str, str]) -> Adoption:
-    """Return the adoption with each merged secret replaced by its merge target."""
+    """Return `adoption` with secrets replaced according to `merges` (old name to new name)."""
 
     def merge_text(text: Text) -> Text:
         return tuple(
@@ -111,7 +113,7 @@ def require_same_values(
     merges: Mapping[str, str],
     originals: Sequence[Original],
 ) -> None:
-    """Raise InvalidRequest if a merge could change the value that a service receives."""
+    """Raise InvalidRequest if merging secrets could change the value that a service receives."""
     secrets = fetch_own_secrets(connection, before)
     for old, new in merges.items():
         if old not in secrets or secrets[old].get("schedule"):

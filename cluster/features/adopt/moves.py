@@ -1,6 +1,7 @@
-"""The data model of an adoption: how each service gets its secrets. Pure.
+"""The data model of `compose adopt`: how each compose service gets its secrets. Pure.
 
-It serves first as the plan, and then as the record for later runs. It contains no secret values.
+The same objects describe the planned changes, and are saved for later runs of the command. They
+contain no secret values.
 """
 
 import hashlib
@@ -35,7 +36,7 @@ class Insert(Struct, frozen=True, omit_defaults=True):
 
     @property
     def file(self) -> str:
-        """The name of its file in the volume, which a merge does not change."""
+        """The name of the secret's file in the volume. Merging secrets does not rename it."""
         return self.merged_from or self.secret
 
 
@@ -43,27 +44,27 @@ Text = tuple[str | Insert, ...]
 
 
 class Variable(Struct, frozen=True, omit_defaults=True):
-    """A variable that is a credential or contains one."""
+    """An environment variable whose value is or contains a credential."""
 
     name: str
     text: Text
     source: str = ""
     """The `.env` variable that supplies this variable's whole value, if any."""
     setting: str = ""
-    """The variable that gives the image the file's path, such as `POSTGRES_PASSWORD_FILE`.
+    """The variable that passes the secret file's path, such as `POSTGRES_PASSWORD_FILE`.
 
-    If it is empty, the wrapper script exports the value instead.
+    If this field is empty, a wrapper script exports the secret's value instead.
     """
     prefix: str = ""
     emptied: bool = False
-    """Whether the override sets the variable to "" instead of `null`.
+    """Whether the override file sets the variable to "" instead of `null`.
 
     That is needed where compose would fill a `null` variable from `.env`.
     """
 
     @property
     def file(self) -> str:
-        """The name of its file in the volume."""
+        """The name of the file in the secrets volume that contains this variable's value."""
         match self.text:
             case (Insert(url=False) as insert,):
                 return insert.file
@@ -90,37 +91,40 @@ class Move(Struct, frozen=True, omit_defaults=True):
     variables: tuple[Variable, ...] = ()
     files: tuple[SecretFile, ...] = ()
     other_secrets: tuple[dict[str, str | int], ...] = ()
-    """The entries of `secrets:` that are not moved."""
+    """The entries of the service's `secrets:` that are not moved into Strongroom."""
     entrypoint: tuple[Text, ...] | None = None
     """The entrypoint that the wrapper script starts, or None if there is no wrapper."""
     command: tuple[Text, ...] | None = None
-    """The command that the override sets, or None to use the compose file's command."""
+    """The command that the override file sets, or None to use the compose file's command."""
     healthcheck: tuple[Text, ...] | None = None
     own_fields: tuple[str, ...] = ()
-    """The `WORD_FIELDS` that came from the user's edits of the override during a repair."""
+    """The fields, such as `command`, whose text the user wrote in the override file.
+
+    They are recorded when `compose adopt` repairs an edited override file.
+    """
     scripts_read_values: bool = False
     """Whether `sh -c` scripts read secrets from shell variables.
 
     Release 0.3.0 pasted the values into the script's text instead.
     """
     restarts: bool = False
-    """Whether its volume has `RESTART_OPTION`."""
+    """Whether the service's containers restart when a secret changes (`RESTART_OPTION`)."""
     harmless: tuple[str, ...] = ()
-    """The variables and fields whose copied text the user has declared harmless."""
+    """The variables and fields that the user has confirmed with `--harmless`."""
     order: tuple[tuple[str, bool], ...] = ()
-    """The (file, is percent-encoded) pairs that `inserts` lists first.
+    """The secrets that `inserts()` lists first, as (file name, is percent-encoded) pairs.
 
-    This preserves the numbering of existing secrets when a new secret appears before them in a
-    text.
+    Shell variables are numbered in that order. Fixing the order preserves the existing numbers when
+    a new secret is added.
     """
 
     @property
     def volume(self) -> str:
-        """The volume's name in the compose file."""
+        """The name of the service's secrets volume in the override file."""
         return f"{self.service}-strongroom{'-restart' if self.restarts else ''}"
 
     def words(self, field: str) -> tuple[Text, ...]:
-        """Return the words of one of `WORD_FIELDS` that the override replaces."""
+        """Return the words that the override file uses for `field`, such as `command`."""
         return getattr(self, field) or ()
 
     def inserts(self) -> list[Insert]:
@@ -132,9 +136,10 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return sorted(found, key=lambda insert: places.get((insert.file, insert.url), len(places)))
 
     def numbered_after(self, earlier: "Move") -> "Move":
-        """Return this move, ordered so that the secrets of `earlier` retain their shell names.
+        """Return a copy in which the secrets of `earlier` retain their shell variable names.
 
-        A container has the earlier wrapper until `up`, but gets the new `SHELL_FILE` at once.
+        The names must not change, because a running container gets the new `SHELL_FILE` at once,
+        but uses its old wrapper script until the next `docker compose up`.
         """
         inserts = earlier.inserts()
         if self.inserts()[: len(inserts)] == inserts:
@@ -142,17 +147,17 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return replace(self, order=tuple((insert.file, insert.url) for insert in inserts))
 
     def texts_by_key(self) -> dict[str, tuple[Text, ...]]:
-        """Return the text of each variable, and the words of each field that has a secret."""
+        """Return the variables and commands that contain secrets, by variable or field name."""
         words = {key: self.words(key) for key in WORD_FIELDS if has_secret(self.words(key))}
         return {variable.name: (variable.text,) for variable in self.variables} | words
 
     def copies(self) -> dict[str, tuple[Text, ...]]:
-        """Return every text that the override replaces, by variable or field name."""
+        """Return the variables and commands that the override file replaces, by name."""
         words = {key: self.words(key) for key in WORD_FIELDS if getattr(self, key) is not None}
         return {variable.name: (variable.text,) for variable in self.variables} | words
 
     def with_copy(self, key: str, words: Sequence[Text]) -> "Move":
-        """Return this move with a new text for one variable or field."""
+        """Return a copy in which the variable or field named `key` has the text `words`."""
         if key in WORD_FIELDS:
             return replace(self, **{key: tuple(words)})
         variables = (
@@ -162,12 +167,12 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return replace(self, variables=tuple(variables))
 
     def secrets_by_key(self) -> dict[str, tuple[str, ...]]:
-        """Return the secrets of each variable, field and entry of `secrets:`."""
+        """Map each variable, command field and `secrets:` entry to the secrets that it uses."""
         found = {key: secrets_of(texts) for key, texts in self.texts_by_key().items()}
         return {file.key: (file.secret,) for file in self.files} | found
 
     def secret_files(self) -> dict[str, str]:
-        """Return the secret for each file name in the volume."""
+        """Map the name of each secret file in the service's volume to the secret's name."""
         inserted = {insert.file: insert.secret for insert in self.inserts()}
         return inserted | {file.target: file.secret for file in self.files}
 
@@ -205,11 +210,14 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return f"export {variable.name}={self.shell_word(variable.text)}"
 
     def config_name(self, template: str) -> str:
-        """Return a config's name. Configs never change, so it depends on the content."""
+        """Return the name of the config that stores `template`.
+
+        Configs are immutable, so the name includes a hash of the template.
+        """
         return f"{self.name[:54]}-{hashlib.sha256(template.encode()).hexdigest()[:8]}"
 
     def shell_word(self, text: Text) -> str:
-        """Return a text as one quoted shell word, with `SHELL_FILE` variables for its secrets."""
+        """Quote `text` as one shell word, in which each secret is read from a shell variable."""
         parts = (
             shlex.quote(part) if isinstance(part, str) else f'"${self.shell_name(part)}"'
             for part in text
@@ -217,18 +225,18 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return "".join(parts) or "''"
 
     def shell_start(self) -> str:
-        """Return the command that reads `SHELL_FILE`, and ends the shell if it cannot."""
+        """Return a shell command that sources `SHELL_FILE`, and exits if that fails."""
         return f". {self.directory}/{SHELL_FILE} || exit"
 
     def shell_name(self, insert: Insert) -> str:
-        """Return the variable that `SHELL_FILE` sets to a secret."""
+        """Return the name of the shell variable for a secret, such as `strongroom_1`."""
         return f"strongroom_{self.inserts().index(insert) + 1}"
 
 
 class Corrections(Struct, frozen=True, omit_defaults=True):
-    """The user's choices by flags such as `--exclude`, which are saved for later runs.
+    """The values of flags such as `--exclude`, saved for later runs of `compose adopt`.
 
-    Each selector has the form `NAME` or `SERVICE.NAME`.
+    Variables are selected as `NAME` or `SERVICE.NAME`.
     """
 
     include: tuple[str, ...] = ()
@@ -239,27 +247,27 @@ class Corrections(Struct, frozen=True, omit_defaults=True):
 
 
 class Adoption(Struct, frozen=True, omit_defaults=True):
-    """The complete record of an adopted project, from which the override is generated."""
+    """All that `compose adopt` records about a project, and needs to write its override file."""
 
     project: str
     node: str
     owner: str
-    """The value of the label on this project's secrets, configs and services."""
+    """The label value that marks secrets, configs and services as belonging to this project."""
     corrections: Corrections = Corrections()
     moves: tuple[Move, ...] = ()
     restarts: bool = False
-    """Whether a run had `--restart-on-change`."""
+    """Whether `compose adopt` was ever run with `--restart-on-change` for this project."""
     networks: dict[str, tuple[str, ...]] = {}
-    """For each service of `--hook-network`, the networks that the override names."""
+    """The `networks:` list in the override file, for each service given to `--hook-network`."""
 
 
 def inserts_of(text: Text) -> Iterator[Insert]:
-    """Yield the secrets in a text."""
+    """Yield the secret placeholders in `text`."""
     return (part for part in text if isinstance(part, Insert))
 
 
 def secrets_of(texts: Sequence[Text]) -> tuple[str, ...]:
-    """Return the name of each secret in the texts once."""
+    """Return the names of the secrets that `texts` refer to, without duplicates."""
     return tuple(dict.fromkeys(insert.secret for text in texts for insert in inserts_of(text)))
 
 
@@ -274,7 +282,7 @@ def as_texts(words: Sequence[str]) -> tuple[Text, ...]:
 
 
 def fill(text: Text, values: Mapping[str, bytes]) -> bytes:
-    """Return the text with the secrets' values."""
+    """Return `text` with each placeholder replaced by the secret's value from `values`."""
 
     def encode(insert: Insert) -> bytes:
         value = values[insert.secret]
