@@ -1,10 +1,12 @@
 """Decides when a scheduled rotation with a hook is postponed, or retried early. Pure.
 
-A hook's `prepare` changes the third party before any node has the new value. That can lock clients
-out, if an account has only one password, or bring back a password that was revoked after a
-manager's snapshot. So the schedule waits while no task could receive the value. And a database that
-is away for a minute must not cost a whole period, so the schedule soon repeats a failed `prepare`.
-Source: docs/design/rotation.md#schedules.
+A hook's `prepare` step changes the password at the third party before any node has the new value.
+If an account has only one password, this can lock clients out. On a manager restored from a
+snapshot, it can also bring back a password that was revoked after the snapshot. So a scheduled
+rotation is postponed while no task could receive the new value.
+
+A short outage of the third party must not delay a rotation by a whole period. So if `prepare`
+fails, the rotation is retried early. Source: docs/design/rotation.md#schedules.
 """
 
 from typing import Final
@@ -25,15 +27,19 @@ BY_SCHEDULE: Final = "schedule"
 """The value of `started_by` in a rotation that the schedule started."""
 RETRY_S: Final = 3_600.0
 MAX_FAILING_FOR_RETRY: Final = 5
-"""With this many failing revocations there is no early retry. Each attempt at a server that stays
-away adds one, and `revocations.MAX_FAILING` would soon stop all rotations."""
+"""The number of failing revocations at which a secret's rotation is no longer retried early.
+
+While the third party is unreachable, each retry adds a failing revocation. Without this limit, the
+count would soon reach `revocations.MAX_FAILING`, which stops all rotations of the secret.
+"""
 
 
 def waits_for_node(view: View, secret: SecretRecord, ready_since_s: float = 0.0) -> bool:
-    """Return whether a due schedule waits, because no task could receive the hook's new value.
+    """Return whether a scheduled rotation with a hook must wait for a node to be ready.
 
-    An exposed value is replaced regardless. Only nodes whose session opened at or after
-    `ready_since_s` count as ready.
+    The rotation waits if tasks use `secret` but none of their nodes is ready to receive the new
+    value. It never waits if the primary version is exposed. A node counts as ready only if its
+    session opened at or after `ready_since_s`.
     """
     # Before format 3, a queued request makes the schedule due, also one that has no period.
     has_period = secret.schedule is not None and secret.schedule.every_s > 0
@@ -46,10 +52,11 @@ def waits_for_node(view: View, secret: SecretRecord, ready_since_s: float = 0.0)
 def with_retry(
     secret: SecretRecord, failed: RotationRecord, now_s: float, entropy: Entropy
 ) -> SecretRecord | None:
-    """Return `secret` with its schedule due within `RETRY_S`, or None if the schedule stays.
+    """Return a copy of `secret` whose next rotation is scheduled within `RETRY_S` seconds.
 
-    `failed`: a rotation that has used up its attempts at `prepare`. One that an operator requested
-    is not repeated: they were told that it failed, and choose the time of the next.
+    `failed` is a rotation whose `prepare` step failed on every attempt. Returns None if the
+    schedule should not change. In particular, a rotation that an operator requested is not retried,
+    because the operator was told of the failure and decides when to try again.
     """
     schedule = secret.schedule
     if schedule is None or schedule.next_at is None or failed.started_by != BY_SCHEDULE:
@@ -61,13 +68,16 @@ def with_retry(
 
 
 def is_due_soon_after(secret: SecretRecord, at_s: float) -> bool:
-    """Return whether the schedule is due within `RETRY_S` of a time."""
+    """Return whether the secret's next scheduled rotation is due by `at_s` + `RETRY_S`."""
     next_at = secret.schedule.next_at if secret.schedule is not None else None
     return next_at is not None and next_at <= at_s + RETRY_S
 
 
 def _find_nodes(view: View, secret_id: SecretId) -> set[NodeId]:
-    """Return the nodes whose tasks follow the primary version, or else those that pin a version."""
+    """Return the nodes whose tasks follow the secret's primary version.
+
+    If there are no such nodes, return the nodes whose tasks pin a version of the secret.
+    """
     return {task.node_id for task, _ in affected_tasks(view, secret_id)} or {
         task.record.node_id
         for service in view.services_referring_to(secret_id)

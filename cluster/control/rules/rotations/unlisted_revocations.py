@@ -1,8 +1,10 @@
-"""Finds pending revocations from before store format 3, which did not record them. Pure.
+"""Finds old versions that a hook still has to revoke after an upgrade of the store. Pure.
 
-A store is searched once, whichever release finished its upgrade. Afterwards a version that is
-neither listed nor revoked was abandoned by an operator, or has the value of a version in use.
-Source: docs/how-to/hooks.md#owed-revocations.
+From store format 3 on, each secret has a list of its pending revocations. Earlier formats had no
+such list, so each upgraded store is searched once to fill the lists, whichever release finished the
+upgrade. After that search, a replaced version is neither listed nor revoked in only two cases: an
+operator abandoned the revocation, or a version in use has the same value. Source:
+docs/how-to/hooks.md#owed-revocations.
 """
 
 import hashlib
@@ -21,12 +23,18 @@ from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import View
 
 LISTED: Final = NameRecord(id=name_id(Kind.CLUSTER, "revocations-listed"), owner="")
-"""The marker record of a store whose old revocations are all listed. Older managers ignore it."""
+"""The record which marks that all pending revocations from before store format 3 are recorded.
+
+Managers of older releases ignore this record.
+"""
 _CONFIRMED: Final = frozenset({secrets.RotationStep.RETIRE, secrets.RotationStep.DONE})
 
 
 def listing_steps(view: View) -> Iterator[Step]:
-    """Yield the steps that record the revocations from before format 3, then create `LISTED`."""
+    """Yield the write steps that record the revocations pending since before store format 3.
+
+    The last step creates the marker record `LISTED`, so that the store is searched only once.
+    """
     if not _lacks_mark(view) or not _has_hooks(view):
         return
     for stored in view.secrets_scheduled():
@@ -40,7 +48,10 @@ def listing_steps(view: View) -> Iterator[Step]:
 
 
 def first_hook_steps(view: View) -> list[Step]:
-    """Return the step that creates `LISTED` at a store's first hook, when nothing is pending."""
+    """Return the write step that creates the marker `LISTED`, if no secret has a hook yet.
+
+    A store without hooks has no pending revocations, so it need not be searched for any.
+    """
     return [Create(LISTED)] if _lacks_mark(view) and not _has_hooks(view) else []
 
 
@@ -74,7 +85,10 @@ def _with_unlisted(view: View, secret: secrets.SecretRecord) -> secrets.SecretRe
 
 
 def _may_be_accepted(version: secrets.SecretVersion, last: secrets.RotationRecord | None) -> bool:
-    """Return whether a replaced version still has its value, and a reason to be revoked."""
+    """Return whether the third party may still accept a replaced version that can be revoked.
+
+    `last` is the secret's latest rotation.
+    """
     if (
         version.state is secrets.VersionState.PRIMARY
         or version.destroyed

@@ -1,11 +1,11 @@
 """Secrets and their versions.
 
 A secret's value is never overwritten, because programs on many nodes cannot all switch at the same
-moment. Each value is a numbered version, and the old one stays valid for a while beside the new.
+moment. Each value is a numbered version, and a replaced version stays valid for a while.
 
     versions        the states of a version, and the changes between them; begin here
     generators      values that the manager makes, so that no person sees them
-    references      which services use a secret, and what that prevents
+    references      which services use a secret, and so block its removal
     version_uptake  whether a task has switched to a version
     ownership       whose services have a say in the rotation of a shared secret
     value_marks     how a repeated import recognises an unchanged value without reading it

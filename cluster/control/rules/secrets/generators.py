@@ -1,7 +1,7 @@
 """Generates secret values on the manager, so that no person sees them. Pure.
 
-A password has 6 random bits per character, a hex string 4; keys come from `pki.csr`. A format is
-text with random parts, for a secret that is more than a password:
+A password has 6 random bits per character, and a hex string has 4. Private keys come from
+`pki.csr`. A *format* is a template with random parts, for a secret that is more than a password:
 
     {"user": "web_{a:8}", "password": "{b:32}"}
 
@@ -28,9 +28,12 @@ _ALPHABETS: Final = {
     "h": b"0123456789abcdef",
 }
 LEAST_BITS: Final = 96
-"""The fewest random bits that a format's strongest part needs, as in the shortest password."""
+"""The minimum entropy, in bits, of the strongest random part of a format such as `pw-{b:32}`.
+
+The shortest password that can be generated has the same entropy.
+"""
 MOST_CHARACTERS: Final = 4_096
-"""The most random characters in all parts of a format together."""
+"""The maximum total number of random characters in a format such as `{a:8}-{b:32}`."""
 MAX_FORMAT: Final = 1_024
 _BRACES = re.compile(r'\{([a-zA-Z][^\s"{}]*)\}')
 _PART = re.compile(r"([abh]):([1-9][0-9]{0,3})")
@@ -40,7 +43,7 @@ _PARTS: Final = "{a:N} (a-z2-7), {b:N} (A-Za-z0-9-_) and {h:N} (0-9a-f)"
 def draw_characters(alphabet: bytes, length: int, entropy: Entropy) -> bytes:
     """Return random characters from an alphabet, whose size must be 16, 32 or 64 to avoid bias.
 
-    The first is never `-`, because programs would take the text for an option.
+    The first character is never `-`, because programs would take the text for an option.
     """
     while True:
         text = bytes(alphabet[byte % len(alphabet)] for byte in entropy.token(length))
@@ -50,13 +53,13 @@ def draw_characters(alphabet: bytes, length: int, entropy: Entropy) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Format:
-    """A checked format; created by `parse_format`."""
+    """A validated template for generated values, such as `pw-{b:32}`; see `parse_format`."""
 
     value: str
-    """The text, as it is stored."""
+    """The text of the template, such as `pw-{b:32}`."""
 
     def make(self, entropy: Entropy) -> SecretBytes:
-        """Return a new value; each part is drawn anew."""
+        """Generate a secret value by replacing each placeholder with new random characters."""
 
         def draw(found: re.Match[str]) -> str:
             letter, _, length = found[1].partition(":")
@@ -71,7 +74,10 @@ def is_format(generator: str) -> bool:
 
 
 def parse_format(text: str) -> Format:
-    """Return a checked format. Raises InvalidRequest, which says what is allowed."""
+    """Validate a template for generated values, such as `pw-{b:32}`, and return it.
+
+    Raises InvalidRequest, whose message says what is allowed.
+    """
     if len(text) > MAX_FORMAT or not text.replace("\n", "").isprintable():
         raise InvalidRequest(f"a format is text of at most {MAX_FORMAT} characters")
     parts = [_PART.fullmatch(inner) for inner in _BRACES.findall(text)]
@@ -117,14 +123,17 @@ _ODD: Final = "a hex string takes an even number of digits"
 
 @dataclass(frozen=True, slots=True)
 class Recipe:
-    """A generator or format, and its checked length; created by `recipe`."""
+    """Validated instructions for generating a secret value: a generator or format, and a length.
+
+    Use `recipe` to create an instance.
+    """
 
     generator: Generator | Format
     length: int
 
     @property
     def max_bytes(self) -> int:
-        """The size of a value; for keys, which vary, a close upper bound."""
+        """The size in bytes of a generated value, or a close upper bound for a private key."""
         match self.generator:
             case Format(text):
                 sized = _BRACES.sub(lambda found: "x" * int(found[1].partition(":")[2]), text)
@@ -140,7 +149,7 @@ class Recipe:
         assert_never(self.generator)
 
     def make(self, entropy: Entropy) -> SecretBytes:
-        """Return a new value."""
+        """Generate a new random secret value."""
         match self.generator:
             case Format():
                 return self.generator.make(entropy)
@@ -157,7 +166,7 @@ class Recipe:
         assert_never(self.generator)
 
     def derive_public_key(self, value: SecretBytes) -> str:
-        """Return the public half of a value from `make`, or "" if it is not a key."""
+        """Return the public key of the generated `value`, or "" if it is not a private key."""
         if self.generator is Generator.SSH_ED25519:
             return generated_keys.derive_ssh_public_key(value)
         is_key = self.generator in {Generator.RSA, Generator.ED25519}
@@ -165,7 +174,10 @@ class Recipe:
 
 
 def recipe(generator: str, length: int = 0) -> Recipe:
-    """Return a checked recipe; length 0 is the generator's default. Raises InvalidRequest."""
+    """Validate `generator` and `length`, and return a `Recipe` that generates such values.
+
+    A `length` of 0 selects the generator's default. Raises InvalidRequest.
+    """
     if is_format(generator):
         if length:
             raise InvalidRequest("a format has the lengths of its parts in it; leave length out")

@@ -1,9 +1,10 @@
-"""Decides whose services have a say in the rotation of a secret. Pure.
+"""Decides which services can delay or stop the rotation of a shared secret. Pure.
 
-A service is *foreign* to a secret if its operators may only `use` the secret, not `control` it.
-Ordinarily its update policy and health check count like those of the owner's services. While *the
-owner decides*, they do not: a foreign service only follows the rotation. Source:
-docs/how-to/grow.md#shared-secrets.
+A service is *foreign* to a secret if the service's operators have only the right to `use` the
+secret, not to `control` it. Normally, a rotation respects the update policy and health check of
+every service. If the secret has the setting `owner_decides`, or an exposed version is being
+replaced, the rotation ignores the policies and health checks of foreign services. These services
+still get the new version. Source: docs/how-to/grow.md#shared-secrets.
 """
 
 from collections.abc import Iterable, Iterator
@@ -24,7 +25,10 @@ STOPPED_BY_OTHERS: Final = "a service of another team stopped it"
 
 
 def describe_overruling(name: str) -> str:
-    """Return the message that another team stopped a rotation, with how to overrule them."""
+    """Return a message saying that another team's service stopped a rotation of secret `name`.
+
+    The message includes the command with which the secret's owner can overrule that team.
+    """
     return (
         f"{STOPPED_BY_OTHERS}; to overrule that, first run `strongroom secret update {name} "
         "--owner-decides`"
@@ -40,8 +44,8 @@ def is_exposed(secret: SecretRecord, number: int | None) -> bool:
 def owner_decides(secret: SecretRecord, before: int | None = None) -> bool:
     """Return whether a rotation ignores the health and update policy of other teams' services.
 
-    It does if the secret's setting says so, and whenever it replaces an exposed version. `before`
-    is the version that tasks have until their turn.
+    The result is true if `secret.owner_decides` is set, or if the rotation replaces an exposed
+    version. `before` is the version that tasks keep until the rollout reaches them.
     """
     left = versions.previous_primary(secret)
     is_left_exposed = left is not None and left.exposed_at is not None
@@ -49,9 +53,9 @@ def owner_decides(secret: SecretRecord, before: int | None = None) -> bool:
 
 
 class Ownership:
-    """Distinguishes other teams' services from those of a secret's owner.
+    """Determines whether a service belongs to the owner of a secret or to another team.
 
-    Like the view that it reads, it is valid only until the next await.
+    An instance reads the store's view, so it is valid only until the next `await`.
     """
 
     def __init__(self, view: View) -> None:
@@ -74,7 +78,7 @@ class Ownership:
         return Level.USE in levels or (bool(levels) and Level.CONTROL not in levels)
 
     def foreign(self, secret: SecretRecord, services: Iterable[ServiceId]) -> frozenset[ServiceId]:
-        """Return those of `services` that belong to others than the secret's owner."""
+        """Return the subset of `services` that does not belong to the owner of `secret`."""
         return frozenset(
             service_id for service_id in set(services) if self.is_foreign(secret, service_id)
         )
@@ -82,7 +86,7 @@ class Ownership:
     def followers(
         self, rollout: RolloutRecord, services: Iterable[ServiceId]
     ) -> frozenset[ServiceId]:
-        """Return those of `services` whose health and update policy a rollout ignores."""
+        """Return the subset of `services` whose health and update policy `rollout` ignores."""
         stored = self._view.secrets.get(rollout.secret_id) if rollout.secret_id else None
         if stored is None or not owner_decides(stored.record, rollout.before_version):
             return frozenset()
@@ -96,8 +100,8 @@ class Ownership:
 def _holders_of_rights(view: View) -> Iterator[Principal]:
     """Yield a principal for each team and each deployer.
 
-    A team counts also without members, so that a service does not change sides when they leave.
-    Damaged records are left out: they must not stop a rotation.
+    Teams without members are included, so that the owner of a service does not change when the last
+    member leaves. Damaged records are skipped, because they must not stop a rotation.
     """
     for team in view.teams.intact():
         grants = {label_of(text): level for text, level in team.record.grants.items()}

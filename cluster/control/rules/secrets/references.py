@@ -1,8 +1,11 @@
 """Finds the services that use a secret or config. Pure.
 
-Labels decide who may manage a secret, specs where it is delivered. An operator who removes a label,
-and so a deployer's access, must therefore decide whether the deployer's services keep the secret.
-Services outside the caller's labels are counted, not named.
+A secret's labels decide who may manage it, but the specs of services decide where it is delivered.
+Removing a label can end a deployer's access while the deployer's services still get the secret. The
+operator who removes the label must therefore decide whether these services keep the secret.
+
+Results and messages name only the services that the requesting operator may view. Other services
+are only counted.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,21 +26,30 @@ from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 MAX_DROPPED_ROLLBACKS: Final = 64
-"""The most previous specs that a secret's removal can discard; all share its transaction."""
+"""The maximum number of services whose previous spec is discarded when a secret is removed.
+
+The limit exists because the secret and these services are changed in a single transaction.
+"""
 _NAMED: Final = 5
 
 
 def services_in_reach(
     principal: Principal, services: Iterable[ServiceRecord]
 ) -> tuple[list[ServiceRecord], int]:
-    """Return the services in the caller's reach, sorted by name, and the number of others."""
+    """Return the services that `principal` may view, and the number of hidden services.
+
+    The visible services are sorted by name.
+    """
     found = list(services)
     visible = [service for service in found if in_reach(principal, service.spec.labels)]
     return sorted(visible, key=lambda service: service.name), len(found) - len(visible)
 
 
 def referring_services(view: View, principal: Principal, secret_id: SecretId) -> Usage:
-    """Return the services that refer to a secret or config; those out of reach are counted."""
+    """Return the names of the services that refer to a secret or config.
+
+    Services that `principal` may not view are only counted.
+    """
     referring = view.services_referring_to(secret_id)
     if not referring:  # the usual case in a long list
         return {"used_by": [], "used_by_others": 0}
@@ -62,9 +74,10 @@ def rollback_only_services(view: View, secret_id: SecretId) -> list[Stored[Servi
 def removal_obstacle(
     view: View, principal: Principal, secret_id: SecretId, more: Sequence[str] = ()
 ) -> str:
-    """Return what prevents the removal of a secret or config, as text, or "".
+    """Return a text that lists what prevents the removal of a secret or config, or "".
 
-    That is: current specs, specs that a rollout keeps, tasks of removed services, and `more`.
+    The list has the services that use the secret or config, now or in an unfinished update, and the
+    tasks of removed services that may still have it. The strings in `more` are appended.
     """
     visible, others = services_in_reach(principal, holding_services(view, secret_id))
     uses = [_describe_use(service, secret_id) for service in visible]
@@ -72,7 +85,7 @@ def removal_obstacle(
 
 
 def advise_release(view: View, principal: Principal, source: VersionedRecord) -> str:
-    """Return the next step towards the removal of a secret or config that is in use."""
+    """Return advice on what an operator must do before a secret or config can be removed."""
     visible, _ = services_in_reach(principal, holding_services(view, SecretId(source.id)))
     if not visible:
         return "update or remove these first"
@@ -80,15 +93,19 @@ def advise_release(view: View, principal: Principal, source: VersionedRecord) ->
 
 
 def name_services(principal: Principal, services: Iterable[Stored[ServiceRecord]]) -> str:
-    """Return services for a message; those out of reach are counted."""
+    """Format the names of `services` for a message.
+
+    Services that `principal` may not view are only counted.
+    """
     visible, others = services_in_reach(principal, (stored.record for stored in services))
     return _join_names([f"service {service.name!r}" for service in visible], others)
 
 
 def drop_rollbacks(principal: Principal, services: Sequence[Stored[ServiceRecord]]) -> list[Step]:
-    """Return the steps that discard the previous specs of services.
+    """Return the write steps that discard the previous spec of each of `services`.
 
-    Raises PermissionDenied unless the caller controls them all, and Conflict for too many.
+    Raises PermissionDenied unless `principal` controls all the services, and Conflict if there are
+    more than `MAX_DROPPED_ROLLBACKS` services.
     """
     foreign = [
         stored
@@ -113,9 +130,10 @@ def drop_rollbacks(principal: Principal, services: Sequence[Stored[ServiceRecord
 def check_label_change(
     view: View, principal: Principal, source: VersionedRecord, labels: Mapping[str, str]
 ) -> None:
-    """Raise Conflict if new labels take a secret or config from a team whose service uses it.
+    """Check that the labels of the secret or config `source` may be replaced by `labels`.
 
-    The same applies to a deployer.
+    Raises Conflict if a team or deployer would lose access to `source` while one of their services
+    uses it.
     """
     holding = list(holding_services(view, SecretId(source.id)))
     lost = [
@@ -149,10 +167,11 @@ def check_label_change(
 def is_handed_back(
     view: View, principal: Principal, before: Mapping[str, str], after: Mapping[str, str]
 ) -> bool:
-    """Return whether a team takes its project's label off an object that somebody else controls.
+    """Return whether a change of labels only removes an object from the principal's project.
 
-    The team loses the object by that, which is otherwise refused. But the object may be in use by
-    services that the team cannot remove, and would fill its project for good.
+    Another team or deployer must still control the object afterwards. Normally, operators may not
+    remove a label that gives them control. This case is allowed, because other teams' services may
+    prevent the object's removal, and the object would then use the project's quota forever.
     """
     return (
         after.items() < before.items()
@@ -167,9 +186,10 @@ def is_handed_back(
 
 
 def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None:
-    """Raise Conflict if a team's change leaves a service with a secret its owners may not use.
+    """Check that a team may be changed from `before` to `after`.
 
-    The same applies to a config.
+    Raises Conflict if a service would keep a secret or config that the service's owners may no
+    longer use.
     """
     were, will_be = find_parties(view), find_parties(view, after)
     lost: dict[str, tuple[ServiceRecord, VersionedRecord]] = {}
@@ -221,7 +241,10 @@ def _templates_inserting(view: View, service: ServiceRecord, source: VersionedRe
 def _sources_used_by(
     view: View, team: TeamRecord
 ) -> Iterable[tuple[ServiceRecord, VersionedRecord]]:
-    """Yield (service, secret or config) pairs in which the team has a grant on either side."""
+    """Yield (service, source) pairs, where the source is a secret or config of the service.
+
+    A pair is included only if `team` has a grant on the service or on the source.
+    """
     scopes = [{key: value} for key, value in map(label_of, team.grants)]
     for table in (view.secrets, view.configs):
         for source in table.by_name(scopes=scopes):
@@ -239,7 +262,10 @@ def _is_entitled(
     service: frozenset[tuple[str, str]],
     source: frozenset[tuple[str, str]],
 ) -> bool:
-    """Return whether any party both controls the `service` labels and may use those of `source`."""
+    """Return whether one of `parties` both controls a service and may use a secret or config.
+
+    `service` has the labels of the service, and `source` has the labels of the secret or config.
+    """
     return any(
         in_reach(party, dict(service), Level.CONTROL) and in_reach(party, dict(source), Level.USE)
         for party in parties
@@ -274,7 +300,7 @@ def _rights(party: Principal) -> tuple[object, ...]:
 
 
 def holding_services(view: View, secret_id: SecretId) -> Iterable[ServiceRecord]:
-    """Yield the services that get a secret now, or would again after a rollback of an update."""
+    """Yield the services that use a secret, now or if an unfinished update is rolled back."""
     with_earlier_spec = view.holds.services_holding(secret_id)
     for stored in view.services_referring_to(secret_id):
         service = stored.record

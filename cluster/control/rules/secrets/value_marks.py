@@ -1,8 +1,9 @@
-"""Decides who may compare the *mark*, a keyed digest, of an imported value, and how often. Pure.
+"""Limits who may test whether an imported secret value is unchanged, and how often. Pure.
 
-A mark is cheap to compute, so whoever has the importer's key could test guesses of the value
-against it. Therefore it never leaves the store, and only a few comparisons may fail. Source: ADR
-0028.
+An imported value is stored with a *mark*: a digest of the value, computed with a key that the
+importing client has. A mark is cheap to compute, so anyone with that key and the mark could test
+guesses of the value. Therefore the mark never leaves the store, and only a few failed comparisons
+are allowed. Source: ADR 0028.
 """
 
 import hmac
@@ -20,11 +21,14 @@ from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import SecretRecord, ValueMark
 
 MAX_MISMATCHES: Final = 10
-"""The most failed comparisons in the whole life of a version. A match does not reset the count."""
+"""The maximum number of failed comparisons with the mark (keyed digest) of a version's value.
+
+A successful comparison does not reset the count.
+"""
 
 
 class Outcome(StrEnum):
-    """The result of a comparison, in the words of the audit."""
+    """The result of comparing two digests of secret values, as worded in the audit log."""
 
     SAME = "same"
     DIFFERENT = "different"
@@ -32,27 +36,34 @@ class Outcome(StrEnum):
 
 
 def checked_mark(sent: bytes) -> ValueMark:
-    """Return a mark that a client sent. Raises InvalidRequest."""
+    """Validate and return the mark (keyed digest of a value) that a client sent.
+
+    Raises InvalidRequest if the length is wrong.
+    """
     if len(sent) != MARK_BYTES:
         raise InvalidRequest(f"a mark takes {MARK_BYTES} bytes, in base64")
     return ValueMark(sent)
 
 
 def with_mark(secret: SecretRecord, mark: ValueMark | None) -> SecretRecord:
-    """Return `secret` with the mark on its primary version."""
+    """Return a copy of `secret` with `mark`, a keyed digest, stored in the primary version."""
     return with_version(secret, msgspec.structs.replace(secret.primary, mark=mark))
 
 
 def may_compare(principal: Principal, secret: SecretRecord) -> bool:
-    """Return whether the caller stored the primary version, and still controls the secret."""
+    """Return whether `principal` may compare a digest with the stored digest of a secret's value.
+
+    The principal must have created the primary version, and must still control the secret.
+    """
     is_own = secret.primary.created_by == principal.name
     return is_own and in_reach(principal, secret.labels, Level.CONTROL)
 
 
 def compare(stored: ValueMark, sent: ValueMark) -> tuple[Outcome, ValueMark]:
-    """Compare two marks; return the outcome and the mark with its updated count of mismatches.
+    """Compare a client's digest of a value (`sent`) with the `stored` digest.
 
-    The caller must store that mark before it reveals the outcome.
+    Returns the outcome, and `stored` with an updated count of mismatches. The calling code must
+    save the new count before it reveals the outcome to the client.
     """
     if stored.mismatches >= MAX_MISMATCHES:
         return Outcome.EXHAUSTED, stored
@@ -62,10 +73,13 @@ def compare(stored: ValueMark, sent: ValueMark) -> tuple[Outcome, ValueMark]:
 
 
 def describe_outcomes(names: Mapping[Outcome, Sequence[str]]) -> str:
-    """Return the detail of a comparison's audit entry."""
+    """Format the results of comparing secrets' digests for the `detail` of an audit entry.
+
+    For example: "same: db api; different: mail".
+    """
     return "; ".join(f"{outcome}: {' '.join(found)}" for outcome, found in names.items() if found)
 
 
 def compared_names(detail: str) -> list[str]:
-    """Return the names of the secrets in a detail that `describe_outcomes` wrote."""
+    """Return the secret names in an audit entry's `detail`, as written by `describe_outcomes`."""
     return [name for part in detail.split("; ") for name in part.partition(": ")[2].split()]

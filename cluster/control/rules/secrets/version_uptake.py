@@ -1,9 +1,9 @@
 """Decides whether a task's programs have *taken up* a version, that is, switched to it. Pure.
 
-They have once the files are in place and the required restart or notification has succeeded, which
-the agent reports in the task's *notice*. A rotation's rollout records the result for each task, and
-the hook's steps and the waiting command follow the rollout. Source:
-docs/design/internals.md#taking-up-a-version.
+A version is taken up when its files are in place and the required restart or notification has
+succeeded. The agent reports this in the `notice` field of the task's status. The rollout of a
+rotation records the result for each task. Both the secret's hook and the operator's command wait
+for that rollout. Source: docs/design/internals.md#taking-up-a-version.
 """
 
 from enum import Enum, auto
@@ -29,8 +29,9 @@ class Uptake(Enum):
 def uptake_of(notice: str, *, has_hook: bool = False) -> Uptake:
     """Translate an agent's report on restarts and notifications into an `Uptake`.
 
-    A notification whose first attempt failed may never arrive. Its retries are awaited only if a
-    hook would otherwise revoke the value that the program still has.
+    A notification whose first attempt failed may never reach the program, so it normally does not
+    count as pending. It does count if `has_hook` is true, because the secret's hook would otherwise
+    revoke a value that the program still uses.
     """
     parts = notices.parts_of(notice)
     if notices.RESTART_FAILED in parts:
@@ -43,9 +44,10 @@ def uptake_of(notice: str, *, has_hook: bool = False) -> Uptake:
 
 
 def is_routine(secret: SecretRecord, changed_at: float) -> bool:
-    """Return whether the last change of the primary version leaves programs time to take it up.
+    """Return whether programs have time to switch to the secret's new primary version.
 
-    A rollback and an urgent rotation do not: both end the old version at the time of the change.
+    `changed_at` is when the primary version changed. The result is false after a rollback or an
+    urgent rotation, because the old version then stops being valid immediately.
     """
     left = previous_primary(secret)
     if left is None or left.exposed_at is not None:
@@ -54,12 +56,12 @@ def is_routine(secret: SecretRecord, changed_at: float) -> bool:
 
 
 def is_taking_up(target: deliveries.RolloutTarget) -> bool:
-    """Return whether a target has its files, and the rollout waits for its programs."""
+    """Return whether a rollout waits for a task's programs to switch to the delivered files."""
     return target.state is deliveries.TargetState.RELEASED and target.healthy_since is not None
 
 
 def has_failed_program(target: deliveries.RolloutTarget) -> bool:
-    """Return whether a target has its files, and a program failed with them."""
+    """Return whether a task in a rollout got its new files, but its program failed to restart."""
     return target.state is deliveries.TargetState.FAILED and target.error == notices.RESTART_FAILED
 
 

@@ -1,8 +1,8 @@
 """The states of a secret's versions, and the changes between them. Pure.
 
-Programs on many nodes cannot all switch to a new password at the same moment, and the new one may
-turn out not to work. So a rotation overwrites nothing: it adds a numbered version, and the old one
-is withdrawn in steps.
+Programs on many nodes cannot all switch to a new password at the same moment, and the new password
+may turn out not to work. So a rotation overwrites nothing: it adds a numbered version, and the old
+version is withdrawn in steps.
 
     primary   what services get; exactly one version is primary
     active    replaced, but still delivered to services that pin it or ask for the previous version
@@ -18,11 +18,11 @@ For example, with an *overlap* of an hour and `keep` = 1:
     an hour later       retired, destroyed   retired     primary
     roll back           retired, destroyed   primary     active
 
-An active version is *due* when its overlap ends, at its `retire_at`, or at once if it has no
-overlap. It retires when it is due and nothing needs it any more. Of the retired versions, the
-`keep` that were primary last keep their values, sealed in the store. So do those that the secret's
-hook has yet to revoke. A rollback can make any version with a value primary again. Numbers are
-never reused.
+An active version is *due* when its overlap ends (`retire_at`), or at once if it has no overlap. It
+retires when it is due and nothing needs it any more. The setting `keep` says how many retired
+versions keep their values in the store; the versions that were primary most recently are chosen. A
+version also keeps its value while the secret's hook has yet to revoke it. A rollback can make any
+version with a value primary again. Version numbers are never reused.
 
 Begin with `rotated` and `retire_due`. Records are immutable, so a function with a name like
 `rotated` returns a changed copy, which the caller commits. No function here sees a value. Source:
@@ -49,11 +49,14 @@ MAX_EXPIRY_S: Final = 100 * 366 * 86_400.0
 
 
 NO_TERMS: Final = VersionTerms()
-"""Empty *terms*: a request that sets none of `keep`, overlap, expiry and similar options."""
+"""The options of a request that sets neither `keep`, overlap, expiry nor any similar option."""
 
 
 def check_terms(terms: VersionTerms) -> VersionTerms:
-    """Return `terms`. Raises InvalidRequest for values out of range or in contradiction."""
+    """Validate and return `terms`, a request's options for retention, overlap and expiry.
+
+    Raises InvalidRequest if an option is out of range or contradicts another option.
+    """
     if terms.keep is not None and not 0 <= terms.keep <= MAX_KEEP:
         raise InvalidRequest(f"a secret keeps the values of 0 to {MAX_KEEP} retired versions")
     if terms.overlap_s is not None and not 0 <= terms.overlap_s <= MAX_OVERLAP_S:
@@ -65,7 +68,10 @@ def check_terms(terms: VersionTerms) -> VersionTerms:
 
 
 def expiry_of(terms: VersionTerms, now_s: float) -> float | None:
-    """Return the expiry that `terms` set, or None. Raises InvalidRequest."""
+    """Return the expiry time that the options in `terms` request for a version, or None.
+
+    Raises InvalidRequest if the time is malformed, in the past or too far in the future.
+    """
     if terms.expires_in_s is not None:
         at = now_s + terms.expires_in_s
     elif terms.expires_at is not None:
@@ -80,7 +86,7 @@ def expiry_of(terms: VersionTerms, now_s: float) -> float | None:
 def overlap_of(
     terms: VersionTerms, replaced: secrets.SecretVersion, expires_at: float | None, now_s: float
 ) -> float | None:
-    """Return the overlap that `terms` request, or None for the secret's own.
+    """Return the overlap in seconds that `terms` requests, or None to use the secret's default.
 
     `replaced`: the version that stays active during the overlap. `expires_at`: when the new version
     expires. Raises InvalidRequest if either version expires before the overlap ends.
@@ -95,7 +101,10 @@ def overlap_of(
 def changed_terms(
     secret: secrets.SecretRecord, terms: VersionTerms, now_s: float
 ) -> secrets.SecretRecord:
-    """Return `secret` with new terms; the expiry applies to its primary. Raises InvalidRequest."""
+    """Return a copy of `secret` with the options in `terms` applied, such as `keep` or overlap.
+
+    A new expiry time applies to the primary version. Raises InvalidRequest.
+    """
     if check_terms(terms) == NO_TERMS:
         raise InvalidRequest(
             "give at least one change: keep, overlap or expiry; for a new value, use "
@@ -148,13 +157,13 @@ def _parse_time(text: str) -> float:
 
 MAX_KEEP: Final = 50
 MAX_DESTROYED_VERSIONS: Final = 50
-"""The most versions without a value whose metadata stays in the record."""
+"""The maximum number of destroyed versions whose metadata stays in a secret's record."""
 _WITH_VALUE: Final = frozenset({secrets.VersionState.ACTIVE, secrets.VersionState.RETIRED})
 
 
 @dataclass(frozen=True, slots=True)
 class RetireResult:
-    """A secret after `retire_due`, with the versions that changed."""
+    """The result of `retire_due`: the updated secret, and the versions retired or destroyed."""
 
     record: secrets.SecretRecord
     retired: tuple[VersionNumber, ...] = ()
@@ -193,13 +202,15 @@ def rotated(
     request_id: str = "",
     first_version: int = 1,
 ) -> secrets.SecretRecord:
-    """Return `secret` with a new primary version. The previous primary becomes active.
+    """Return a copy of `secret` with a new primary version; the old primary becomes active.
 
-    Only the value's `size` is recorded here; the caller stores the value in the same write.
+    Only the value's `size` is recorded here. The calling code stores the value in the same write.
 
-    `overlap_s`: how long the previous primary stays active. None means the secret's own overlap, or
-    no overlap if that version is exposed: a thief may know it. `first_version`: the lowest number
-    to use, from the cluster's record; a restore raises it, so that lost numbers are not reused.
+    `overlap_s` is how long the old primary stays active. None selects the secret's default overlap,
+    or no overlap if the old primary is exposed.
+
+    `first_version` is the lowest version number to use, and comes from the cluster's record. A
+    restore increases this number, so that the numbers of lost versions are not reused.
     """
     number = max(secret.next_number, first_version)
     # It is added as active, so that `made_primary` serves for a rotation as for a rollback.
@@ -226,11 +237,12 @@ def made_primary(
     taken_back: bool = False,
     request_id: str = "",
 ) -> secrets.SecretRecord:
-    """Return `secret` with an existing version as primary; the previous primary becomes active.
+    """Return a copy of `secret` with version `number` as primary; the old primary becomes active.
 
-    `overlap_s`: as in `rotated`. `taken_back`: the previous primary did not work, so a rollback
-    returns to it only on request. `request_id`: the id of the request that caused the change, which
-    nodes log when they get the version (ADR 0017).
+    `overlap_s` is how long the old primary stays active; None selects the default. `taken_back`
+    marks the old primary as not working, so that a rollback does not choose it by default.
+    `request_id` identifies the request that caused the change. Nodes log this id when they get the
+    version (ADR 0017).
     """
     replaced = secret.primary
     # After a rollback, the numbers no longer show in which order the versions were primary. So each
@@ -301,7 +313,10 @@ def find_overlap_start(
 def with_overlaps_ended(
     secret: secrets.SecretRecord, now_s: float, numbers: Collection[int] | None = None
 ) -> secrets.SecretRecord:
-    """Return `secret` with the overlap of each active version ended, or of those in `numbers`."""
+    """Return a copy of `secret` in which the overlaps of the active versions end at `now_s`.
+
+    If `numbers` is given, only the versions with these numbers are changed.
+    """
     versions = tuple(
         msgspec.structs.replace(version, retire_at=now_s)
         if version.state is secrets.VersionState.ACTIVE
@@ -314,7 +329,7 @@ def with_overlaps_ended(
 
 
 def passed_over(secret: secrets.SecretRecord, number: int) -> secrets.SecretRecord:
-    """Return `secret` with a version marked, so that a rollback chooses it only on request."""
+    """Return a copy of `secret` in which version `number` is never the default for a rollback."""
     versions = tuple(
         msgspec.structs.replace(version, taken_back=True) if version.number == number else version
         for version in secret.versions
@@ -327,9 +342,9 @@ def rollback_target(
 ) -> secrets.SecretVersion:
     """Return the version that a rollback makes primary.
 
-    That is `number`, or by default the version that was primary last and was not rolled back
-    itself. Raises VersionNotFound for an unused number, and Conflict for a version that cannot be
-    primary.
+    This is version `number`, if given. The default is the most recent former primary that was not
+    itself rolled back. Raises VersionNotFound if version `number` never existed, and Conflict if
+    the version cannot become primary.
     """
     if number is None:
         return _find_rollback_default(secret)
@@ -355,7 +370,10 @@ def rollback_target(
 
 
 def repair_command(secret: secrets.SecretRecord) -> str:
-    """Return the command that replaces a primary version which was revoked; "" if it was not."""
+    """Return the command line that replaces the secret's revoked primary version.
+
+    Returns "" if the primary version is not revoked.
+    """
     if secret.primary.revoked is None:
         return ""
     # Without the hook, the third party would not know a generated value.
@@ -380,7 +398,10 @@ def previous_primary(secret: secrets.SecretRecord) -> secrets.SecretVersion | No
 
 
 def may_retire(secret: secrets.SecretRecord) -> bool:
-    """Return whether `retire_due` may change something, now or later; a quick test before it."""
+    """Return whether `secret` has versions that `retire_due` may retire or destroy, now or later.
+
+    This test is cheaper than a call of `retire_due`.
+    """
     # Called for every secret, and looking up members of an enumeration is slow.
     active, retired = secrets.VersionState.ACTIVE, secrets.VersionState.RETIRED
     retired_count = 0
@@ -399,12 +420,13 @@ def retire_due(
     keep: int | None = None,
     retained: Collection[int] = (),
 ) -> RetireResult:
-    """Return `secret` with due versions retired, and values beyond `keep` marked as destroyed.
+    """Retire the versions whose overlap has ended, and mark surplus old values as destroyed.
 
-    `needed`: versions that must not change, because a service's spec, a rollout or a rotation needs
-    them. `keep`: how many retired versions keep their values; None: the secret's own setting.
-    `retained`: versions that may retire, but whose values must stay. If nothing is due, the result
-    has the same record object.
+    `needed` lists the versions that must not change, because a service's spec, a rollout or a
+    rotation uses them. `keep` is the number of retired versions that keep their values, by default
+    `secret.keep`. `retained` lists the versions that may retire but must keep their values.
+
+    The result has a changed copy of `secret`, or `secret` itself if nothing changed.
     """
     retired = {
         version.number
@@ -436,7 +458,7 @@ def retire_due(
 
 
 def next_due(secret: secrets.SecretRecord, now_s: float) -> float | None:
-    """Return the next `retire_at` of an active version after `now_s`, or None."""
+    """Return the first time after `now_s` at which an active version's overlap ends, or None."""
     moments = (
         version.retire_at
         for version in secret.versions
@@ -470,10 +492,10 @@ def pinned_by(secret_id: str, specs: Iterable[ServiceSpec]) -> frozenset[int]:
 def needed_by_specs(
     secret: secrets.SecretRecord, services: Iterable[ServiceRecord]
 ) -> frozenset[int]:
-    """Return the versions that must not retire, because services refer to them.
+    """Return the versions that must not retire, because `services` refer to them.
 
-    These are the pinned versions. A reference with `previous` also needs the version before the
-    primary, unless an overlap says when that one retires.
+    All pinned versions are included. If a reference has the option `previous`, the former primary
+    version is included too, unless an overlap sets the time at which it retires.
     """
     secret_id = SecretId(secret.id)
     all_services = tuple(services)
@@ -537,10 +559,10 @@ def _explain_destroyed(secret: secrets.SecretRecord, number: int) -> str:
 
 
 def _select_beyond_keep(versions: Iterable[secrets.SecretVersion], keep: int) -> set[VersionNumber]:
-    """Return the retired versions that lose their values: all but the `keep` most recent ones.
+    """Return the retired versions whose values are to be destroyed, so that `keep` values remain.
 
-    Recent means primary last. Versions that were rolled back lose their values first, so that they
-    do not displace working ones.
+    The versions that were primary most recently keep their values. Versions that were rolled back
+    lose their values first, so that they do not displace working versions.
     """
     retired = [v for v in versions if v.state is secrets.VersionState.RETIRED and not v.destroyed]
     retired.sort(key=lambda v: (not v.taken_back, v.left_turn, v.number), reverse=True)
