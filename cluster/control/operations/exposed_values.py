@@ -1,14 +1,15 @@
-"""Recognises a value that an evicted node had, when it is stored under another version.
+"""Detects when a value that an evicted node knew is reused in another secret version.
 
-An eviction marks versions, but a thief has values. So a version whose value equals that of a marked
-version gets the same mark. Values are compared by a keyed digest, without line ends at their end.
+An eviction marks versions as exposed, but the stolen value can be stored again as a new version.
+Such a version is marked as exposed too. Values are compared by a keyed digest that ignores trailing
+newlines.
 
-Since store format 3 each marked version has a record with its digest. That record outlives the
-value and the secret, so the value is recognised after a prune, and in a secret that is created
-anew. Without such a record, only values of the same secret that are still stored are compared.
+Since store format 3, the digest of each exposed version is stored in a separate record. So the
+value is recognised even after the version is pruned, or the secret is removed and created again.
+Without digest records, a value is compared only with the stored values of the same secret.
 
-The result tells whether a guess equals an exposed value. So a value is compared only with those of
-secrets whose value the caller may set by hand. Source: docs/how-to/nodes.md#compromised.
+An operator could abuse the comparison to test guesses of an exposed value. So it covers only
+secrets whose value that operator may set manually. Source: docs/how-to/nodes.md#compromised.
 """
 
 import hmac
@@ -37,14 +38,14 @@ from strongroom.cluster.store.view import Stored, View
 
 RECORDS_PER_WRITE: Final = 60
 RECORDS_PER_REQUEST: Final = 8
-"""The most digest records that one list of steps for an operator's request creates or removes."""
+"""The batch size for creating or deleting digests of exposed values during an API request."""
 
 Versions: TypeAlias = Mapping[SecretId, Collection[VersionNumber]]
 
 
 @dataclass(frozen=True, slots=True)
 class ExposedValues:
-    """Compares values with those that evicted nodes had."""
+    """Detects secret values that equal a value known to an evicted node."""
 
     store: SealedStore
 
@@ -53,8 +54,8 @@ class ExposedValues:
     ) -> tuple[SecretRecord, list[Step]]:
         """Mark the secret's new primary version as exposed if `value` equals an exposed value.
 
-        Returns the secret and the steps that store digests. The caller has checked that `principal`
-        may set this value.
+        Returns the updated secret, and the write steps that store the digests of exposed values.
+        The caller must have checked that `principal` may set the secret's value.
         """
         view = self.store.view
         steps = self.missing_records(secret)
@@ -84,9 +85,10 @@ class ExposedValues:
         return msgspec.structs.replace(secret, versions=versions), steps
 
     def _former_digests(self, value: SecretBytes) -> Iterator[bytes]:
-        """Yield a value's digests under the cluster's earlier index keys.
+        """Yield the keyed digests of `value` under each index key that the cluster used before.
 
-        The digest of a destroyed value cannot be recomputed with the current key.
+        Stored digests may still use an old key, because the digest of a destroyed value cannot be
+        recomputed.
         """
         for former in self.store.cluster.former_authorities:
             if former.index_key:
@@ -94,16 +96,20 @@ class ExposedValues:
                 yield keyring.value_digest(value)
 
     def missing_records(self, secret: SecretRecord) -> list[Step]:
-        """Return the steps that record the digests of versions marked before store format 3."""
+        """Return write steps that store the missing digests of the secret's exposed versions.
+
+        A digest is missing if the version was exposed before store format 3.
+        """
         marked = (
             version for version in reversed(secret.versions) if version.exposed_at is not None
         )
         return list(islice(self._creation_steps(secret, marked), RECORDS_PER_REQUEST))
 
     async def record(self, held: Versions, node: str, now_s: float) -> None:
-        """Record the digests of the versions that an evicted node held, and that are not destroyed.
+        """Store the digests of the secret values that an evicted node held.
 
-        Call it before they are marked and rotated, which may destroy their values.
+        Destroyed versions are skipped. So call this before the versions are marked as exposed and
+        the secrets are rotated, which may destroy the values.
         """
         left = sorted(held, reverse=True)
         complete = 0
@@ -132,7 +138,7 @@ class ExposedValues:
             del left[len(left) - complete :]
 
     def with_equal_values(self, held: Versions) -> dict[SecretId, frozenset[VersionNumber]]:
-        """Return `held` and the versions that are known to have the same value as one of them."""
+        """Return the versions in `held`, plus all versions known to share a value with them."""
         found: defaultdict[SecretId, set[VersionNumber]] = defaultdict(set)
         for secret_id, numbers in held.items():
             found[secret_id].update(numbers)
@@ -211,7 +217,7 @@ class ExposedValues:
                 yield Create(exposed_value_record(secret, version, digest, inherited=False))
 
     def _digest(self, secret: SecretRecord, version: SecretVersion) -> bytes | None:
-        """Return the digest of a version's value, or None if it is neither recorded nor stored."""
+        """Return the digest of a version's value, or None if both digest and value are missing."""
         secret_id = SecretId(secret.id)
         if (recorded := _record_of(self.store.view, secret_id, version.number)) is not None:
             return recorded.digest
@@ -228,7 +234,7 @@ class ExposedValues:
 
 
 def add_exposure_warning(response: ExposureWarning, secret: SecretRecord) -> None:
-    """Add the fields that say that the new primary version is exposed, if it is."""
+    """Add warning fields to `response` if the secret's primary version is exposed."""
     if secret.primary.exposed_at is not None:
         response["exposed_by"] = secret.primary.exposed_by
         response["must_rotate"] = must_rotate(secret)
@@ -241,7 +247,7 @@ def _is_among(digest: bytes | None, others: Iterable[bytes]) -> bool:
 def exposed_value_record(
     secret: SecretRecord, version: SecretVersion, digest: bytes, *, inherited: bool
 ) -> ExposedValueRecord:
-    """Return the record of a marked version whose value has this digest."""
+    """Build the record that stores `digest`, the digest of an exposed version's value."""
     secret_id = SecretId(secret.id)
     return ExposedValueRecord(
         id=value_id(secret_id, version.number),
@@ -270,7 +276,10 @@ def _records_with(view: View, digest: bytes) -> tuple[Stored[ExposedValueRecord]
 
 
 def _may_set_value(view: View, principal: Principal, exposed: ExposedValueRecord) -> bool:
-    """Return whether the caller may set the exposed secret's value, or could before its removal."""
+    """Return whether `principal` may set the value of the secret that `exposed` refers to.
+
+    If the secret was removed, the check uses the labels and hook flag saved in `exposed`.
+    """
     stored = view.secrets.get(exposed.secret_id)
     if stored is None and exposed.inherited:
         return False
@@ -284,7 +293,11 @@ def _may_set_value(view: View, principal: Principal, exposed: ExposedValueRecord
 def _select_obsolete(
     view: View, records: Iterable[Stored[ExposedValueRecord]]
 ) -> Iterator[Stored[ExposedValueRecord]]:
-    """Yield the inherited digest records of destroyed versions, so that they do not accumulate."""
+    """Yield the digest records in `records` that can be deleted.
+
+    A record can be deleted if its version is destroyed and had only reused a value that was already
+    exposed. Such duplicates would otherwise accumulate.
+    """
     for exposed in records:
         stored = view.secrets.get(exposed.record.secret_id)
         version = (

@@ -1,7 +1,7 @@
 """Shows which nodes have or had a secret, and which secrets a node has or had.
 
-Read-only, from receipts and the nodes' reports after a restore; no response has a field that could
-hold a secret value.
+The data comes from receipts, and from the versions that nodes report after a restore. All
+operations are read-only, and no response has a field that could contain a secret value.
 """
 
 from collections import Counter
@@ -41,7 +41,10 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View
 
 ROWS: Final = 10_000
-"""The most receipts that a response lists for one secret. Its counts still cover all receipts."""
+"""The most receipts that a response lists for one secret.
+
+The totals in the response still count all receipts.
+"""
 
 _GONE: Final = frozenset({EVICTED, REMOVED})
 
@@ -52,7 +55,7 @@ class NodePage:
 
     limit: int
     after: str = ""
-    """The last node of the page before."""
+    """The pagination cursor: the name of the last node on the previous page."""
     part: str = ""
     """A filter: only nodes whose name contains this text are listed."""
 
@@ -86,10 +89,11 @@ class Exposure:
         node: str = "",
         max_bytes: int | None = None,
     ) -> api.SecretExposure:
-        """Return where a secret's versions are or were: each receipt, and counts by version.
+        """Return which nodes have or had a secret, as receipts and as totals for each version.
 
-        `name`: a name, also of a removed secret, or an id. With `nodes`, only the receipts of a
-        `NodePage` of that length. Raises SecretNotFound.
+        `name` is the id or name of a secret, which may have been removed. If `nodes` is given, the
+        receipts are paginated, with that many nodes on a page (see `NodePage`). Raises
+        SecretNotFound.
         """
         view = self._requests.store.view
         self._requests.check(principal, Action.SECRET_WHERE, SECRETS.resource(view, name))
@@ -127,10 +131,11 @@ class Exposure:
     def of_node(
         self, principal: Principal, name: str, *, max_bytes: int | None = None
     ) -> api.NodeExposure:
-        """Return every version that a node may have received, and which of them are live.
+        """Return each version that a node may have received, and whether it is still in use.
 
-        `name`: a name, also of an evicted node, or an id. For an evicted node, `secrets` has the
-        present outcome of each secret, as in the report of the eviction. Raises NodeNotFound.
+        `name` is the id or name of a node, which may have been evicted. For an evicted node, the
+        response's `secrets` field is an up-to-date eviction report, which says for example whether
+        each secret has been rotated. Raises NodeNotFound.
         """
         resource = Resource(Kind.NODE.value, name[:64])
         self._requests.check(principal, Action.NODE_EXPOSURE, resource)
@@ -164,7 +169,11 @@ def _shorten_response(
     listed: Sequence[ReceiptRecord],
     max_bytes: int,
 ) -> api.SecretExposure:
-    """Shorten a response to `max_bytes`, retaining only versions in use or in `listed`."""
+    """Shorten `response` to `max_bytes` by omitting rows.
+
+    A version's row stays only if the version is in use or has a receipt in `listed`. The remaining
+    space is filled with receipts from `listed`.
+    """
     numbers = {receipt.version for receipt in listed}
     versions = [row for row in response["versions"] if row["live"] or row["version"] in numbers]
     short: api.SecretExposure = {
@@ -186,7 +195,10 @@ def _with_receipts(
     reused: Collection[tuple[SecretId, VersionNumber]],
     max_bytes: int | None,
 ) -> api.NodeExposure:
-    """Add as many receipts as fit to a node's exposure, with a summary of the omitted ones."""
+    """Return `response` with as many of `receipts` as fit in `max_bytes`.
+
+    The result also summarises the receipts that were omitted.
+    """
     if max_bytes is None:
         return {
             **response,
@@ -224,9 +236,9 @@ def _summary(
     receipts: Sequence[ReceiptRecord],
     reused: Collection[tuple[SecretId, VersionNumber]],
 ) -> api.NodeExposure:
-    """Return a node's exposure with the counts of its receipts, but without their rows.
+    """Return the totals of the versions that a node received, without listing the receipts.
 
-    `reused`: the versions that count as live because their value is in use as another version.
+    The versions in `reused` count as still in use, because a version in use has the same value.
     """
     stored = view.nodes.get(node_id)
     if stored is not None:
@@ -251,7 +263,7 @@ def _summary(
 def _preview_eviction(view: View, held: Versions) -> list[api.EvictionPreview]:
     """Return the secrets that `node evict --rotate` would rotate or mark as exposed.
 
-    Each row lists the versions in use that the node may have.
+    Each row lists the secret's versions that the node may have received and that are still in use.
     """
     rows: list[api.EvictionPreview] = [
         {
@@ -267,12 +279,16 @@ def _preview_eviction(view: View, held: Versions) -> list[api.EvictionPreview]:
 
 
 def receipts_name(receipts: Iterable[ReceiptRecord], otherwise: str) -> str:
-    """Return the name in the receipts of a removed secret, or `otherwise` without receipts."""
+    """Return a removed secret's name from its `receipts`, or `otherwise` if there are none."""
     return next((receipt.secret_name for receipt in receipts), otherwise)
 
 
 def newest_receipts(receipts: list[ReceiptRecord]) -> list[ReceiptRecord]:
-    """Return at most `ROWS` receipts: those of held files, then those of the newest versions."""
+    """Limit `receipts` to `ROWS` entries.
+
+    Receipts for files that a node still holds have priority, followed by receipts for the newest
+    versions.
+    """
     if len(receipts) <= ROWS:
         return receipts
     ranked = sorted(
@@ -300,7 +316,7 @@ def _live_versions(
 def _count_by_version(
     secret: SecretRecord | None, receipts: Iterable[ReceiptRecord]
 ) -> list[api.VersionCount]:
-    """Return a row for each version with receipts, the newest first."""
+    """Return the receipt counts of each version that occurs in `receipts`, newest first."""
     issued: Counter[VersionNumber] = Counter()
     acked: Counter[VersionNumber] = Counter()
     held: Counter[VersionNumber] = Counter()

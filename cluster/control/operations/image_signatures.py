@@ -1,8 +1,9 @@
-"""Accepts, lists and withdraws signatures of images, and checks an image against a service.
+"""Adds, lists and withdraws image signatures, and checks whether a service may run an image.
 
-Only the owner of a key submits its signatures. A signature counts for the teams that they are in at
-that moment, until it is withdrawn: their leaving, or the removal of their key or team, stops no
-container. Source: docs/how-to/signed-images.md.
+Only the owner of a signing key may submit signatures made with that key. A signature is credited to
+the teams that the signer belongs to when submitting it, and stays valid until it is withdrawn. So
+no container stops when the signer leaves a team, or when the key or the team is removed. Source:
+docs/how-to/signed-images.md.
 """
 
 from collections.abc import Sequence
@@ -38,7 +39,11 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Require, Ste
 from strongroom.cluster.store.view import Stored, View
 
 MAX_TEAM_DIGESTS: Final = 1_000
-"""The most image digests that one team can have signed; nodes get them all for each service."""
+"""The maximum number of image digests signed by one team.
+
+The limit exists because nodes receive all of a team's digests for each service that requires the
+team's signature.
+"""
 MAX_WITHDRAWN: Final = 256
 """How many withdrawn signatures stay in the store for each signer."""
 DELETIONS_PER_WRITE: Final = 8
@@ -48,16 +53,16 @@ _SIGNATURES: Final = Resource(Kind.IMAGE_SIGNATURE.value)
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """Selects the signatures that match every field that is not empty."""
+    """A filter for image signatures. A signature must match all non-empty fields."""
 
     digests: Sequence[str] = ()
     ids: Sequence[str] = ()
     signer: str = ""
     key: str = ""
-    """A key's fingerprint or id."""
+    """The fingerprint or id of the signing key to filter by."""
 
     def matches(self, signature: ImageSignatureRecord) -> bool:
-        """Return whether a signature is selected."""
+        """Return whether `signature` passes this filter."""
         fingerprint = signature.fingerprint
         return (
             (not self.digests or any(digest in signature.digests for digest in self.digests))
@@ -74,9 +79,11 @@ class ImageSignatures:
         self._requests = requests
 
     async def add(self, context: RequestContext, body: api.SignatureDraft) -> Result[api.Signature]:
-        """Verify a signature with the caller's keys, and store it on behalf of their teams.
+        """Verify an image signature, and store it on behalf of the requesting operator's teams.
 
-        Raises MalformedSignature, ForeignSignature and PermissionDenied, which are audited.
+        The signature must be made with one of the operator's signing keys. Raises
+        MalformedSignature, ForeignSignature or PermissionDenied, and records the refusal in the
+        audit log.
         """
         principal, signer = context.principal, operator_name(context.principal)
         unread = Resource(Kind.IMAGE_SIGNATURE.value, owner=signer)
@@ -210,9 +217,9 @@ class ImageSignatures:
         }
 
     def check(self, principal: Principal, body: api.ImageCheck) -> api.ImageCheckResult:
-        """Return who signed one of an image's digests, and whether a service would admit it.
+        """Return who signed an image, and whether the service in `body` may run the image.
 
-        Raises ServiceNotFound.
+        A signature of any of the image's digests is sufficient. Raises ServiceNotFound.
         """
         self._requests.check(principal, Action.IMAGE_LIST, _SIGNATURES)
         selection = Selection(body.digests)
@@ -250,7 +257,7 @@ class ImageSignatures:
         signer: str = "",
         withdrawn: bool = False,
     ) -> api.SignatureList:
-        """Return the selected signatures that the caller may see, newest first."""
+        """Return the matching image signatures that `principal` may see, newest first."""
         self._requests.check(principal, Action.IMAGE_LIST, _SIGNATURES)
         selection = Selection(digest, signer=signer)
         _check_selection(selection)
@@ -271,7 +278,10 @@ def _decide_acceptance(
     after: ImageSignatureRecord,
     key: Require,
 ) -> Decision[api.Signature]:
-    """Return the decision that stores a signature, or adds teams to one that is already valid."""
+    """Return the `Decision` that stores the image signature `after`.
+
+    If the same signature is already stored and valid (`before`), only the new teams are added.
+    """
     counted: tuple[str, ...] = ()
     if before is not None and before.record.counts:
         counted = before.record.teams
@@ -300,7 +310,10 @@ def _check_room(view: View, team: str, more: int) -> None:
 
 
 def _oldest_withdrawn(view: View, new: ImageSignatureRecord) -> list[Remove]:
-    """Return the steps that delete some withdrawn signatures beyond the signer's limit."""
+    """Return write steps that delete the oldest withdrawn signatures of `new.signer`.
+
+    The newest `MAX_WITHDRAWN` remain, and at most `DELETIONS_PER_WRITE` are deleted at a time.
+    """
     withdrawn = [
         stored
         for stored in view.image_signatures.intact()

@@ -19,7 +19,7 @@ from strongroom.cluster.store.records.members import DepartureRecord
 from strongroom.cluster.store.view import View
 
 MAX_AUDITED: Final = 50
-"""The most ids of leftovers that the audit entry of an acceptance lists."""
+"""The maximum number of ids listed in the audit entry when an admin accepts leftovers."""
 
 
 class Leftovers:
@@ -29,7 +29,10 @@ class Leftovers:
         self._requests = requests
 
     def list(self, principal: Principal, operator: str = "") -> api.LeftoverList:
-        """Return the leftovers that no admin has accepted; with `operator`, only theirs."""
+        """Return the leftovers that no admin has accepted yet.
+
+        If `operator` is given, only the leftovers of that removed operator are returned.
+        """
         self._requests.check(principal, Action.OPERATOR_LIST, Resource(Kind.OPERATOR.value))
         view, now_s = self._requests.store.view, self._requests.clock.now_s()
         view.departures.check()
@@ -45,7 +48,10 @@ class Leftovers:
     async def accept(
         self, context: RequestContext, body: api.LeftoverChoice
     ) -> Result[api.AcceptedLeftovers]:
-        """Accept the leftovers in `body.ids`, or all if it is empty. Raises NotFound."""
+        """Mark a removed operator's leftovers as accepted, so that they are no longer reported.
+
+        `body.ids` selects the leftovers; an empty list selects all of them. Raises NotFound.
+        """
         name, ids = body.operator, body.ids
 
         def decide(view: View) -> Decision[api.AcceptedLeftovers]:

@@ -1,14 +1,14 @@
-"""Managers join, renew their certificates, and are removed.
+"""Adds managers to the cluster, renews their certificates, and removes them.
 
-A manager joins with a single-use token: its record is pending until its engine member has caught
-up. A repeated join gets the same sealed keys until the join is complete or an hour is over; an
-active manager never gets the keys again. The caller supplies the function that seals the keys to
-the joiner's own key.
+A manager joins with a single-use token, and is pending until its etcd member has caught up. The
+response contains the cluster's keys, encrypted to the new manager's public key by a function that
+the caller supplies. A retry gets the same encrypted keys for up to an hour, but never after the
+manager has become active.
 
-A removal has two steps. `begin` records the decision: from then on the manager's certificate is
-refused and agents no longer get its address. `cluster.manager.membership.admission` then takes its
-member out of the engine, which any other manager may repeat. `finish` records that and frees the
-name. Source: ADR 0007.
+To remove a manager, `begin` first records the decision. From then on the manager's certificate is
+refused, and agents no longer get its address. `cluster.manager.membership.admission` then removes
+the etcd member; any other manager may retry this step. Finally, `finish` marks the manager as
+removed and frees its name. Source: ADR 0007.
 """
 
 import base64
@@ -64,10 +64,10 @@ class ManagerRemoval:
     async def begin(
         self, context: RequestContext, name: str, alive: AbstractSet[ManagerId]
     ) -> Result[api.RemovedManager]:
-        """Record that a manager is to be removed, by its name or id; may be repeated.
+        """Mark the manager with the name or id `name` as being removed. This is idempotent.
 
-        `alive`: the managers with a current liveness record. Raises NotFound, and Conflict if the
-        remaining managers have no majority alive.
+        `alive` holds the ids of the managers that are known to be running. Raises NotFound, or
+        Conflict unless a majority of the remaining managers is running.
         """
 
         def decide(view: View) -> Decision[api.RemovedManager]:
@@ -89,7 +89,10 @@ class ManagerRemoval:
         )
 
     async def finish(self, principal: Principal, manager_id: ManagerId) -> None:
-        """Record that a manager's engine member is removed, and free its name; may be repeated."""
+        """Mark a manager as removed and free its name, after its etcd member has been removed.
+
+        This is idempotent.
+        """
 
         def decide(view: View) -> InternalDecision:
             stored = view.managers.get(manager_id)
@@ -111,9 +114,9 @@ def check_remaining(
     staying: list[cluster.ManagerRecord],
     alive: AbstractSet[ManagerId],
 ) -> None:
-    """Raise Conflict unless managers remain and a majority of them is alive.
+    """Raise Conflict if `staying` is empty, or no majority of its managers is in `alive`.
 
-    Whether the leaving one is alive does not matter: afterwards only the others vote.
+    Whether `leaving` is alive does not matter, because it has no vote after its removal.
     """
     if not staying:
         raise errors.Conflict("this is the last manager; it cannot be removed")
@@ -128,7 +131,7 @@ def check_remaining(
 
 
 def leaving_managers(view: View) -> list[cluster.ManagerRecord]:
-    """Return the managers whose engine members are still to be removed, by id."""
+    """Return the managers whose removal from etcd is still pending, sorted by id."""
     records = (stored.record for stored in view.managers.values())
     return sorted(
         (r for r in records if r.state is cluster.ManagerState.REMOVING), key=lambda r: r.id
@@ -170,12 +173,15 @@ MAX_PORT: Final = 65535
 _LEFT: Final = frozenset({cluster.ManagerState.REMOVING, cluster.ManagerState.REMOVED})
 
 SealForJoiner = Callable[[bytes], bytes]
-"""Takes the joiner's HPKE public key and returns the cluster's keys, sealed to it."""
+"""A function that returns the cluster's keys, encrypted to a joining manager's HPKE public key."""
 
 
 @dataclass(frozen=True, slots=True)
 class ManagerAddresses:
-    """Where a manager listens, each host:port; `peer` is empty on SQLite."""
+    """The addresses on which a manager listens, each as host:port.
+
+    `peer` is the address for etcd's replication, and is empty if the storage engine is SQLite.
+    """
 
     api: str
     join: str
@@ -187,19 +193,19 @@ class ManagerAddresses:
         return cls(record.api_address, record.join_address, record.peer_address)
 
     def check(self) -> None:
-        """Raise InvalidRequest for anything that is not host:port."""
+        """Raise InvalidRequest if an address is not host:port, or `api` or `join` is empty."""
         for address in filter(None, (self.api, self.join, self.peer)):
             _host(address)
         if not (self.api and self.join):
             raise errors.InvalidRequest("a manager needs an address for agents and one for joining")
 
     def hosts(self) -> tuple[str, ...]:
-        """Return the host names and addresses for its certificate."""
+        """Return the host names and IP addresses to put in the manager's certificate."""
         return tuple(dict.fromkeys((_host(self.api), _host(self.join))))
 
 
 class Managers:
-    """Joins, activates, renews and lists managers."""
+    """Adds managers to the cluster, activates them, and renews their certificates."""
 
     def __init__(self, requests: Requests, entropy: Entropy, issuer: issuing.Issuer) -> None:
         self._requests = requests
@@ -216,10 +222,11 @@ class Managers:
         seal: SealForJoiner,
         peer_ip: str,
     ) -> ManagerEnrolment:
-        """Admit a manager as pending and return the reply; `sealed` in it holds the keys.
+        """Register a joining manager as pending, and return the response to its join request.
 
-        Raises TokenRefused, whatever is wrong with the token, and AlreadyExists if the name or the
-        engine address is taken.
+        The response's `sealed` field holds the cluster's keys, encrypted by `seal`. Raises
+        TokenRefused for any invalid token, and AlreadyExists if the name or the etcd address is
+        taken.
         """
         request = issuing.Request.of(csr)
         check_name(name)
@@ -242,7 +249,10 @@ class Managers:
         return await self._requests.admit(anonymous(peer_ip), Action.MANAGER_JOIN, resource, decide)
 
     async def activate(self, principal: Principal, manager_id: ManagerId) -> Mapping[str, object]:
-        """Make a pending manager active once it has caught up, and delete its join's reply."""
+        """Mark a joining manager as active, after its copy of the store has caught up.
+
+        The join response that was stored for retries is deleted.
+        """
 
         def decide(view: View) -> InternalDecision:
             stored = _get(view, manager_id)
@@ -263,9 +273,9 @@ class Managers:
         csr: bytes,
         moved_to: ManagerAddresses | None = None,
     ) -> issuing.Issued:
-        """Return a manager's next certificate, for the addresses on its record.
+        """Issue a new certificate to a manager, valid for the addresses in its record.
 
-        `moved_to`: its new addresses, which replace those on the record.
+        If `moved_to` is given, these addresses first replace the recorded addresses.
         """
         request = issuing.Request.of(csr)
         if moved_to is not None:
@@ -355,9 +365,10 @@ class Managers:
         stored: Stored[cluster.ManagerRecord],
         pending: cluster.PendingJoin,
     ) -> Decision[ManagerEnrolment]:
-        """Return the stored reply, with a new certificate if the control authority has changed.
+        """Respond to a retried join request with the reply stored for the first attempt.
 
-        A rotation of that authority does not wait for a joining manager.
+        The certificate in the reply is reissued if the control authority has changed meanwhile.
+        This can happen because a CA rotation does not wait for a joining manager.
         """
         record = stored.record
         reply: ManagerEnrolment = msgspec.json.decode(pending.reply)
@@ -380,9 +391,9 @@ class Managers:
 def _find_first_join(
     view: View, token_id: TokenId, request: issuing.Request, now: datetime
 ) -> tuple[Stored[cluster.ManagerRecord], cluster.PendingJoin] | None:
-    """Return the manager and its first join, if this join is a repeated one.
+    """If `request` retries a join, return the manager's record and the stored first attempt.
 
-    Raises TokenRefused once that manager is active.
+    Returns None for a new join. Raises TokenRefused if the manager is no longer pending.
     """
     for stored in view.managers.values():
         pending = stored.record.pending
@@ -401,7 +412,7 @@ def _get(view: View, manager_id: str) -> Stored[cluster.ManagerRecord]:
 
 
 def _check_address_free(view: View, peer_address: str) -> None:
-    """Raise AlreadyExists if another manager's engine member is on record at this address."""
+    """Raise AlreadyExists if another manager's etcd member is registered at `peer_address`."""
     for stored in view.managers.values():
         record = stored.record
         taken = record.state in {cluster.ManagerState.ACTIVE, cluster.ManagerState.REMOVING}
@@ -413,7 +424,7 @@ def _check_address_free(view: View, peer_address: str) -> None:
 
 
 def _host(address: str) -> str:
-    """Return the host of host:port; an IPv6 address is in brackets."""
+    """Return the host part of a host:port address, without the brackets of an IPv6 address."""
     host, colon, port = address.rpartition(":")
     if not (host and colon and port.isascii() and port.isdigit() and 0 < int(port) <= MAX_PORT):
         raise errors.InvalidRequest(f"an address is written host:port, not {address[:64]!r}")
