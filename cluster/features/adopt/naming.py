@@ -1,7 +1,8 @@
-"""Decides which occurrences of a value share a secret, and names each secret. Pure.
+"""Groups the credentials of a compose project into secrets, and names each secret. Pure.
 
-Equal values share a secret if their variables have the same name, or if they belong to a client and
-its server (`logins`). A secret from an earlier run retains its name.
+Equal passwords share a secret if their variables have the same name, or if they belong to a client
+and its server (see the `logins` module). A secret that an earlier `compose adopt` created is not
+renamed.
 """
 
 import hashlib
@@ -19,7 +20,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 _NAME_LIMIT: Final = 63
 _Moved = Mapping[str, Mapping[str, Sequence[str]]]
-"""The secrets of earlier runs, by service and key."""
+"""The names of already adopted secrets, by service name and then by variable or field name."""
 
 
 def object_name(*parts: str) -> str:
@@ -31,13 +32,19 @@ def object_name(*parts: str) -> str:
 
 
 def find_selector(chosen: Mapping[str, str], service: str, key: str, stem: str) -> str:
-    """Return the most specific `--secret-name` for a credential, or ""."""
+    """Return the most specific `--secret-name` selector in `chosen` for a credential, or "".
+
+    A selector of the form `SERVICE.NAME` takes precedence over `NAME`.
+    """
     selectors = (f"{service}.{key}", f"{service}.{stem}", key, stem)
     return next((selector for selector in selectors if selector in chosen), "")
 
 
 def name_secrets(configuration: Tree, credentials: Sequence[Credential], before: Adoption) -> None:
-    """Set the secret of each credential. Raises InvalidRequest if two values would share one."""
+    """Choose a secret name for each credential, and store it in `Credential.secret`.
+
+    Raises InvalidRequest if two different values would get the same name.
+    """
     chosen = before.corrections.names
     values: dict[str, str] = {}
     moved = {move.service: move.secrets_by_key() for move in before.moves}
@@ -65,7 +72,10 @@ def _identity(credential: Credential) -> tuple[str, str]:
 
 
 def _group(configuration: Tree, credentials: Sequence[Credential]) -> list[list[Credential]]:
-    """Group the credentials by secret. The first of each group gives the secret its name."""
+    """Group the credentials that will share a secret.
+
+    The secret is named after the first credential of its group.
+    """
     sources = [credential for credential in credentials if not credential.is_repetition]
     in_service = {(source.service, source.value): source for source in reversed(sources)}
     anywhere = {source.value: source for source in reversed(sources)}
@@ -105,7 +115,11 @@ def _recorded_names(group: Sequence[Credential], moved: _Moved) -> list[str]:
 def _choose_name(
     group: Sequence[Credential], base: Sequence[str], moved: _Moved, values: Mapping[str, str]
 ) -> str:
-    """Return the name that an earlier run chose, or the first free name made from `base`."""
+    """Return the name of the secret for a group of credentials.
+
+    A name from an earlier `compose adopt` is reused. Otherwise the parts of `base` are joined, and
+    a number is appended if that name is taken.
+    """
     first = group[0]
     value = first.value
     for name in _recorded_names(group, moved):

@@ -1,4 +1,4 @@
-"""The steps that the user should take after a run, as sentences and as complete commands."""
+"""The steps that the user should take after `compose adopt`, as sentences and as commands."""
 
 import os
 import shlex
@@ -37,7 +37,7 @@ class NextSteps:
 
 
 def list_steps_after_plan(args: Namespace) -> NextSteps:
-    """Return the step that follows a plan: the same command with `--apply`."""
+    """Return the next step after a dry run: repeating the command with `--apply`."""
     flags: list[tuple[str, Sequence[str]]] = [
         ("--node", [args.node] if args.node else []),
         ("--prefix", [args.prefix] if args.prefix else []),
@@ -58,9 +58,9 @@ def list_steps_after_plan(args: Namespace) -> NextSteps:
 
 
 def list_steps_to_start(project: Project, rewritten: Sequence[str]) -> NextSteps:
-    """Return the steps that recreate the containers with the override.
+    """Return the steps by which the user recreates the containers with the override file.
 
-    `rewritten`: the services that also need an explicit restart.
+    `rewritten` lists the services that also need an explicit restart.
     """
     steps, compose = NextSteps(), project.command_line()
     if not project.reads_override and project.has_file_flags:
@@ -84,7 +84,7 @@ def list_steps_to_start(project: Project, rewritten: Sequence[str]) -> NextSteps
 
 
 def add_removal(steps: NextSteps, args: Namespace, project: Project) -> None:
-    """Add the steps that create a backup and remove the values from the user's files."""
+    """Add the steps for creating a backup and removing the passwords from the project's files."""
     files = list(args.file)
     if files and not project.reads_override:
         files.append(str(project.override))
@@ -102,21 +102,24 @@ def add_removal(steps: NextSteps, args: Namespace, project: Project) -> None:
 
 
 def explain_override(project: Project) -> str:
-    """Return advice on making compose read an override that it does not find by itself."""
+    """Return advice on how to add the override file to the files that compose reads."""
     if project.has_file_flags:
         return f"add `-f {project.display_path(project.override)}` as the last file, here too"
     return f"put the line {_list_files(project)} into .env"
 
 
 def print_commands(args: Namespace, steps: NextSteps) -> None:
-    """Print the commands, each on a line of its own; for a pipe, on standard error."""
+    """Print the command for each of the user's next steps on a separate line.
+
+    If standard output is meant for a program, the commands go to standard error.
+    """
     stream = sys.stdout if is_for_people(args) else sys.stderr
     for purpose, command in steps.commands:
         stream.write(f"\n{purpose}:\n  {printable(command)}\n")
 
 
 def _own_words(args: Namespace, files: Sequence[str]) -> list[str]:
-    """Return this command with only the flags that select the project and the cluster."""
+    """Return a `compose adopt` command line that only selects the project and the cluster."""
     words = ["strongroom", "compose", "adopt"]
     words += [args.directory] if args.directory != "." else []
     words += ["-p", args.project_name] if args.project_name else []

@@ -1,4 +1,4 @@
-"""The values of moved credentials that the project's own files still have."""
+"""Finds the passwords that remain in a compose project's files after `compose adopt`."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -13,14 +13,14 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 @dataclass(frozen=True, slots=True)
 class Original:
-    """A value that a service would get without the override."""
+    """A password that is still in the compose project's files, with the name of its secret."""
 
     secret: str
     value: str = field(repr=False)
 
 
 def find_originals(resolved: Resolved, move: Move) -> list[Original]:
-    """Return the values of a moved service that are still in the user's files."""
+    """Return the passwords of an adopted service that are still in the project's files."""
     found = (Original(*pair) for pair in _find_values(resolved, move))
     return list(
         dict.fromkeys(original for original in found if original.value not in {"", PLACEHOLDER})
@@ -28,10 +28,10 @@ def find_originals(resolved: Resolved, move: Move) -> list[Original]:
 
 
 def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]:
-    """Return the secrets that a service would lack without the override.
+    """Return the names of a service's secrets whose values are gone from the project's files.
 
-    `present` has the credentials that the service's configuration contains now. They are used where
-    the user has edited the text around a value.
+    `present` contains the credentials that are in the service's configuration now. It is needed to
+    recognise a password whose surrounding text the user has edited.
     """
     service = mapping(resolved.configuration, "services", move.service)
     environment = environment_of(service)
@@ -63,7 +63,11 @@ def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]
 
 
 def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
-    """Return the variables and fields that differ from the override's copy, apart from values."""
+    """Return the variables and fields whose edits are hidden by the override file.
+
+    The override file has a copy of each adopted text, which takes precedence over the compose file.
+    Differences only in a secret's value are ignored.
+    """
     service = mapping(resolved.configuration, "services", move.service)
     environment = environment_of(service)
     edited = [
@@ -83,7 +87,7 @@ def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
 
 
 def find_assembled(resolved: Resolved, move: Move) -> list[str]:
-    """Return the variables that are stored as one secret, but written in several parts."""
+    """Return the variables that are stored as one secret, but that compose builds from parts."""
     environment = environment_of(mapping(resolved.configuration, "services", move.service))
     whole = (
         variable.name
@@ -94,9 +98,10 @@ def find_assembled(resolved: Resolved, move: Move) -> list[str]:
 
 
 def _are_same_words(copy: Sequence[Text], words: Sequence[str]) -> bool:
-    """Return whether the words match the override's copy, apart from secret values.
+    """Return whether the command `words` matches `copy`, ignoring the values of secrets.
 
-    They are compared as one joined text, because removing a value may have removed a whole word.
+    The words are joined before the comparison, because removing a password may have removed a whole
+    word.
     """
     text = tuple(part for word in copy for part in word)
     return len(words) <= len(copy) and extract(text, "".join(words)) is not None

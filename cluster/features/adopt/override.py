@@ -1,4 +1,7 @@
-"""Writes an adoption as a compose file, and reads it back from that file's last line. Pure."""
+"""Writes and reads the compose override file that `compose adopt` generates. Pure.
+
+The file's last line is a comment with the `Adoption` as JSON, which later runs read back.
+"""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -16,7 +19,7 @@ _RECORD: Final = "# strongroom: "
 
 
 def render_override(adoption: moves.Adoption) -> str:
-    """Return the override file."""
+    """Return the text of the compose override file for an adopted project."""
     lines = [f"{HEADER} It has no values, and the services need it.", "services:"]
     for move in adoption.moves:
         lines.append(f"  {_yaml(move.service)}:")
@@ -37,9 +40,9 @@ def render_override(adoption: moves.Adoption) -> str:
 
 
 def patch_override(text: str, before: moves.Adoption, after: moves.Adoption) -> str:
-    """Return the override with wrapper scripts in place of `*_FILE` variables.
+    """Return the override file `text` with wrapper scripts in place of `*_FILE` variables.
 
-    The user's edits are preserved. Raises InvalidRequest if they have rewritten a part that must
+    The user's edits are preserved. Raises InvalidRequest if the user has rewritten a part that must
     change.
     """
     if text == render_override(before):
@@ -52,7 +55,7 @@ def patch_override(text: str, before: moves.Adoption, after: moves.Adoption) -> 
 
 
 def set_record(text: str, adoption: moves.Adoption) -> str:
-    """Return the override's text with its record line replaced by this adoption."""
+    """Return the override file `text` with `adoption` stored in its `# strongroom:` comment."""
     start, _, rest = text.rpartition(f"\n{_RECORD}")
     return "\n".join([start, _record_line(adoption), rest.partition("\n")[2]])
 
@@ -80,7 +83,10 @@ def _patch_words(text: str, old: moves.Move, new: moves.Move) -> str:
 
 
 def set_words(text: str, move: moves.Move, field: str, words: Sequence[str]) -> str:
-    """Return the override with another entrypoint, command or healthcheck for a service."""
+    """Return the override file `text` with a service's `field` set to `words`.
+
+    `field` is `entrypoint`, `command` or `healthcheck`.
+    """
     with yaml_text.refusing_bad_yaml():
         service = _find_service(text, move)
     node = yaml_text.entries_of(service).get(field)
@@ -115,7 +121,7 @@ def _record_line(adoption: moves.Adoption) -> str:
 
 
 def parse_override(text: str) -> moves.Adoption:
-    """Return the adoption that an override records. Raises InvalidRequest."""
+    """Return the `Adoption` stored in an override file's last line. Raises InvalidRequest."""
     record = text.rpartition(f"\n{_RECORD}")[2].partition("\n")[0]
     try:
         return msgspec.json.decode(record, type=moves.Adoption)
@@ -127,9 +133,10 @@ def parse_override(text: str) -> moves.Adoption:
 
 
 def overridden_environment(move: moves.Move) -> dict[str, str | None]:
-    """Return the variables that the override sets; None removes one.
+    """Return the environment variables that the override file sets for a service.
 
-    `!reset` has no effect on an `environment` that is a list.
+    A value of None unsets the variable. Compose's `!reset` tag is not used for this, because the
+    tag has no effect if `environment` is written as a list.
     """
     found: dict[str, str | None] = {}
     for variable in move.variables:
@@ -140,7 +147,7 @@ def overridden_environment(move: moves.Move) -> dict[str, str | None]:
 
 
 def overridden_words(move: moves.Move) -> dict[str, list[str]]:
-    """Return the entrypoint, command and healthcheck that the override sets."""
+    """Return the entrypoint, command and healthcheck that the override file sets."""
     found, started = {}, started_words(move)
     if move.entrypoint is not None:
         exported = _exported(move)

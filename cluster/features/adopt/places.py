@@ -1,4 +1,4 @@
-"""Names the places where a value is still on disk."""
+"""Finds the files and containers in which a compose project's passwords remain on disk."""
 
 import os
 import stat
@@ -22,7 +22,10 @@ from strongroom.cluster.features.imports.patterns import Needle, is_credential_n
 
 _FILE_LIMIT: Final = 1024 * 1024
 _FILES_LIMIT: Final = 20_000
-"""A project often contains its data, such as a photo library."""
+"""The maximum number of files to search for passwords.
+
+A project's directory often contains application data, such as a photo library.
+"""
 _LINES_SHOWN: Final = 10
 
 Needles = Sequence[tuple[str, Needle]]
@@ -42,7 +45,10 @@ class Place(NamedTuple):
 def find_places(
     project: Project, resolved: Resolved, values: Mapping[str, Sequence[Original]]
 ) -> list[Place]:
-    """Return the locations that still have these values. `values` is keyed by service."""
+    """Return the files, containers and other places that still contain adopted passwords.
+
+    `values` maps each service name to the passwords to search for.
+    """
     originals = {original for found in values.values() for original in found}
     needles = [
         (original.secret, resolved.narrow_needle(original.value.strip())) for original in originals
@@ -71,7 +77,7 @@ def find_places(
 
 
 def secret_file_of(configuration: Tree, key: str) -> Path | None:
-    """Return the file of an entry of `secrets:`."""
+    """Return the `file:` path of the compose secret named `key`, or None if it has no file."""
     file = mapping(configuration, "secrets", key).get("file")
     return None if file is None else Path(str(file))
 
@@ -126,7 +132,7 @@ def read_files(project: Project, first: Collection[Path]) -> Iterator[tuple[Path
 
 
 def _walk(first: Collection[Path], project: Project) -> Iterator[Path]:
-    """Yield the project's own files, then all others, those near the top first."""
+    """Yield the paths in `first`, then the project's other files in breadth-first order."""
     yield from first
     directories = [project.directory]
     for directory in directories:

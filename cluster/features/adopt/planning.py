@@ -1,20 +1,20 @@
 """Decides how each service gets its credentials, and checks the result with compose.
 
-A container that reads `DB_PASSWORD` from its environment must still get the password once that is a
-file in a volume, and its image is not ours to change. The plan for one service, its *move*, has one
-of these ways for each credential:
+After `compose adopt`, a password is a file in a volume. A container that reads `DB_PASSWORD` from
+its environment must still get the password, without any change to its image. The plan for one
+service is called a *move*. It delivers each kind of credential (left) in one way (right):
 
     an entry of `secrets:`                the same file, now in the volume
-    a variable that the image is known    its *setting*, such as `POSTGRES_PASSWORD_FILE`, names
+    a variable that the image is known    a *setting*, such as `POSTGRES_PASSWORD_FILE`, names
       to read from a file (`images`)      the file
     any other variable, or an argument    a *wrapper*: a shell reads the file, and then starts
                                           the original entrypoint
 
-A service for which no way works stays as it is, and the report gives the reason. Inside
-`make_plan`, that reason travels as an InvalidRequest.
+If none of these ways works, the service is left unchanged, and the report gives the reason. Inside
+`make_plan`, that reason is raised as an InvalidRequest.
 
-The moves become an *override*, a second compose file. How compose merges the two is not taken on
-trust: `check_result` compares its output with the plan.
+The moves are written to a second compose file, the *override*. `check_result` verifies that compose
+merges the override with the user's files as planned.
 """
 
 import posixpath
@@ -62,7 +62,7 @@ _USUAL_DIRECTORY: Final = "/run/secrets"
 _OTHER_DIRECTORY: Final = "/run/strongroom"
 _SHELL_NAME: Final = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 _REPLACED: Final = frozenset({"environment", "secrets", "volumes", *WORD_FIELDS})
-"""The fields of a service that the override may change."""
+"""The fields of a service that the compose override file may change."""
 _EDITED: Final = (
     "it has a further credential, but the override was edited; move your changes to the compose "
     "file, and run this command again"
@@ -70,7 +70,7 @@ _EDITED: Final = (
 
 
 class Left(NamedTuple):
-    """Variables or fields of a service that are not moved, and why."""
+    """Variables or fields of a service that `compose adopt` leaves unchanged, with the reason."""
 
     service: str
     names: tuple[str, ...]
@@ -79,23 +79,23 @@ class Left(NamedTuple):
 
 @dataclass(slots=True, repr=False)
 class Plan:
-    """The adoption after this run, with the credentials that it moves and cannot move."""
+    """The planned result of `compose adopt`, with the credentials that it can and cannot move."""
 
     adoption: Adoption
     new: list[Credential] = field(default_factory=list)
-    """The credentials that this run moves."""
+    """The credentials that this run of `compose adopt` moves into Strongroom."""
     unmoved: list[Credential] = field(default_factory=list)
-    """The credentials that this run found, but cannot move."""
+    """The credentials that were found, but cannot be moved into Strongroom."""
     left: list[Left] = field(default_factory=list)
     repaired: list[str] = field(default_factory=list)
-    """The services whose files change without a new credential."""
+    """The already adopted services whose files change, although no credential is added."""
     merges: Mapping[str, str] = field(default_factory=dict)
-    """The secret that replaces each merged one."""
+    """Maps the name of each merged secret to the name of the secret that replaces it."""
     leaked: list[Credential] = field(default_factory=list)
-    """The new credentials that an earlier run copied into the override as plain text."""
+    """The newly found credentials that the override file already contains as plain text."""
 
     def warnings(self) -> list[str]:
-        """Return warnings about values that a shell interprets, now or before the move."""
+        """Return warnings about passwords that a shell may interpret, or did before adoption."""
         moves = self.adoption.moves
         protected = {move.service for move in moves if move.scripts_read_values}
         return [warning for move in moves for warning in list_script_warnings(move)] + [
@@ -116,11 +116,12 @@ def make_plan(
     *,
     is_edited: bool = False,
 ) -> Plan:
-    """Return a plan that extends the adoption `before` by every movable credential.
+    """Plan how to move a compose project's credentials into Strongroom.
 
-    `inspect`: returns an image by its name, or None if it is not available. `harmless`: the
-    selectors of `--harmless`. `is_edited`: the user has edited the override, so its texts must
-    stay.
+    `before` records what earlier runs have already moved. `inspect` looks up an image by name, and
+    returns None if the image is not available. `harmless` contains the values of `--harmless`.
+    `is_edited` says that the user has edited the override file, whose variables and commands must
+    then not be rewritten.
     """
     plan = Plan(before)
     moves = {move.service: move for move in before.moves}
@@ -177,9 +178,9 @@ def wrap_variables(
     inspect: Callable[[str], Image | None],
     harmless: Sequence[str],
 ) -> Move:
-    """Return the move with these variables exported by a wrapper, not read by the image.
+    """Return a copy of `move` in which a wrapper script exports `variables`.
 
-    Raises InvalidRequest.
+    The wrapper replaces their `*_FILE` variables. Raises InvalidRequest.
     """
     for credential in find_credentials(resolved, Corrections())[move.service].credentials():
         key = credential.key
@@ -195,7 +196,7 @@ def wrap_variables(
 
 
 def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Left]:
-    """Yield new variables that refer to a value already removed from the user's files."""
+    """Yield unadopted variables that refer to a password already removed from the project."""
     sources = {
         moved_variable.source for move in moves.values() for moved_variable in move.variables
     }
@@ -215,7 +216,10 @@ def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Lef
 
 
 def _add_to_copies(move: Move, edits: Mapping[str, Aligned], findings: Findings) -> Move:
-    """Apply edited texts to a move, and add the new credentials in them to `findings`."""
+    """Return `move` updated with the edited variables and commands in `edits`.
+
+    New credentials in the edited texts are added to `findings`.
+    """
     for key, words in edits.items():
         findings.added += list_added(words)
         move = move.with_copy(key, [*map(text_of, words)])
@@ -223,7 +227,7 @@ def _add_to_copies(move: Move, edits: Mapping[str, Aligned], findings: Findings)
 
 
 def _forget_moved(findings: Findings, move: Move) -> None:
-    """Remove from a service's findings what an earlier run has moved."""
+    """Remove from `findings` the credentials that `move` already covers."""
     moved = {item.name for item in move.variables} | {item.key for item in move.files}
     findings.variables = {
         name: pieces for name, pieces in findings.variables.items() if name not in moved
@@ -240,7 +244,11 @@ def _forget_moved(findings: Findings, move: Move) -> None:
 
 
 class _ServicePlanner:
-    """Plans one service. It is moved completely or not at all, apart from its `secrets:`."""
+    """Plans how one compose service gets its credentials from Strongroom.
+
+    The credentials in variables and commands are moved all together or not at all. Entries of
+    `secrets:` can be left out individually.
+    """
 
     def __init__(
         self,
@@ -262,7 +270,10 @@ class _ServicePlanner:
         self.unmoved: list[Credential] = []
 
     def plan(self, moves: Mapping[str, Move], adoption: Adoption) -> Move:
-        """Return the service's move. Raises InvalidRequest with the reason why there is none."""
+        """Return the changes that make the service get its credentials from Strongroom.
+
+        Raises InvalidRequest with the reason if that is impossible.
+        """
         if self._name in adoption.corrections.exclude:
             raise InvalidRequest("you excluded it")
         before = moves.get(self._name)
@@ -290,7 +301,7 @@ class _ServicePlanner:
         return protect_scripts(self.wrap_healthcheck(move))
 
     def _plan_files(self, before: Move | None, prefix: str) -> Move:
-        """Choose the volume's directory, and move the entries of `secrets:` that can be in it."""
+        """Choose where to mount the secrets volume, and which `secrets:` entries to put in it."""
         entries = [
             project.mapping(entry) for entry in project.sequence(self._service.get("secrets"))
         ]
@@ -346,10 +357,11 @@ class _ServicePlanner:
         )
 
     def _private_file_options(self, files: list[SecretFile]) -> dict[str, str]:
-        """Return volume options that retain the owner and mode of private files.
+        """Return volume options that preserve the owner and mode of non-world-readable files.
 
-        Programs refuse keys that others can read. The options apply to the whole volume, so there
-        are none unless all credentials are such files, with one owner and mode.
+        Some programs refuse a key file that other users can read. The options apply to the whole
+        volume. So the result is empty unless all of the service's credentials are such files, with
+        the same owner and mode.
         """
         entries = [
             project.mapping(self._resolved.configuration, "secrets", file.key) for file in files
@@ -366,7 +378,7 @@ class _ServicePlanner:
         return {}
 
     def _refuse_other_fields(self) -> None:
-        """Raise InvalidRequest if a value is also in a field that the override cannot change."""
+        """Raise InvalidRequest if a password also occurs in a field that cannot read a file."""
         needles = [
             self._resolved.needle(credential.value) for credential in self._findings.credentials()
         ]
@@ -377,9 +389,10 @@ class _ServicePlanner:
                 )
 
     def _plan_variable(self, name: str, pieces: Pieces) -> Variable:
-        """Plan one variable, using the image's `*_FILE` convention only if it is sure to work.
+        """Decide whether a variable is passed as `*_FILE` or exported by a wrapper script.
 
-        The image's own entrypoint implements the convention, so the service must not replace it.
+        `*_FILE` is chosen only if it is sure to work. For example, the service must use the image's
+        own entrypoint, because that is what reads the file.
         """
         emptied = (self._name, name) in self._resolved.refilled
         variable = Variable(
@@ -402,7 +415,7 @@ class _ServicePlanner:
         return replace(variable, setting=setting, prefix=convention.prefix) if fits else variable
 
     def wrap(self, move: Move) -> Move:
-        """Return the move with a wrapper around the service's program."""
+        """Return `move` with a wrapper script that reads the secrets and starts the program."""
         if not all(map(_SHELL_NAME.fullmatch, project.environment_of(self._service))):
             raise InvalidRequest(
                 "it needs a shell as a wrapper, which drops variables with `.` or `-`"
@@ -422,10 +435,10 @@ class _ServicePlanner:
         return replace(move, entrypoint=entrypoint, command=command if inline else None)
 
     def wrap_healthcheck(self, move: Move) -> Move:
-        """Return the move with a wrapper around the healthcheck too, if that may need a value.
+        """Return `move` with a wrapper script for the healthcheck, if secrets may be needed.
 
-        The Docker Engine starts a healthcheck itself, so it gets nothing from the program's
-        wrapper.
+        The Docker Engine starts a healthcheck as a separate process, which does not inherit the
+        variables that the main program's wrapper exports.
         """
         if move.healthcheck is not None:
             return move
@@ -448,14 +461,17 @@ class _ServicePlanner:
         return replace(move, healthcheck=test)
 
     def _texts_of(self, key: str) -> tuple[Text, ...] | None:
-        """Return the words of one of `WORD_FIELDS`, with secrets in place of values, or None."""
+        """Return the words of the field `key`, such as `command`, or None if it is not set.
+
+        Each password is replaced by a placeholder for its secret.
+        """
         if key in self._findings.words:
             return tuple(map(text_of, self._findings.words[key]))
         words = project.words_of(self._service, key)
         return None if words is None else as_texts(tuple(words))
 
     def _require_shell(self) -> Image:
-        """Return the service's image. Raises InvalidRequest if it cannot run a wrapper."""
+        """Return the service's image. Raises InvalidRequest if it is missing or has no shell."""
         cause = "its image is not known to read this from a file"
         if "wasm" in f"{self._service.get('platform')} {self._service.get('runtime')}":
             raise InvalidRequest(f"{cause}, and WebAssembly has no shell for a wrapper")
@@ -477,7 +493,10 @@ def _target_of(entry: project.Tree) -> str:
 
 
 def _file_name_of(entry: project.Tree) -> str:
-    """Return the name of a secret's file in /run/secrets; "" if a volume cannot have it."""
+    """Return the file name of a `secrets:` entry within /run/secrets.
+
+    Returns "" if the entry's target is not a valid file name in that directory.
+    """
     try:
         return check_target(_target_of(entry).removeprefix(f"{_USUAL_DIRECTORY}/"))
     except InvalidName:
@@ -489,7 +508,7 @@ def _mentions(words: list[str], variable: str) -> bool:
 
 
 def check_result(resolved: Resolved, plan: Plan, result: project.Tree) -> None:
-    """Raise InvalidRequest unless the project with the override is exactly what was planned."""
+    """Raise InvalidRequest unless the compose configuration `result` matches `plan` exactly."""
     moves = {move.service: move for move in plan.adoption.moves}
     after = project.services_of(result)
     for name, service in project.services_of(resolved.configuration).items():

@@ -42,7 +42,7 @@ class Project:
     """The files, such as `.env`, from which compose substitutes variables."""
     options: tuple[str, ...]
     override: Path
-    """The file that this command writes. It may not exist yet."""
+    """The override file that `compose adopt` writes. It may not exist yet."""
     reads_override: bool
     """Whether the user's usual compose command reads the override file."""
     has_file_flags: bool
@@ -50,9 +50,11 @@ class Project:
     def resolve(
         self, override: str = "", *, interpolate: bool = True, ignore_guards: bool = False
     ) -> Tree:
-        """Return the configuration of all profiles, with the text `override` as the last file.
+        """Run `compose config` with all profiles enabled, and return the parsed result.
 
-        `ignore_guards`: define the guards' volume, so that compose accepts those that remain.
+        The text `override` is passed as the last compose file. An adopted project mounts an
+        undefined volume, so that compose fails without the override file. `ignore_guards` defines
+        that volume to avoid the failure.
         """
         definition = f"volumes: {{{GUARD_VOLUME}: {{}}}}" if ignore_guards else ""
         last = "\n---\n".join(filter(None, (override, definition)))
@@ -76,7 +78,10 @@ class Project:
         return parse_configuration(output, unescape=interpolate)
 
     def command_line(self, *, with_override: bool = True) -> str:
-        """Return the start of a compose command for the user to type in the directory."""
+        """Return `docker compose` with the flags that the user needs for this project.
+
+        The command is meant to be run in the project's directory.
+        """
         files = [*self.files, *([self.override] if with_override else [])]
         words = [*self.program, *self.options]
         if self.has_file_flags or (with_override and not self.reads_override):
@@ -146,7 +151,7 @@ def _default_files(directory: Path) -> list[Path]:
 
 
 def _listed_files(env_files: Sequence[Path]) -> list[str]:
-    """Return the files in COMPOSE_FILE, from the environment or a file of variables."""
+    """Return the paths in the COMPOSE_FILE variable, from the environment or `env_files`."""
     settings = {}
     for path in filter(Path.is_file, env_files):
         text = path.read_text("utf-8-sig", errors="replace")
@@ -159,7 +164,7 @@ def _listed_files(env_files: Sequence[Path]) -> list[str]:
 
 
 def find_compose() -> tuple[str, ...]:
-    """Return the command of compose 2 or later."""
+    """Return the command that runs Docker Compose 2 or later. Raises NotFound."""
     found = "it is not installed"
     for program in (("docker", "compose"), ("docker-compose",)):
         version = run_program([*program, "version", "--short"])
@@ -203,7 +208,7 @@ def parse_configuration(output: bytes, *, unescape: bool) -> Tree:
 
 
 def mapping(value: object, *keys: str) -> Tree:
-    """Return the mapping below `keys`; an empty one if there is none."""
+    """Return the nested mapping `value[keys[0]][keys[1]]...`, or {} if it does not exist."""
     for key in keys:
         value = value.get(key) if isinstance(value, Mapping) else None
     return value if isinstance(value, Mapping) else {}
@@ -223,7 +228,7 @@ def services_of(configuration: Tree) -> dict[str, Tree]:
 
 
 def find_guarded(configuration: Tree) -> frozenset[str]:
-    """Return the services that have a guard."""
+    """Return the services that mount `GUARD_VOLUME`, which stops compose from starting them."""
     services = services_of(configuration).items()
     return frozenset(
         name for name, service in services if any(map(_is_guard, sequence(service.get("volumes"))))
@@ -231,7 +236,7 @@ def find_guarded(configuration: Tree) -> frozenset[str]:
 
 
 def without_guards(configuration: Tree) -> Tree:
-    """Return the configuration as it would be without guards."""
+    """Return a compose configuration without `GUARD_VOLUME` and the mounts of that volume."""
     services = {name: dict(service) for name, service in services_of(configuration).items()}
     for service in services.values():
         mounts = sequence(service.pop("volumes", None))
@@ -256,13 +261,19 @@ def environment_of(service: Tree) -> dict[str, str | None]:
 
 
 def words_of(service: Tree, field: str) -> list[str] | None:
-    """Return the words of `entrypoint`, `command` or the `healthcheck`; None if it is not set."""
+    """Return a service's `field` as a list of words, or None if the field is not set.
+
+    `field` is `entrypoint`, `command` or `healthcheck`.
+    """
     found = mapping(service, field).get("test") if field == "healthcheck" else service.get(field)
     return [str(word) for word in found] if isinstance(found, list) else None
 
 
 def env_files_of(service: Tree, directory: Path) -> list[Path]:
-    """Return the existing files that a service, as written, lists in `env_file`."""
+    """Return the existing files that a service lists under `env_file`.
+
+    `service` must be the definition as the user wrote it, before compose resolves variables.
+    """
     listed = service.get("env_file")
     entries = [listed] if isinstance(listed, str) else sequence(listed)
     paths = (directory / str(mapping(entry).get("path", entry)) for entry in entries)
@@ -270,7 +281,7 @@ def env_files_of(service: Tree, directory: Path) -> list[Path]:
 
 
 def walk_texts(value: object, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], str]]:
-    """Yield every text below `value`, with the keys that lead to it."""
+    """Yield (key path, string) for every string in the nested mappings and lists of `value`."""
     if isinstance(value, str):
         yield path, value
     for key, item in mapping(value).items():
@@ -280,5 +291,5 @@ def walk_texts(value: object, path: tuple[str, ...] = ()) -> Iterator[tuple[tupl
 
 
 def referenced_names(value: object) -> list[str]:
-    """Return the variables that compose would insert below `value`."""
+    """Return the names in all `$NAME` and `${NAME}` references anywhere within `value`."""
     return [name for _, text in walk_texts(value) for name in _REFERENCE.findall(text) if name]

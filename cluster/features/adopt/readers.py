@@ -1,7 +1,8 @@
-"""Lists the scripts that use a moved variable or file by its name, and so lose its value.
+"""Finds the scripts that may break because `compose adopt` moves a variable or file.
 
-A script on the machine reads `.env`, where the variable is emptied. One that `docker compose exec`
-or a scheduler starts in a container bypasses the wrapper. Any text file may be such a script.
+A script on the host may read a variable from `.env`, where its value is removed. A script that
+`docker compose exec` or a scheduler starts in a container bypasses the wrapper that exports the
+variables. Any text file may be such a script.
 """
 
 import re
@@ -33,17 +34,20 @@ _READERS_SHOWN: Final = 40
 
 
 class Reader(NamedTuple):
-    """A file or compose field that refers to moved variables or files by name."""
+    """A file or compose field that refers to a variable or file moved into Strongroom."""
 
     where: str
     names: tuple[str, ...]
     lines: tuple[int, ...] = ()
     prefix: str = ""
-    """For a compose hook, the command prefix that gives it the moved variables."""
+    """The prefix that a compose lifecycle hook's command needs to get the secret variables."""
 
 
 def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) -> list[Reader]:
-    """Return the scripts and fields that use moved names, even after the values' removal."""
+    """Return the scripts and fields that refer to variables or files moved into Strongroom.
+
+    This still works after the passwords have been removed from the project's files.
+    """
     names = sorted(_find_names(project, resolved, moves), key=len, reverse=True)
     if not names:
         return []
@@ -68,7 +72,7 @@ def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) ->
 
 
 def list_reader_lines(readers: Sequence[Reader]) -> list[str]:
-    """Return the readers as text, with what to do about them."""
+    """Return a report line for each script or field in `readers`, followed by advice."""
     lines = []
     for where, names, numbers, prefix in readers[:_READERS_SHOWN]:
         place = f"{where}, line {', '.join(map(str, numbers))}" if numbers else where
@@ -113,7 +117,7 @@ def _find_names(project: Project, resolved: Resolved, moves: Sequence[Move]) -> 
 
 
 def _name_in_scripts(project: Project, path: Path) -> str:
-    """Return the text by which to search scripts for uses of a file.
+    """Return the string to search for when looking for scripts that use the file `path`.
 
     A plain name such as `db` could be any word, so its directory is included.
     """
@@ -121,7 +125,10 @@ def _name_in_scripts(project: Project, path: Path) -> str:
 
 
 def _find_hooks(resolved: Resolved, moves: Sequence[Move]) -> Iterator[Reader]:
-    """Yield compose's hook commands, which bypass the wrapper and may need any variable."""
+    """Yield the compose lifecycle hooks, such as `post_start`, of the adopted services.
+
+    Their commands bypass the wrapper script, and so do not get the secret variables.
+    """
     for move in moves:
         service = mapping(resolved.configuration, "services", move.service)
         hooks = [field for field in _HOOKS if service.get(field)]
@@ -135,7 +142,10 @@ def _find_hooks(resolved: Resolved, moves: Sequence[Move]) -> Iterator[Reader]:
 
 
 def _search_fields(resolved: Resolved, pattern: re.Pattern[str]) -> Iterator[Reader]:
-    """Yield the labels of schedulers, lifecycle hooks and configs that expand a variable."""
+    """Yield the service fields and configs that contain `$NAME`, where NAME matches `pattern`.
+
+    Examples are lifecycle hooks, and labels that define the jobs of a scheduler.
+    """
     fields = {
         f"`{field}` of service {name}": value
         for name, service in services_of(resolved.configuration).items()

@@ -1,4 +1,7 @@
-"""Removes moved values from the project's files, unless an unmoved service still uses them."""
+"""Removes passwords from a compose project's files once they are stored in Strongroom.
+
+A password stays if a service that was not adopted still uses it.
+"""
 
 import os
 import re
@@ -43,9 +46,9 @@ class Removal(NamedTuple):
 
 
 def plan_removal(project: Project, resolved: Resolved, moved: Sequence[Move]) -> Removal:
-    """Return the changes that remove the originals of these services.
+    """Return the file changes that remove the plaintext passwords of the services in `moved`.
 
-    Files outside the project's directory stay: other projects may use them.
+    Files outside the project's directory are not changed, because other projects may use them.
     """
     moves = {move.service: move for move in moved}
     values = {original.value for move in moved for original in find_originals(resolved, move)}
@@ -84,14 +87,17 @@ def find_mounted_files(project: Project, resolved: Resolved, moved: Sequence[Mov
 def carry_out(
     project: Project, removal: Removal, overrides: Sequence[str], moved: Sequence[Move]
 ) -> list[Path]:
-    """Change the files, add the guards, and return the edited files.
+    """Apply `removal` to the project's files, and return the paths of the edited files.
 
-    The first of `overrides` is the project's.
-    Raises InvalidRequest, and changes nothing, if the project would differ with one of `overrides`,
-    or a service of `moved` would start without any.
+    This also adds the guard mounts, which stop services from starting without the override file.
+    `overrides` contains the texts of the override files to check the result with, starting with the
+    project's actual override file.
 
-    Files are written in place: that retains owner, mode and links, and no temporary file gets the
-    values that stay.
+    Raises InvalidRequest, and changes nothing, if the edits would change the resolved configuration
+    for any of `overrides`, or if a service in `moved` could start without an override file.
+
+    Files are written in place. That preserves their owner, mode and links, and avoids copying the
+    remaining passwords to a temporary file.
     """
     expected = _resolve_each(project, overrides)
     edited = _with_guards(project, removal, parse_override(overrides[0]).moves)
@@ -117,9 +123,10 @@ def carry_out(
 
 
 def _with_guards(project: Project, removal: Removal, moves: Sequence[Move]) -> dict[Path, bytes]:
-    """Return the new file contents, with guards added to the compose files.
+    """Return the new content of each file, with guard mounts added to the compose files.
 
-    Compose files come first, so that the guards are already written if the run is killed.
+    A guard stops a service from starting without its passwords. The compose files come first in the
+    result, so that a killed process cannot leave passwords removed and guards unwritten.
     """
     edited = {}
     for path in project.files:
@@ -148,9 +155,9 @@ def _require_guards(project: Project, override: str, moved: Sequence[Move]) -> N
 
 
 def _resolve_each(project: Project, overrides: Sequence[str]) -> list[Tree]:
-    """Return the project's configuration with each override.
+    """Resolve the project's configuration once for each override file in `overrides`.
 
-    Mounts are sorted, because adding a guard changes their order.
+    Mounts are sorted for comparison, because adding a `GUARD_VOLUME` mount changes their order.
     """
     results: list[Tree] = []
     for override in overrides:
@@ -192,7 +199,7 @@ def _is_inside(path: Path, project: Project) -> bool:
 
 
 class _Users:
-    """Knows which variables and files are still used by something that is not moved."""
+    """Finds the variables and files that the unadopted parts of a compose project still use."""
 
     def __init__(
         self,
@@ -207,7 +214,7 @@ class _Users:
         self._mounts = self._find_mounts()
         self.moved_secret_variables: set[str] = set()
         self._inserted: set[str] = set()
-        """The variables that are still used by a part of the project that is not moved."""
+        """The variables that are still used by a part of the project that is not adopted."""
         for key, entry in mapping(resolved.written, "secrets").items():
             users = self.moved_secret_variables if key in self._moved_keys else self._inserted
             users.add(str(mapping(entry).get("environment")))
@@ -224,7 +231,10 @@ class _Users:
                     self._inserted.update(referenced_names(assignment.value))
 
     def editable_in(self, path: Path) -> Callable[[str], bool]:
-        """Return a predicate: is this file's variable used only by moved services?"""
+        """Return a function that tests whether a variable in the file `path` may be emptied.
+
+        That is the case if every service that uses the variable now gets it from Strongroom.
+        """
         if self.is_mounted(path):
             return lambda _: False
         services = services_of(self._resolved.written).items()
@@ -243,16 +253,16 @@ class _Users:
         )
 
     def is_mounted(self, path: Path) -> bool:
-        """Return whether a container still gets this file, by itself or with its directory."""
+        """Return whether a container still mounts `path` or a directory that contains it."""
         return any(map(path.resolve().is_relative_to, self._mounts))
 
     def moved_secret_files(self) -> list[Path]:
-        """Return the files of the `secrets:` that every service now gets from Strongroom."""
+        """Return the files of the `secrets:` entries that Strongroom has completely replaced."""
         files = {secret_file_of(self._resolved.configuration, key) for key in self._moved_keys}
         return sorted(path for path in files if path and path.is_file())
 
     def unused_secret_files(self) -> list[Path]:
-        """Return the files of moved `secrets:` that nothing else mounts or reads."""
+        """Return the files of adopted `secrets:` entries that nothing else mounts or reads."""
         read = (*self._project.files, *variable_files(self._project, self._resolved))
         return [
             path
