@@ -8,20 +8,20 @@ secrets at a fixed path, and sees neither the files nor the processes of other s
       init (pid 1 of a new pid namespace)       mounts /proc, drops all privileges, reaps children
         service                                 the program
 
-A process cannot enter a new pid namespace itself; only its children do. And pid 1 gets no signal
-for which it has no handler, and must reap orphans, so an ordinary program is not fit to be it.
+A process cannot enter a new pid namespace itself; only its children do. An ordinary program should
+not run as pid 1, because pid 1 must reap orphans and receives only the signals that it handles.
 
 The program sees its service's tmpfs at /run/secrets and its workload socket in /run/strongroom. An
 empty tmpfs covers the directories of all other services. The supervisor is not a child of the
-agent, so the service survives the agent. It does not survive its supervisor: pid 1 then gets
-SIGKILL, which ends its whole namespace.
+agent, so the program keeps running if the agent exits. If the supervisor dies, pid 1 gets SIGKILL,
+which kills every process in the namespace.
 
 The agent's own commands, such as health checks, share the pid namespace of the service's running
 program, so that they can signal it (`nginx -s reload`). That namespace has a pid 1 already, so a
 *warden* cleans up instead:
 
     supervisor (root)
-      warden (root, in the program's pid namespace)   ends all that the command leaves behind
+      warden (root, in the program's pid namespace)   kills the command's remaining processes
         command
 
 Everything is imported before privileges are dropped, because the service's uid may not be able to
@@ -54,14 +54,18 @@ _SIGNALLED = 128
 
 
 def exec_service(launch: Launch) -> int:
-    """Run the program until it ends; return its exit code, or 128 + the signal that killed it.
+    """Run a service's program; return its exit code, or 128 + the signal that killed it.
 
-    75: the program was ended because its service got a new mount; 125: this function failed; 126:
-    the program is not executable; 127: it does not exist. Raises OSError or ValueError if it fails
-    before it starts a process, and Interrupted after Ctrl-C.
+    These exit codes have special meanings:
 
-    Call it as root, in a single-threaded process of its own: it changes the caller's namespaces and
-    signal mask.
+    - 75: the program was terminated because its service got a new mount
+    - 125: the sandbox could not be set up
+    - 126: the program is not executable
+    - 127: the program does not exist
+
+    Raises OSError or ValueError for a failure before any process is started, and Interrupted after
+    Ctrl-C. Call this function as root in a dedicated, single-threaded process, because it changes
+    the process's namespaces and signal mask.
     """
     if launch.uid == 0 or launch.gid == 0:
         raise ValueError("a service never runs as root; give it its own uid and gid")
@@ -78,7 +82,7 @@ def exec_service(launch: Launch) -> int:
 
 
 def _run_supervisor(launch: Launch, cwd: str) -> int:
-    """Set up the namespaces, fork pid 1 or the warden, and wait for its exit code."""
+    """Set up the namespaces, fork the process that runs the program, and return its exit code."""
     # Only the supervisor keeps the writing end, so its child can see whether it has died.
     alive_read, alive_write = os.pipe()
     watch = MountWatch(launch.mount_path)
@@ -119,9 +123,9 @@ def _run_supervisor(launch: Launch, cwd: str) -> int:
 
 
 def _fill_private_directory(launch: Launch) -> tuple[list[AccountEntries], "NotifyRelay | None"]:
-    """Provide a user name and the relay of systemd's notifications, where they are needed.
+    """Set up the program's /etc/passwd entry and its sd_notify relay, if they are needed.
 
-    Most programs run without them, so a failure is only a warning.
+    Most programs work without either, so a failure only prints a warning.
     """
     # With `--env NOTIFY_SOCKET`, the program talks to systemd itself.
     is_relayed = "NOTIFY_SOCKET" in os.environ and "NOTIFY_SOCKET" not in (launch.environment or {})
@@ -140,7 +144,10 @@ def _fill_private_directory(launch: Launch) -> tuple[list[AccountEntries], "Noti
 
 
 def _enter_pid_namespace(program: int) -> bool:
-    """Have later children run in a program's pid namespace; return False if it has ended."""
+    """Make future child processes run in the pid namespace of `program`, a pidfd.
+
+    Return False if that program has exited.
+    """
     try:
         linux.enter_namespace(program, linux.CLONE_NEWPID)
     except ProcessLookupError:
@@ -164,7 +171,7 @@ def _run_and_exit(body: Callable[[], int]) -> NoReturn:
 def _run_init(
     launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int, stops: StopReports
 ) -> int:
-    """Be pid 1: give up root's rights, start the program, and return its exit code."""
+    """Run as the sandbox's pid 1: drop privileges, run the program and return its exit code."""
     mount_namespace.mount_proc()
     launch.restrict()
     share_pipes(launch)  # again: an `exec` at a pipe's other end may have set the mode at once
@@ -184,12 +191,15 @@ def _run_init(
 
 
 def _has_other_processes() -> bool:
-    """Return whether other processes run in this pid namespace. Call it as its pid 1."""
+    """Return whether this pid namespace has any process besides pid 1, the calling process."""
     return any(entry.name.isdigit() and entry.name != "1" for entry in Path("/proc").iterdir())
 
 
 def _is_orphan(alive: int) -> bool:
-    """Return whether the parent died before PR_SET_PDEATHSIG was set. `alive`: a pipe from it."""
+    """Return whether the parent process died before PR_SET_PDEATHSIG was set.
+
+    `alive` is the read end of a pipe whose only writer is the parent.
+    """
     os.set_blocking(alive, False)
     try:
         os.read(alive, 1)
@@ -199,10 +209,12 @@ def _is_orphan(alive: int) -> bool:
 
 
 def _run_warden(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int) -> int:
-    """Run a command beside a program, and end all its processes when it or the supervisor ends.
+    """Run a health check or on-change command in the pid namespace of a running program.
 
-    The warden stays root, so the service cannot end it. Orphans become its children, not those of
-    the program's pid 1. SIGTERM, also from the kernel when the supervisor dies, ends the command.
+    This process, the *warden*, kills all of the command's processes when the command exits or when
+    the warden receives SIGTERM. The kernel sends that signal if the supervisor dies. The warden
+    stays root, so that the service cannot kill it. The warden is also a subreaper: it adopts the
+    command's orphans instead of the namespace's pid 1.
     """
     # All processes here are the service's; `forbid_tracing` would hide them with hidepid.
     mount_namespace.mount_proc("")
@@ -224,7 +236,7 @@ def _run_warden(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive
 
 
 def _run_beside(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> int:
-    """Become the service's user, and execute a command of the agent beside its program."""
+    """Switch to the service's user, and execute a health check or on-change command."""
     launch.restrict()
     drop_rights(launch.uid, launch.gid)
     # The command has the program's uid; without this it could read and change its memory in /proc.
@@ -233,7 +245,7 @@ def _run_beside(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> in
 
 
 def _end_children() -> None:
-    """Kill and reap all descendants: those of a killed process become children of this one."""
+    """Kill and reap all descendants of this process, which must be a child subreaper."""
     children = Path(f"/proc/self/task/{os.getpid()}/children")
     with suppress(ChildProcessError):
         while True:

@@ -75,12 +75,15 @@ _CLONE, _CLONE3, _UNSHARE, _IOCTL = (56, 220), (435, 435), (272, 97), (16, 29)
 
 
 def is_supported() -> bool:
-    """Return whether the filter supports this machine's architecture."""
+    """Return whether the seccomp filter supports this machine's architecture."""
     return os.uname().machine in _AUDIT_ARCH
 
 
 def build_filter(machine: str | None = None) -> bytes:
-    """Return the BPF program for `machine` (default: this one). Raises KeyError if unsupported."""
+    """Return the seccomp BPF program for the architecture `machine`, by default the host's.
+
+    Raises KeyError if the architecture is not supported.
+    """
     machine = machine or os.uname().machine
     column = list(_AUDIT_ARCH).index(machine) if machine in _AUDIT_ARCH else None
     if column is None:
@@ -114,10 +117,11 @@ def _jump(code: int, operand: int, if_true: int, if_false: int) -> bytes:
 
 
 def _deny_argument(number: int, index: int, test: int, operands: tuple[int, ...]) -> list[bytes]:
-    """Deny call `number` if `test` matches the low half of argument `index` and an operand.
+    """Return BPF instructions that deny system call `number` for certain argument values.
 
-    The low 32 bits are enough: they contain the namespace flags, and the kernel truncates an ioctl
-    command to them.
+    The instructions compare argument `index` with each of `operands`, using the jump opcode `test`.
+    Only the low 32 bits are compared. That is enough, because the namespace flags are in these
+    bits, and the kernel truncates an ioctl command to 32 bits.
     """
     tests = [
         part

@@ -1,9 +1,9 @@
-"""Runs commands as a service, with a time limit, and limits how many run at once.
+"""Runs health checks and on-change commands, with a timeout and a concurrency limit.
 
-A command runs through the code of `strongroom-agent exec`, in a child of the fork server. So it has
-exactly the service's rights and view, and can signal the service's running program. The service is
-named by its id, so a later service with the same name is never used by mistake. The output is
-discarded, because it could contain a secret value. Source:
+Each command is started by the code of `strongroom-agent exec`, in a child of the fork server. So
+the command has exactly the service's permissions and mounts, and can signal the service's running
+program. The service is identified by id, so a newer service with the same name is never used by
+mistake. The command's output is discarded, because it could contain a secret value. Source:
 docs/how-to/services.md#health-checks.
 """
 
@@ -20,21 +20,24 @@ from strongroom.cluster.host.system_calls import open_pidfd, send_pidfd_signal
 from strongroom.cluster.protocol.errors import TooManyRequests
 
 MAX_CONCURRENT: Final = 8
-"""The number of slots for running commands. A command holds its slot for `SLOT_S` at most."""
+"""How many health checks and on-change commands may run at once.
+
+A command that has run for `SLOT_S` no longer counts towards this limit.
+"""
 MAX_SLOW_CHECKS: Final = 32
-"""Checks that may continue after they lost their slot."""
+"""The maximum number of concurrent health checks that have run for longer than `SLOT_S`."""
 SLOT_S: Final = 1.0
 
 
 class CommandScheduler:
-    """Schedules the commands on one node, so that slow ones do not block other services.
+    """Schedules health checks and on-change commands so that a slow command blocks no other.
 
         waiting  -->  holds one of `MAX_CONCURRENT` slots, for `SLOT_S`  -->  continues without one
 
-    Commands get a slot in the order of arrival, and only one. At most `MAX_SLOW_CHECKS` checks
-    continue without a slot: one more stops the oldest, which has no result then and is repeated
-    later. `on-change` commands are never stopped for this reason, because they would not be
-    repeated, and a service has only one at a time.
+    Each command gets a slot once, in order of arrival. If more than `MAX_SLOW_CHECKS` health checks
+    run without a slot, the oldest check is cancelled without a result, and is repeated later.
+    On-change commands are never cancelled in this way, because they would not be repeated, and each
+    service runs only one such command at a time.
     """
 
     def __init__(
@@ -47,13 +50,16 @@ class CommandScheduler:
         self._max_slow_checks = max_slow_checks
         self._slot_s = slot_s
         self._holders: set[asyncio.Timeout] = set()
-        """Commands that hold a slot."""
+        """The timeout objects of the commands that count towards the concurrency limit."""
         self._slow_checks: list[asyncio.Timeout] = []
-        """Checks that continue without a slot, the oldest first."""
+        """The timeout objects of health checks running for longer than `slot_s`, oldest first."""
 
     @asynccontextmanager
     async def slot(self, *, is_check: bool) -> AsyncIterator[None]:
-        """Wait for a slot. Raises TooManyRequests if a check is stopped in favour of others."""
+        """Wait until the concurrency limit allows another command, then run the `with` block.
+
+        Raises TooManyRequests if a health check is cancelled because too many checks are slow.
+        """
         await self._slots.acquire()
         deadline = asyncio.timeout(None)
         self._holders.add(deadline)
@@ -91,7 +97,7 @@ _KILL_TIMEOUT_S = 5.0
 
 
 class ServiceCommands:
-    """Runs commands as a service. The caller of `run` waits for the result."""
+    """Runs health checks and on-change commands with a service's permissions."""
 
     def __init__(self, run_dir: Path) -> None:
         self._run_dir = run_dir
@@ -107,11 +113,11 @@ class ServiceCommands:
         *,
         is_check: bool = False,
     ) -> int:
-        """Run a command as a service and return its exit code, as a shell would.
+        """Run `command` with a service's permissions, and return its shell-style exit code.
 
-        Raises TimeoutError after `timeout_s`, counted from when it gets a slot; TooManyRequests if
-        a check is stopped because too many are slow. In every case the command and its children
-        have ended afterwards.
+        Raises TimeoutError after `timeout_s`, not counting the time spent in the queue. Raises
+        TooManyRequests if a health check is cancelled because too many checks are slow. When this
+        method returns or raises, the command and its children have exited.
         """
         request = {
             "service_id": service_id,
@@ -148,12 +154,12 @@ async def _finish(work: Coroutine[None, None, None]) -> None:
 
 
 async def _end(supervisor: Supervisor) -> None:
-    """Kill the command with all its children.
+    """Kill the command that `supervisor` runs, with all of the command's children.
 
-    This kills pid 1 of the command's namespace, or has the warden kill the command (see
-    `agent.programs.sandbox`). The supervisor can reap either only when everything has ended. The
-    supervisor itself is killed only if that fails: its children would pass to this machine's pid 1,
-    which in a container may be the agent, and the agent would never reap them.
+    The supervisor's child is signalled first, which ends every process of the command (see
+    `agent.programs.sandbox`). The supervisor reaps its child once those processes are gone. Killing
+    the supervisor is the last resort, because this machine's pid 1 would then adopt the child. In a
+    container, pid 1 may be the agent, which would never reap the child.
     """
     if supervisor.is_running() and _kill_children(supervisor.pid):
         await _wait(supervisor)
@@ -168,7 +174,7 @@ async def _wait(supervisor: Supervisor) -> None:
 
 
 def _kill_children(pid: int) -> bool:
-    """Kill the children of a supervisor; return whether there was one."""
+    """Kill the children of the supervisor `pid`; return whether it had any children."""
     killed = False
     with suppress(OSError):
         for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():

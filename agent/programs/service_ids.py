@@ -1,14 +1,15 @@
-"""Checks that a service's uid and gid belong to no account of this machine.
+"""Checks that no user account on this machine has a service's uid or gid.
 
-An operator who may change a service can run commands with its ids: health checks and `on-change`.
-With the ids of an account, these commands could use that account's files and sockets, and often
-become root. So a service needs unused ids, or an account that an admin named. A service that was
-mounted before this check existed keeps its files, but its commands do not run.
+An operator who may change a service can run health checks and on-change commands under the
+service's uid and gid. If these ids belonged to an account, the commands could use that account's
+files and sockets, and could often become root. So a service needs either unused ids or an account
+that an admin has chosen. If a service fails this check but was mounted before the check existed,
+the service keeps its files, but its commands do not run.
 
-Accounts may come from a directory service (nsswitch.conf(5)) that responds slowly or never. The
-wait is limited, so that it does not delay wipes and leases. Until the response arrives, a service
-has its files but no commands, and its health is unknown: a rollout waits. Source:
-docs/design/exec.md#uids-and-accounts.
+Accounts may come from a directory service (nsswitch.conf(5)) that responds slowly or never. Lookups
+have a timeout, so that they do not delay the wiping of files or the expiry of leases. Until the
+response arrives, a service gets its files but runs no commands. Its health is then unknown, so a
+rollout waits. Source: docs/design/exec.md#uids-and-accounts.
 """
 
 import asyncio
@@ -30,11 +31,17 @@ from strongroom.cluster.protocol.wire import HealthCheck, ServiceAssignment
 log = structlog.get_logger(__name__)
 
 WITHHELD: Final = "withheld"
-"""The kind of a health check that may not run; its `url` has the reason."""
+"""The `HealthCheck.kind` that marks a health check that the agent refuses to run.
+
+The check's `url` field then holds the reason.
+"""
 FRESH_S: Final = 60.0
-"""How long the result for unused ids is valid, so that most deliveries need no new lookup."""
+"""How long the agent caches the finding that no account has a service's uid or gid.
+
+The cache saves a lookup for most deliveries.
+"""
 LOOKUP_TIMEOUT_S: Final = 5.0
-"""The time limit for a lookup."""
+"""The timeout for looking up the services' uids and gids in the user database."""
 _UNKNOWN: Final = "the owner of its ids could not be determined"
 
 
@@ -43,19 +50,19 @@ class Facts:
     """The results of looking up services' uids, gids and accounts on this machine."""
 
     owners: Mapping[tuple[int, int], str] = field(default_factory=dict)
-    """The owner of a pair of uid and gid, for a message; empty: both are unused."""
+    """For each (uid, gid), a message that says why a service may not use them, or ""."""
     accounts: Mapping[str, tuple[int, int] | None] = field(default_factory=dict)
-    """Uid and gid of an account; None: it does not exist."""
+    """The (uid, gid) for each account name, or None if the account does not exist."""
 
 
 LookUp = Callable[[Iterable[ServiceAssignment]], Facts]
 
 
 class NodeIds:
-    """Checks the ids of one agent's services."""
+    """Checks that the uids and gids of this node's services belong to no user account."""
 
     have_checked = False
-    """Whether `check` was called in this process, so that the mounted services are checked."""
+    """Whether the services' uids and gids have been checked since the agent started."""
 
     def __init__(
         self,
@@ -64,7 +71,11 @@ class NodeIds:
         look_up: LookUp | None = None,
         patience_s: float = LOOKUP_TIMEOUT_S,
     ) -> None:
-        """`look_up`: returns the owners of ids; it may block, and runs in a thread."""
+        """Create a checker whose lookups time out after `patience_s`.
+
+        `look_up` finds the accounts that own the services' uids and gids. It runs in a thread, so
+        it may block.
+        """
         self._clock = clock
         self._timeout_s = patience_s
         # With given volumes, files belong to the agent and it runs no commands as a service.
@@ -76,15 +87,16 @@ class NodeIds:
 
     @property
     def has_late_result(self) -> bool:
-        """Whether a lookup has finished after its timeout, so that `check` should run again."""
+        """Whether an account lookup finished after its timeout, so `check` should run again."""
         return self._lookup_task is not None and self._lookup_task.done()
 
     async def check(
         self, services: Collection[ServiceAssignment], mounted: Collection[str]
     ) -> Collection[ServiceAssignment]:
-        """Return the services, with a `fault` if their ids are refused, or without commands.
+        """Return `services`, restricting each service whose uid or gid is not allowed.
 
-        `mounted`: ids of the services that are mounted; they keep their files.
+        Such a service either gets a `fault`, or loses its health check and on-change commands.
+        `mounted` holds the ids of the services that are already mounted, which keep their files.
         """
         self.have_checked = True
         if is_late := self.has_late_result:
@@ -105,7 +117,7 @@ class NodeIds:
         )
 
     async def _run_lookup(self, services: tuple[ServiceAssignment, ...]) -> None:
-        """Look up the owners of the services' ids; after a timeout, keep the earlier results."""
+        """Look up who owns the services' uids and gids. On a timeout, keep the cached results."""
         if self._lookup_task is not None:
             return  # that one is late already: waiting again would hold up every delivery
         self._lookup_task = asyncio.create_task(asyncio.to_thread(self._look_up, services))
@@ -124,7 +136,11 @@ class NodeIds:
 def with_allowed_ids(
     service: ServiceAssignment, is_mounted: bool, known: Facts
 ) -> ServiceAssignment:
-    """Return a service adapted to a lookup: with its account's ids, a fault, or no commands."""
+    """Return `service`, adjusted to the results of the account lookups in `known`.
+
+    A service that names an account gets that account's uid and gid. A service whose ids are not
+    allowed either gets a `fault`, or loses its health check and on-change commands.
+    """
     if service.account:
         return _as_account(service, known)
     owner = known.owners.get((service.uid, service.gid), _UNKNOWN)
@@ -138,19 +154,19 @@ def with_allowed_ids(
 
 
 def _is_allowed(service: ServiceAssignment, known: Facts) -> bool:
-    """Return whether the known results allow this service."""
+    """Return whether `known` shows the service's account to exist, or its uid and gid unused."""
     if service.account:
         return known.accounts.get(service.account) is not None
     return known.owners.get((service.uid, service.gid), _UNKNOWN) == ""
 
 
 def _is_looked_up(service: ServiceAssignment, known: Facts) -> bool:
-    """Return whether the known results are about this service."""
+    """Return whether `known` has an entry for the service's account, or for its uid and gid."""
     return service.account in known.accounts or (service.uid, service.gid) in known.owners
 
 
 def facts_of(services: Iterable[ServiceAssignment], allowed: IdRange | None) -> Facts:
-    """Look up the ids and accounts of services. May block."""
+    """Look up the services' uids, gids and account names in the user database. May block."""
     owners: dict[tuple[int, int], str] = {}
     accounts: dict[str, tuple[int, int] | None] = {}
     for service in services:

@@ -1,11 +1,12 @@
 """Lets a service open its standard streams by name, such as /dev/stdout, as in a container.
 
-The kernel then checks the rights to what is behind the stream, which is the caller's and stays so:
+Opening such a path needs permission on the underlying file. That file belongs to the user who ran
+`exec`, and its owner is never changed. Each type of file is handled differently:
 
-    pipe        gets the permission that the stream needs; no path leads to it
-    named FIFO  is lent to the service's group while the program runs, or else see `input_fifo`
-    terminal    is lent to that group too, only for writing
-    file        a process of root copies a pipe into it; an input file stays as it is
+    pipe        gets the missing permission bits, which is safe because a pipe has no path
+    named FIFO  has the service's group while the program runs (for stdin, see also `input_fifo`)
+    terminal    has the service's group while the program runs, with write permission only
+    file        output goes to a pipe, which root copies to the file; input is left unchanged
     socket      cannot be opened by name, with or without `exec` (systemd's journal)
 
 Standard library only. Source: docs/design/exec.md#standard-streams.
@@ -36,9 +37,10 @@ The sticky bit has no meaning of its own for FIFOs and terminals.
 
 
 def open_closed() -> None:
-    """Open /dev/null as each closed standard stream, so that no pipe or socket gets its number.
+    """Open /dev/null on each of the file descriptors 0, 1 and 2 that is closed.
 
-    Call it before anything else is opened.
+    Otherwise a new pipe or socket could become a standard stream. Call this function before opening
+    anything else.
     """
     while (opened := os.open(os.devnull, os.O_RDWR)) <= max(_OUTPUT):
         os.set_inheritable(opened, True)
@@ -46,7 +48,11 @@ def open_closed() -> None:
 
 
 def capture_output(launch: Launch) -> "Captured | None":
-    """Put a copier before the output streams that need one. See `output_copy.capture`."""
+    """Redirect standard output and error through a copying process, if that is necessary.
+
+    It is necessary if the output is retained for log requests, or goes to a file that the service
+    may not open. Return None if nothing was redirected. See `output_copy.capture`.
+    """
     if launch.log_socket is not None:
         from strongroom.agent.programs.log_keeper import keep_log  # noqa: PLC0415  # on use only: `exec` starts fast
 
@@ -62,10 +68,11 @@ def capture_output(launch: Launch) -> "Captured | None":
 
 
 def share_pipes(launch: Launch) -> None:
-    """Let the service open the anonymous pipes among the streams.
+    """Permit the service to reopen the standard streams that are anonymous pipes.
 
-    This is never undone, because another service may use the same pipe. Only a process that has the
-    pipe, or may trace one that has it, can reach it by name.
+    The pipes' modes are never restored, because another service may use the same pipe. This is
+    safe: to reach a pipe by a path, a process must have the pipe open, or be allowed to trace a
+    process that has it open.
     """
     for stream in _STREAMS:
         with suppress(OSError):
@@ -75,7 +82,10 @@ def share_pipes(launch: Launch) -> None:
 
 @contextmanager
 def opened_by_name(launch: Launch) -> Iterator[None]:
-    """Let the service open pipes, named FIFOs and terminals by name while the block lasts."""
+    """Let the service open its standard streams by path (/dev/stdout) in the `with` block.
+
+    This applies to streams that are pipes, named FIFOs or terminals.
+    """
     share_pipes(launch)
     with ExitStack() as loans:
         for stream in _STREAMS:
@@ -90,13 +100,13 @@ def opened_by_name(launch: Launch) -> Iterator[None]:
 
 @contextmanager
 def _lend_to_group(stream: int, gid: int) -> Iterator[None]:
-    """Give a group access to a stream while the block lasts.
+    """Give group `gid` access to the file descriptor `stream` during the `with` block.
 
-    The owner stays, so the service cannot change the mode.
+    The file's owner is not changed, so the service cannot change the mode.
 
-    Loans overlap in `exec … | exec …` on a terminal. The later one takes the stream over, but only
-    the first knows the caller's group and mode. So the first always restores them, and a later one
-    restores nothing once it has lost the stream.
+    In `exec … | exec …`, two processes change the group of the same terminal, and only the first
+    process knows the original group and mode. So the first process always restores them. The second
+    process undoes its change only if the terminal still has the group `gid`.
     """
     before = os.fstat(stream)
     mode = stat.S_IMODE(before.st_mode)
@@ -116,18 +126,21 @@ def _lend_to_group(stream: int, gid: int) -> Iterator[None]:
 
 
 def _needs_copy(stream: int, launch: Launch) -> bool:
-    """Return whether the service may not open an output stream, and cannot borrow it."""
+    """Return whether the service's output to `stream` must go through a copying process.
+
+    This is so for a file or FIFO that the service may not open, and whose group cannot safely be
+    changed.
+    """
     is_file = stat.S_ISREG(os.fstat(stream).st_mode) or _is_named_fifo(stream)
     return is_file and not _is_lendable(stream) and bool(_find_lacking_bits(stream, launch))
 
 
 def _is_lendable(stream: int) -> bool:
-    """Return whether a stream's group can safely be changed to the service's.
+    """Return whether the group of a standard stream can safely be set to the service's group.
 
-    That holds for a terminal used for output, and for a FIFO whose present group would lose
-    nothing.
-
-    A FIFO's group may be one of its writers, or another service.
+    This is safe for a terminal used for output. For a named FIFO, it is safe only if the current
+    group has no more permissions than other users have. Otherwise a writer or another service in
+    that group would lose access.
     """
     if not _is_named_fifo(stream):
         return stream in _OUTPUT and os.isatty(stream)
@@ -147,10 +160,11 @@ def _find_lacking_bits(stream: int, launch: Launch) -> int:
 
 
 def _find_needed_bits(stream: int) -> int:
-    """Return the permission bits needed to reopen a stream; 0 if it has the wrong direction.
+    """Return the permission bits needed to reopen a standard stream by path.
 
-    An output pipe needs both, because programs open it as they would a log file: Go's `os.Create`
-    asks for reading and writing.
+    Return 0 for a read-only output stream or a write-only input stream. An output pipe needs both
+    read and write permission, because programs open it like a log file: Go's `os.Create`, for
+    example, asks for both.
     """
     bits, opposite = (0o222, os.O_RDONLY) if stream in _OUTPUT else (0o444, os.O_WRONLY)
     if stream in _OUTPUT and stat.S_ISFIFO(os.fstat(stream).st_mode):

@@ -1,9 +1,11 @@
-"""The files that a program started with: `exec` records them, and the agent reads the record.
+"""Records of the secret files that programs started with, written by `exec` for the agent.
 
-Only programs that cannot take new files while they run have a record: those with secrets in their
-environment, and those that `exec` restarts. A record has no value and no digest of one. It counts
-while its `exec` runs, so it survives the agent. Standard library only, because `exec` uses it.
-Source: docs/design/internals.md#notifications.
+A program has a record only if it cannot load new files while it runs: either it has secrets in its
+environment, or `exec` restarts it on a change. A record contains neither secret values nor their
+hashes. A record is valid as long as its `exec` process runs, even if the agent restarts.
+
+Standard library only, because `exec` imports this module. Source:
+docs/design/internals.md#notifications.
 """
 
 import json
@@ -21,27 +23,35 @@ from strongroom.cluster.protocol.printable import printable
 _DIRECTORY: Final = "programs"
 
 State = Literal["fixed", "starting", "unproven", "running", "failed", "crashed"]
-"""`fixed`: `exec` does not restart the program. `crashed`: its first start has failed, and `exec`
-ends. The others are those of `programs.restart`."""
+"""The state of a program that runs under `exec`.
+
+`fixed` means that `exec` does not restart the program when its files change. `crashed` means that
+the program's first start failed, so `exec` exits. `agent.programs.restart` explains the other
+states.
+"""
 
 
 class Start(NamedTuple):
-    """One start of a program."""
+    """The state of a program under `exec`, and the secret files that it started with."""
 
     service_id: str
     program: str
     """The program's name and the pid of its `exec`, for display."""
     state: State
     stamps: Mapping[str, str]
-    """The inode and modification time of each file at the start, by target."""
+    """The inode and modification time of each file when the program started, by file name."""
     versions: Mapping[str, str]
-    """Each file's version, by target. After a rollback, only the stamp is new."""
+    """The secret version that each file held when the program started, by file name.
+
+    This recognises a file that a rollback has rewritten with the same version.
+    """
 
 
 def load_stamps(generation: Path | int) -> dict[str, str]:
-    """Return the inode and modification time of a generation's files, by target. Raises OSError.
+    """Return "INODE:MTIME" for each file in the directory `generation`, by file name.
 
-    A file that a change does not affect stays the same file, see `agent.mounts.generations`.
+    A file that an update does not change keeps its inode (see `agent.mounts.generations`). Raises
+    OSError.
     """
     with os.scandir(generation) as entries:
         return {
@@ -52,10 +62,13 @@ def load_stamps(generation: Path | int) -> dict[str, str]:
 
 
 class StartRecord:
-    """Records which files this program started with. Create it before changing namespaces."""
+    """Writes the record that tells the agent which secret files a program started with.
+
+    Create this object before the process changes its namespaces.
+    """
 
     def __init__(self, run_dir: Path, service: Mapping[str, object], command: str) -> None:
-        """`service`: the agent's `ServiceDescription`."""
+        """Open `run_dir`. `service` is the `ServiceDescription` from the agent, as a mapping."""
         self._run_dir = os.open(run_dir, os.O_PATH | os.O_DIRECTORY)
         self._path = f"{_DIRECTORY}/{identify(os.getpid())}"
         self._fields = {
@@ -65,7 +78,10 @@ class StartRecord:
         }
 
     def save(self, state: State, stamps: Mapping[str, str]) -> None:
-        """Replace the record, or say why that fails: the program can run without it."""
+        """Write the program's state and file metadata for the agent to read.
+
+        A failure only prints a warning, because the program can run without this record.
+        """
         content = json.dumps({**self._fields, "state": state, "stamps": stamps}).encode()
         draft, flags = f"{self._path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC
         try:
@@ -81,12 +97,15 @@ class StartRecord:
             )
 
     def close(self) -> None:
-        """Close the descriptor. The record stays."""
+        """Close the file descriptor of the run directory. The record's file is not deleted."""
         os.close(self._run_dir)
 
 
 def load_starts(run_dir: Path) -> Iterator[Start]:
-    """Yield the records of running processes, and delete the others; a crash is yielded once."""
+    """Yield the start records of running programs, and delete the records of ended programs.
+
+    The record of a program that crashed is still yielded by the call that deletes it.
+    """
     for record in sorted((run_dir / _DIRECTORY).glob("*")):
         with suppress(OSError, ValueError, LookupError, TypeError):  # damage stays local
             has_ended = identify(int(record.stem.partition("-")[0])) != record.stem

@@ -1,7 +1,8 @@
-"""Waits for a child, forwards signals to it, and runs the watches meanwhile.
+"""Waits for a child process, forwards signals to it, and runs periodic checks (`Watch`).
 
-Signals are read from a descriptor. `signal.sigtimedwait` is no alternative: it returns
-uninitialised memory if the process was stopped beyond the timeout. Standard library only.
+Signals are read from a signalfd. `signal.sigtimedwait` is unsuitable, because it returns
+uninitialised memory if the process was suspended for longer than the timeout. Standard library
+only.
 """
 
 import os
@@ -18,10 +19,10 @@ from strongroom.cluster.host import job_control
 
 WAITED: Final = job_control.CATCHABLE
 GRACE_S: Final = 10.0
-"""How long the processes that a program leaves have between SIGTERM and SIGKILL."""
+"""The time between SIGTERM and SIGKILL for processes that remain after a program exits."""
 
 Readers = Mapping[int, Callable[[], None]]
-"""Descriptors, each with a function that reads it without blocking."""
+"""Maps each file descriptor to a callback that reads from it without blocking."""
 
 
 class Interrupted(KeyboardInterrupt):
@@ -34,10 +35,13 @@ def supervise(
     readers: Readers | None = None,
     mount_table: int | None = None,
 ) -> int:
-    """Forward signals to `child` until it ends; return a shell's exit code, or raise Interrupted.
+    """Forward signals to `child` until it exits, and return its shell-style exit code.
 
-    Block `WAITED` before the fork. `mount_table`: an open /proc/PID/mountinfo, whose changes wake
-    idle watches; an unmount causes no event in a directory.
+    Raises Interrupted if Ctrl-C ended the child. Block the signals in `WAITED` before forking the
+    child.
+
+    `mount_table` is a file descriptor of /proc/PID/mountinfo. A change of that file wakes the idle
+    `watches`, which would otherwise miss an unmount because it causes no directory event.
     """
     supervisor = _Supervisor(child, watches, job_control.suspend)
     code = supervisor.run(readers or {}, mount_table)
@@ -47,9 +51,10 @@ def supervise(
 
 
 def supervise_as_init(child: int, report_stop: Callable[[int], None]) -> int:
-    """Supervise `child` as pid 1 of a namespace, and return its exit code.
+    """Supervise `child` from a namespace's pid 1, and return the child's exit code.
 
-    Pid 1 cannot be suspended, and its end kills all other processes in the namespace.
+    Pid 1 cannot be suspended, so it calls `report_stop` when the child is suspended or resumed.
+    When pid 1 exits, the kernel kills all other processes in the namespace.
     """
     supervisor = _Supervisor(child, (), report_stop)
     code = supervisor.run({})
@@ -60,7 +65,10 @@ def supervise_as_init(child: int, report_stop: Callable[[int], None]) -> int:
 
 
 def _terminate_namespace() -> None:
-    """Send SIGTERM to the remaining processes and wait: npm and shells do not forward it."""
+    """Send SIGTERM to all other processes in this pid namespace, and wait up to `GRACE_S`.
+
+    This is needed because npm and shells do not forward SIGTERM to their children.
+    """
     deadline_s = _now_s() + GRACE_S
     with suppress(ProcessLookupError, ChildProcessError):
         os.kill(-1, signal.SIGTERM)
@@ -70,7 +78,11 @@ def _terminate_namespace() -> None:
 
 
 class _Supervisor:
-    """The loop for one child. `on_stop` gets the signal that stopped it, and 0 when it runs."""
+    """The loop that waits for one child process and forwards signals to it.
+
+    `on_stop` is called with the signal number when the child is suspended, and with 0 when the
+    child resumes.
+    """
 
     def __init__(
         self, child: int, watches: Sequence[Watch], on_stop: Callable[[int], None]
@@ -103,7 +115,10 @@ class _Supervisor:
             return code
 
     def _run_watches(self) -> float | None:
-        """Run the watches that are due; return the milliseconds until the next one is."""
+        """Run the periodic checks that are due; return the milliseconds until the next check.
+
+        Return None if no check is scheduled.
+        """
         for watch, due_s in self._due_s.items():
             if watch not in self._idle and due_s <= _now_s():
                 watch.look(self._child)
@@ -114,10 +129,11 @@ class _Supervisor:
         return max(0, min(pending_s) - _now_s()) * 1000 if pending_s else None
 
     def _wake_watches(self) -> None:
-        """Schedule each idle watch for the time at which it would run if it had never paused.
+        """Resume the paused periodic checks on their original schedule.
 
-        Running it at once would be slower: the first event comes before the agent has published
-        the new files, and the next check is a whole period later.
+        Checking immediately would detect new files later, not sooner. The first directory event
+        arrives before the agent has published the files, so the check would find nothing and then
+        wait a whole period.
         """
         now_s = _now_s()
         for watch in self._idle:
@@ -130,7 +146,7 @@ class _Supervisor:
                 os.kill(self._child, number)
 
     def _receive(self, signals: int) -> list[int]:
-        """Note the pending signals, and return those that are to be forwarded."""
+        """Read the signalfd `signals`, and return the signals to forward to the child."""
         for_child = []
         for number, code, sender in linux.read_signals(signals):
             self._wake_watches()  # the signal may have come after `poll` timed out

@@ -1,8 +1,8 @@
-"""Tells the managers whether programs use a service's files, and which programs have lost theirs.
+"""Reports to the managers which services' files are in use, and which programs lack files.
 
-Looking costs a pass over all processes. So the agent looks only while a manager asks about a
-service, after a mount was removed, and while a program runs without files. Source:
-docs/design/internals.md#a-node-returns.
+Finding this out takes a scan of all processes. So the agent scans only in three cases: while a
+manager asks about a service, after a mount was removed, and while a program runs without its files.
+Source: docs/design/internals.md#a-node-returns.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -18,18 +18,24 @@ from strongroom.cluster.protocol import wire
 PERIOD_S: Final = 3.0
 
 FindUse = Callable[[str], wire.Use]
-"""Returns whether a given volume is in use, by its service's name."""
+"""A function that takes a service's name and returns whether its Docker volume is in use."""
 FindContainers = Callable[[Callable[[str], bool]], Iterable[tuple[str, str]]]
-"""Yields service name and id of the running containers with volumes of the selected services."""
+"""A function that yields (service name, container id) for containers with secret volumes.
+
+Its argument is a predicate that selects services by name. Only running containers count.
+"""
 
 
 def unknown_use(_service: str) -> wire.Use:
-    """Return UNKNOWN, because an agent with given volumes cannot see the other containers."""
+    """Return UNKNOWN, because a containerised agent cannot see which containers use a volume."""
     return wire.Use.UNKNOWN
 
 
 class UseReports:
-    """Builds the reports on which services' files are in use. Times are monotonic seconds."""
+    """Builds the reports that tell managers whether programs use each service's files.
+
+    All times are seconds on the monotonic clock.
+    """
 
     def __init__(
         self,
@@ -43,21 +49,30 @@ class UseReports:
         self._find_given_use = find_use
         self._sees_processes = config.mounts is MountKind.KERNEL
         self._markers = config.run_dir / "removed-mounts"
-        """The directory that saves `_removed` as empty files, for the agent's next process."""
+        """A directory with an empty file for each removed mount, named by its device number.
+
+        The files let the agent remember the removed mounts across a restart.
+        """
         self._devices: set[int] = set()
         self._removed = {
             int(marker.name) for marker in self._markers.glob("*") if marker.name.isdecimal()
         }
-        """The devices of removed mounts that programs may still have."""
+        """The device numbers of removed mounts that running programs may still be using."""
         self._moved: Collection[str] = ()
         self._sent: dict[int, wire.UseReport] = {}
-        """The last report by connection, which also shows what that manager asked."""
+        """The last usage report sent on each connection to a manager, by connection id.
+
+        The report also records which services the manager asked about.
+        """
         self._is_due = True
         self._look_at_s = 0.0
         self.follow(())
 
     def follow(self, moved: Collection[str]) -> None:
-        """Note a change of the mounts. `moved`: the ids of the services without a task here."""
+        """Update the set of tracked mounts after a service was mounted or unmounted.
+
+        `moved` holds the ids of the services that no longer have a task on this node.
+        """
         self._moved = moved
         if self._sees_processes:
             devices = {self._table.mount_of(i).device for i in self._table.mounted}
@@ -66,14 +81,17 @@ class UseReports:
             self._devices = devices
 
     def respond(self, connection_id: int, request: wire.UseRequest, now_s: float) -> wire.UseReport:
-        """Return the present use of the requested services; `report` returns later changes."""
+        """Return a report on whether programs use the files of the services in `request`.
+
+        Call `report` afterwards to get updates.
+        """
         sent = self._sent[connection_id] = self._build_report(request)
         is_asked = any(report.uses for report in self._sent.values())
         self._is_due, self._look_at_s = is_asked or bool(sent.without_files), now_s + PERIOD_S
         return sent
 
     def report(self, connection_id: int, now_s: float) -> wire.UseReport | None:
-        """Return a new report if it differs from the last one on this connection, else None."""
+        """Return a new usage report for a manager, or None if none is due or nothing changed."""
         if not self._is_due or now_s < self._look_at_s:
             return None
         self._sent = {
