@@ -1,14 +1,14 @@
-"""Decides the write that replaces the root CA of a running cluster.
+"""Builds the transaction that replaces the root CA of a running cluster.
 
-No TLS connection is verified with the root: members trust the control authority, and services the
-workload authority. So no connection notices this write, which
+Replacing the root disturbs no TLS connection, because peers are verified against the two
+intermediate CAs: the control authority and the workload authority. The transaction
 
-1. creates a root, and deletes the old one with the join tokens that name it;
-2. certifies the keys of both intermediates under the new root;
-3. starts the rotations of both, because their keys were stored beside the old root's.
+1. creates a new root, and deletes the old root and the join tokens that refer to it;
+2. signs the existing keys of both intermediate CAs with the new root;
+3. starts to rotate both intermediate CAs, because their keys were stored beside the old root's key.
 
-The rotations are ordinary ones, which a manager of an earlier release can continue. They bring the
-new root to every node. Source: ADR 0020.
+These are ordinary CA rotations, so a manager of an earlier release can continue them. They also
+distribute the new root to every node. Source: ADR 0020.
 """
 
 from typing import Final
@@ -31,14 +31,14 @@ from strongroom.cluster.store.steps import Create, Remove, Step
 from strongroom.cluster.store.view import View
 
 MAX_TOKENS: Final = 64
-"""The most join tokens that can be deleted in the transaction that replaces the root."""
+"""The most join tokens that can be deleted in the transaction that replaces the root CA."""
 _VERSIONS_WITH_FIXED_ROOT: Final = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.", "0.6.")
 
 
 def replace_root(view: View, clock: Clock, entropy: Entropy) -> Decision[AuthorityRotation]:
-    """Return the decision that replaces the root CA. Raises Conflict.
+    """Return the `Decision` that replaces the root CA. Raises Conflict.
 
-    It has no steps while the previous replacement is unfinished.
+    If the previous replacement is still in progress, the decision writes nothing.
     """
     (old_root,) = authorities.list_for_role(view, "root")
     if is_unfinished(view, old_root.record):
@@ -66,21 +66,23 @@ def replace_root(view: View, clock: Clock, entropy: Entropy) -> Decision[Authori
 
 
 def is_unfinished(view: View, root: AuthorityRecord) -> bool:
-    """Return whether a rotation that began together with this root still runs."""
+    """Return whether an intermediate CA rotation that began with `root` is still running."""
     rotations = (authorities.find_rotation(view, role) for role in authorities.INTERMEDIATES)
     return any(new.record.id == _derive_id(new.record.role, root) for new in rotations if new)
 
 
 def _derive_id(role: str, root: AuthorityRecord) -> str:
-    """Return the id of the intermediate that is created with a root: it has the root's serial.
+    """Return the id for the intermediate CA that is created together with `root`.
 
-    That distinguishes its rotation from a later one, in a way that earlier releases preserve.
+    The id contains the root's serial number, which shows that the intermediate's rotation is part
+    of replacing the root. Earlier releases preserve this information, because they do not change
+    ids.
     """
     return role + root.id.removeprefix("root")
 
 
 def _check_agents(view: View) -> None:
-    """Raise Conflict if an agent may refuse every certificate under a new root."""
+    """Raise Conflict if any node's agent may be too old to accept a new root CA."""
     outdated = []
     for node in view.nodes.values():
         status = view.node_statuses.get(node.record.id)
@@ -96,7 +98,10 @@ def _check_agents(view: View) -> None:
 
 
 def _remove_tokens(view: View, now_s: float) -> list[Step]:
-    """Return the steps that delete the valid tokens. Used ones stay: they show who enrolled."""
+    """Return the write steps that delete all join tokens that can still be used.
+
+    Used tokens are not deleted, because they show who enrolled.
+    """
     steps: list[Step] = [
         Remove(token)
         for token in view.join_tokens.values()

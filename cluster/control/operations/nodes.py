@@ -1,16 +1,19 @@
-"""Operators' operations on nodes: list, inspect, label, drain, remove, and evict one that is
-compromised.
+"""Lets operators list, inspect, label, drain, remove and evict nodes.
 
-A removed node's record stays, marked as revoked, so that the node learns of its eviction. Its name
-is free at once.
+A removed node's record stays, marked as revoked, so that the node can be told of its removal. The
+node's name can be reused at once.
 
-An eviction marks the secrets that the node held, starts their rotations, and reports. A receipt's
-transaction requires the node's unchanged record, so nothing is issued after the eviction is
-committed. Marks are computed from receipts and versions alone and are stored with the versions: a
-secret must be rotated while its live version is marked, so a rotation ends this, and a rollback to
-a marked version starts it again. No progress is stored: repeating an eviction does what is left.
-Other versions with the same value count as held (`exposed_values`), and so do the files that the
-node reported after a restore (`rules.exposure.lost_exposure`).
+An eviction marks the versions that the node held as exposed, starts rotating their secrets, and
+returns a report. The node receives no version after the eviction is committed, because a receipt
+can be stored only while the node's record is unchanged.
+
+The exposed versions are computed from the node's receipts. They also include other versions with
+the same value (`exposed_values`), and versions that the node reported after a restore
+(`rules.exposure.lost_exposure`). The mark is stored with each version, and a secret needs rotation
+while a marked version is in use. So a rotation clears that warning, and a rollback to a marked
+version brings it back.
+
+An eviction stores no progress. If it is interrupted, repeating it completes the remaining work.
 """
 
 import hashlib
@@ -53,7 +56,7 @@ from strongroom.cluster.store.view import Stored, View
 TASKS_PER_WRITE: Final = 30
 """The most tasks that are removed in the same transaction as their node.
 
-Placement removes the rest later; they get no more secrets meanwhile.
+The placement duty removes the node's other tasks later. Those tasks receive no secrets meanwhile.
 """
 log = structlog.get_logger(__name__)
 
@@ -89,9 +92,9 @@ class Nodes:
         *,
         only_if: Callable[[NodeRecord], None] = lambda _node: None,
     ) -> Result[api.NodeUpdated]:
-        """Change a node's labels and availability; draining it moves its tasks.
+        """Change a node's labels and availability. Draining a node moves its tasks elsewhere.
 
-        `only_if` is given the present record, and may raise.
+        `only_if` is called with the node's current record, and may raise to prevent the change.
         """
         availability = Availability(body.availability) if body.availability else None
         by = context.principal.name
@@ -123,11 +126,11 @@ class Nodes:
         name: str,
         only_if: Callable[[NodeRecord], None] = lambda _node: None,
     ) -> Result[api.NodeRemoved]:
-        """Evict a node: from this revision on it gets no secret and no certificate.
+        """Remove a node, so that it gets no more secrets or certificates.
 
-        `only_if` is given the present record, and may raise.
-
-        The dispatcher closes its connections and tells it to wipe when it sees the record.
+        `only_if` is called with the node's current record, and may raise to prevent the removal.
+        After the removal, the dispatcher tells the node's agent to wipe its secrets, and
+        disconnects the agent.
         """
 
         def decide(view: View) -> Decision[api.NodeRemoved]:
@@ -157,9 +160,10 @@ class Nodes:
     def list(
         self, principal: Principal, *, limit: int | None = None, after: str = "", name: str = ""
     ) -> api.NodeList:
-        """Return the nodes that are not removed, by name, or a page of them.
+        """Return the cluster's nodes, sorted by name and without removed nodes.
 
-        `name`: a part of their names. Raises the errors of `Secrets.list`.
+        `limit` and `after` select a page. Only nodes whose name contains `name` are listed. Raises
+        the same errors as `Secrets.list`.
         """
         self._requests.check(principal, Action.NODE_LIST, Resource(Kind.NODE.value))
         view = self._requests.store.view
@@ -184,7 +188,10 @@ def get_node(view: View, name: str) -> Stored[NodeRecord]:
 
 
 def _final_task_state(view: View, node_id: str) -> EndedState:
-    """Return the final state of an evicted node's tasks: orphaned if it is not connected."""
+    """Return the final state for an evicted node's tasks.
+
+    The state is SHUTDOWN if the node is connected, and ORPHANED otherwise.
+    """
     status = view.node_statuses.get(node_id)
     ready = status is not None and status.record.state is NodeState.READY
     return EndedState.SHUTDOWN if ready else EndedState.ORPHANED
@@ -195,7 +202,7 @@ def _resource(name: str) -> Resource:
 
 
 def node_response(view: View, node: NodeRecord) -> api.Node:
-    """Return a node for a response."""
+    """Convert a node's record to its API representation."""
     stored = view.node_statuses.get(node.id)
     status = stored.record if stored is not None else None
     response: api.Node = {
@@ -223,7 +230,7 @@ def node_response(view: View, node: NodeRecord) -> api.Node:
 
 @dataclass(eq=False, repr=False)
 class Evictions:
-    """Evicts compromised nodes, and marks or rotates the secrets that they had."""
+    """Evicts compromised nodes, marks their secrets as exposed, and starts rotations."""
 
     requests: Requests
     nodes: Nodes
@@ -234,10 +241,11 @@ class Evictions:
     async def evict(
         self, context: RequestContext, name: str, body: Eviction
     ) -> Result[EvictionReport]:
-        """Evict a node; with `body.rotate`, mark or rotate each live version that it held.
+        """Evict a node, and return a report of the eviction.
 
-        Returns a report. For a node that is evicted already, does what is left. Raises
-        NodeNotFound and the store's errors: committed steps stay, and a repeated call continues.
+        With `body.rotate`, the versions that the node held are marked as exposed, and the affected
+        secrets that have a schedule are rotated. Raises NodeNotFound and the store's errors. After
+        an error, completed work is not undone, and calling this again finishes the eviction.
         """
         node_id = await self._ensure_evicted(context, name)
         try:
@@ -255,7 +263,10 @@ class Evictions:
     async def _rotate_held(
         self, context: RequestContext, node_id: ids.NodeId
     ) -> list[SecretOutcome]:
-        """Mark and rotate what an evicted node held; return each secret's outcome."""
+        """Mark an evicted node's versions as exposed, and rotate their secrets where possible.
+
+        Returns one row of the eviction report for each secret.
+        """
         # After the barrier the view has every receipt that other managers committed.
         await self.requests.store.barrier()
         held = await self._mark_values(context.principal, node_id)
@@ -301,7 +312,10 @@ class Evictions:
     async def _mark_values(
         self, principal: Principal, node_id: ids.NodeId
     ) -> dict[ids.SecretId, frozenset[ids.VersionNumber]]:
-        """Mark and return the versions that the node held, and those with the same values."""
+        """Mark the versions that an evicted node held as exposed, and return them.
+
+        Other versions that have the same values are included.
+        """
         view, exposed = self.requests.store.view, ExposedValues(self.requests.store)
         issued = eviction_damage.intact_held_versions(
             view, (receipt.record for receipt in view.receipts_of_node(node_id))
@@ -322,7 +336,10 @@ class Evictions:
         node_id: ids.NodeId,
         held: dict[ids.SecretId, frozenset[ids.VersionNumber]],
     ) -> None:
-        """Mark the node's versions as exposed, unless destroyed, and end their overlaps."""
+        """Mark the versions in `held` as exposed, and end their overlap periods.
+
+        Destroyed versions are not marked.
+        """
         store = self.requests.store
         now_s = self.requests.clock.now_s()
         name = _name_of(store.view, node_id)
@@ -346,10 +363,10 @@ class Evictions:
         context: RequestContext,
         held: dict[ids.SecretId, frozenset[ids.VersionNumber]],
     ) -> dict[ids.SecretId, str]:
-        """Start the rotations of scheduled secrets; return the errors of those that did not start.
+        """Start an urgent rotation of each scheduled secret whose primary version is in `held`.
 
-        They are urgent, because their primary versions are marked. A rotation whose value no node
-        has yet is joined, so a repeated call starts nothing twice.
+        Returns an error message for each secret whose rotation could not start. A running rotation
+        is reused if no node has its new value yet, so a retry does not rotate a secret twice.
         """
         failed: dict[ids.SecretId, str] = {}
         if self.scheduled is None:
@@ -385,14 +402,15 @@ class Evictions:
 
 
 def operation_id(node_id: ids.NodeId) -> str:
-    """Return the id of an eviction; it is the same for every repetition."""
+    """Return the operation id of a node's eviction, which depends only on `node_id`."""
     return _derive_id("evict", node_id)
 
 
 def rotation_context(context: RequestContext, secret: SecretRecord) -> RequestContext:
     """Return the context for rotating one secret as part of a larger request.
 
-    Its request id is derived, so that a repeated request gets the same id.
+    The new request id is derived from the original request id and the secret's id, so a retry gets
+    the same id.
     """
     request_id = _derive_id("evict-rotate", context.request_id, secret.id)
     return RequestContext(context.principal, request_id, context.digest)
@@ -413,7 +431,10 @@ def _name_of(view: View, node_id: ids.NodeId) -> str:
 def _find_unmarked(
     view: View, held: dict[ids.SecretId, frozenset[ids.VersionNumber]], node: str, now_s: float
 ) -> Iterable[tuple[Stored[SecretRecord], SecretRecord]]:
-    """Yield the secrets that marking changes, each with its changed record."""
+    """Yield the secrets whose versions in `held` still have to be marked as exposed.
+
+    Each item is a pair of the stored record and the updated record.
+    """
     for secret_id in sorted(held):
         if (stored := view.secrets.get(secret_id)) is not None:
             after = _with_exposure_marks(stored.record, held[secret_id], node, now_s)
@@ -442,7 +463,7 @@ def _with_exposure_marks(
 def scheduled_primary(
     view: View, secret_id: ids.SecretId, numbers: Collection[ids.VersionNumber]
 ) -> SecretRecord | None:
-    """Return the secret if it has a schedule and the node held its primary version."""
+    """Return the secret if it has a rotation schedule and its primary version is in `numbers`."""
     stored = view.secrets.get(secret_id)
     if stored is None or stored.record.schedule is None:
         return None

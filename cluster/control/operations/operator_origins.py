@@ -1,7 +1,7 @@
-"""Searches the audit log for who added an operator, if the operator's record does not say.
+"""Searches the audit log for the creator of an operator whose record names no creator.
 
-Releases before 0.3.0 did not record it. The audit may be long or trimmed, so the search is limited
-in time and may find only some.
+Releases before 0.3.0 did not store the creator. The search may miss some creators, because it has a
+timeout and old audit entries may have been deleted.
 """
 
 import asyncio
@@ -20,16 +20,20 @@ from strongroom.cluster.store.steps import Replace, Write
 from strongroom.cluster.store.view import View
 
 TIMEOUT_S: Final = 10.0
-"""The time limit of the search, well below the timeout of the operator's command."""
+"""The timeout for searching the audit log, well below the timeout of the operator's command."""
 SAME_REQUEST_S: Final = 5.0
-"""How close to an operator's creation an audit entry must be to match; names can be reused."""
+"""The maximum time between an operator's creation and the audit entry that records it.
+
+Matching by name alone is not enough, because operator names can be reused.
+"""
 OPERATORS_PER_WRITE: Final = 40
 
 
 async def recover_creators(store: SealedStore) -> dict[str, str]:
-    """Return operator name -> creator for the operators whose records lack the creator.
+    """Search the audit log for the creators of operators whose records name no creator.
 
-    From store format 3 on, the result is also written to their records.
+    Returns a mapping from operator name to creator. From store format 3 on, the creators are also
+    written to the operators' records.
     """
     records = (stored.record for stored in store.view.operators.intact())
     unknown = {
@@ -58,7 +62,10 @@ async def recover_creators(store: SealedStore) -> dict[str, str]:
 async def _search_audit(
     store: SealedStore, unknown: dict[str, OperatorRecord], creators: dict[str, str]
 ) -> None:
-    """Search the audit log and fill `creators` in place, so that a timeout loses no result."""
+    """Search the audit log for the creator of each operator in `unknown`.
+
+    Results are added to `creators` as they are found, so they survive a timeout.
+    """
     index, position = AuditIndex(store), 0
     await index.refresh()
     while places := index.oldest_first(position, MAX_RUN):

@@ -1,6 +1,7 @@
-"""Decides changes without committing them, so that a command can validate all before the first.
+"""Performs dry runs, so that a command can validate several changes before it makes any.
 
-A preview runs the operation itself, so it has the same rights, limits and errors.
+A dry run executes the real operation without committing it, so it checks the same rights and
+limits, and raises the same errors.
 """
 
 import dataclasses
@@ -44,7 +45,10 @@ class Previews:
     async def preview_node(
         self, context: RequestContext, name: str, body: NodeChange
     ) -> api.NodePreview:
-        """Return a node as it would be, and the tasks that would lose their files there."""
+        """Return the result of a node update without applying the update.
+
+        The result includes the tasks that would have to leave the node.
+        """
         steps: list[Step] = []
         await self.nodes.update(dataclasses.replace(context, previewed=steps), name, body)
         view, node = self.requests.store.view, _find_written(steps, NodeRecord)
@@ -113,7 +117,7 @@ def _find_written(steps: Sequence[Step], kind: type[R]) -> R:
 
 
 def _excluded_services(view: View, node: NodeRecord) -> Iterator[ServiceRecord]:
-    """Yield the services whose tasks would have to leave the node if it had this record."""
+    """Yield the services whose tasks would have to leave a node if it were updated to `node`."""
     tasks = {
         str(task.record.service_id): task.record for task in view.tasks_of_node(NodeId(node.id))
     }

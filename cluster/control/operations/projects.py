@@ -1,8 +1,8 @@
 """Creates, changes, lists and removes projects.
 
-A project limits what carries a label. The limits are enforced by `cluster.control.requests`, in the
-transaction of each operator's write. What managers do by themselves, such as a scheduled rotation,
-counts but is never refused.
+A project sets quotas for all objects with a certain label. `cluster.control.requests` enforces the
+quotas in the transaction of each write by an operator. Automatic writes, such as a scheduled
+rotation, count towards the quotas but are never refused.
 """
 
 from collections.abc import Mapping
@@ -27,9 +27,9 @@ from strongroom.cluster.store.steps import Create, Remove, Replace
 from strongroom.cluster.store.view import Stored, View
 
 MOST: Final = 2**53
-"""The largest allowed limit; larger JSON numbers are not exact."""
+"""The largest allowed value of a project's quota. JSON numbers above it can lose precision."""
 Limits = Mapping[str, int | None]
-"""Maps `secrets`, `bytes` or `services` to its limit, or to None for no limit."""
+"""A project's quotas, keyed by `secrets`, `bytes` or `services`. None means unlimited."""
 
 
 class Projects:
@@ -41,7 +41,7 @@ class Projects:
     async def create(
         self, context: RequestContext, body: project_api.ProjectDraft
     ) -> Result[project_api.ProjectName]:
-        """Create a project for one label. Raises AlreadyExists if another has its name or label."""
+        """Create a project. Raises AlreadyExists if a project has the same name or label."""
         name = body.name
         check_name(name)
         limits = _checked_limits(body)
@@ -89,7 +89,7 @@ class Projects:
         return await self._requests.run_once(context, Action.PROJECT_REMOVE, resource, decide)
 
     def list(self, principal: Principal) -> project_api.ProjectList:
-        """Return the projects whose label is in the caller's reach, with their use, by name."""
+        """Return the projects that `principal` may see, with their quota usage, sorted by name."""
         self._requests.check(principal, Action.PROJECT_LIST, Resource(Kind.PROJECT.value))
         view = self._requests.store.view
         projects = (stored.record for stored in view.projects.values())

@@ -1,7 +1,8 @@
-"""Operators' operations that reserve a node and confine a secret, and their previews.
+"""Lets operators reserve nodes and confine secrets, and preview the effect of either change.
 
-A change computes its preview again in its own transaction, and is refused unless it is harmless or
-confirmed. So a task that was placed after an empty preview is not taken away unannounced.
+A change that affects services is refused unless the operator has confirmed it. The effect is
+computed again in the transaction that makes the change. So a task that was placed after the
+operator's preview is not removed without confirmation.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -40,7 +41,7 @@ class Restrictions:
     def preview_reservation(
         self, principal: Principal, name: str, body: api.RestrictionChange
     ) -> api.Reservation:
-        """Return what `reserve` would do, or raise its error."""
+        """Do a dry run of `reserve`: return its effects, or raise the error it would raise."""
         self._requests.check(principal, Action.NODE_UPDATE, Resource(Kind.NODE.value, name[:64]))
         return _reserve(self._requests.store.view, principal, name, body).response
 
@@ -60,7 +61,7 @@ class Restrictions:
     def preview_confinement(
         self, principal: Principal, name: str, body: api.RestrictionChange
     ) -> api.Confinement:
-        """Return what `confine` would do, or raise its error."""
+        """Do a dry run of `confine`: return its effects, or raise the error it would raise."""
         view = self._requests.store.view
         self._requests.check(principal, Action.SECRET_UPDATE, SECRETS.resource(view, name))
         return _confine(view, principal, name, body).response
@@ -68,7 +69,10 @@ class Restrictions:
     async def confine(
         self, context: RequestContext, name: str, body: api.RestrictionChange
     ) -> Result[api.Confinement]:
-        """Change the constraints of a secret. Raises SecretNotFound and Conflict."""
+        """Change the constraints that limit a secret to certain nodes.
+
+        Raises SecretNotFound and Conflict.
+        """
 
         def decide(view: View) -> Decision[api.Confinement]:
             decision = _confine(view, context.principal, name, body)
@@ -146,9 +150,9 @@ def _apply(
     check: Callable[[Iterable[str]], tuple[str, ...]],
     absent: str,
 ) -> tuple[str, ...]:
-    """Return the labels or constraints after a change.
+    """Apply `change` to the labels or constraints in `present`, and return the result.
 
-    `absent` is the error message for removing an entry that is not there.
+    `absent` is the error message for an attempt to remove an entry that is not in `present`.
     """
     added, removed = set(check(change.add)), set(check(change.remove))
     if not added and not removed:
@@ -161,7 +165,10 @@ def _apply(
 
 
 def _tasks_with(view: View, secret: SecretRecord) -> Iterator[tuple[ServiceRecord, str]]:
-    """Yield service and node id of the tasks that get a secret, or have it from an earlier spec."""
+    """Yield (service, node id) for each task that uses `secret`.
+
+    This includes tasks that still have the secret from their service's previous settings.
+    """
     receipts = (stored.record for stored in view.receipts_of_secret(SecretId(secret.id)))
     holding = {task_id(r.service_id, r.node_id): r.service_id for r in receipts if not r.dropped_at}
     service_ids = view.service_ids_with_secret(secret.id).union(holding.values())
@@ -192,7 +199,10 @@ def describe_impact(
     tagged: Sequence[str],
     retaining: Iterable[str],
 ) -> api.RestrictionImpact:
-    """Return the tasks and services that a restriction affects; hidden tasks are only counted."""
+    """Return the tasks and services affected by reserving a node or confining a secret.
+
+    Tasks that `principal` may not see are counted, but not listed.
+    """
     tasks: list[api.AffectedTask] = [
         {"service": service.name, "node": node.name, "is_connected": _is_connected(view, node)}
         for service, node in leaving
