@@ -1,8 +1,8 @@
 """Entry point of `strongroom`: selects the command and turns every failure into an exit code.
 
-Each command of the core is implemented in the module of the same name, in its subject's folder;
-`shared/features.py` lists the others. Only the module of the given command is imported, which keeps
-the start fast.
+Each core command has a module of the same name; for example, `node` is in `machines/node.py`.
+`shared/features.py` lists the commands of optional features. To start quickly, only the module of
+the requested command is imported.
 """
 
 import atexit
@@ -90,7 +90,8 @@ _COMMON_FLAGS: Final = ("--context", "--format", "-q", "--quiet", "-v", "--verbo
 _COLLECT_AT: Final = 50_000
 """The number of allocations after which the cyclic garbage collector runs.
 
-Most commands end before that. With Python's default of 700, collections take a tenth of their time.
+Most commands finish with fewer allocations. With Python's default of 700, garbage collection takes
+a tenth of a command's run time.
 """
 
 _EPILOG: Final = """\
@@ -114,9 +115,10 @@ class _CommandModule(Protocol):
     """The interface of a command's module."""
 
     def add_commands(self, parser: Parser) -> None:
-        """Add the command's flags and verbs; each verb sets `run`.
+        """Add the command's flags and subcommands to `parser`.
 
-        `run(args)` returns the exit code, or nothing if it can fail only by an exception.
+        Each subcommand sets `args.run` to its handler. `run(args)` returns the exit code, or None
+        for success.
         """
         ...
 
@@ -183,7 +185,7 @@ def _dispatch(words: list[str]) -> int:
 
 
 def _reordered(words: list[str]) -> list[str]:
-    """Return the words with --context first, and other common flags behind the command."""
+    """Reorder the arguments: `--context` before the command name, other common flags after it."""
     from strongroom.cluster.protocol.parsing import command_first
 
     command, flags, rest = command_first(words, 2, _COMMON_FLAGS[:2], _COMMON_FLAGS[2:])
@@ -204,7 +206,10 @@ def _reordered(words: list[str]) -> list[str]:
 
 
 def _parse_front(words: list[str], given: Namespace) -> list[str]:
-    """Parse the flags before the command; return the command and the words after it, or exit."""
+    """Parse the flags that precede the command name; return the name and its arguments.
+
+    Exits for `--help`, `--version` or a usage error.
+    """
     parser = Parser(
         prog="strongroom",
         description="Delivers each secret only to the nodes and services that need it.",

@@ -1,16 +1,16 @@
-"""`strongroom rollout`, and how a command waits for the rollout of its change.
+"""`strongroom rollout`, and the code with which other commands wait for a rollout.
 
 When a manager accepts `secret rotate` or `service update`, the change is stored, but the nodes may
-not have it yet. A script that goes on at once would meet the old value. So these commands call
-`follow`, which polls the rollout, and turns its end into an exit code:
+not have it yet. A script that continued at once would still see the old value. So these commands
+call `follow`, which polls the rollout and returns an exit code for the result:
 
     DONE            every task has the change, or `--detach` was given
-    STILL_WAITING   the time is up, or nodes that are down were left behind; they are named
+    STILL_WAITING   the wait timed out, or nodes that are down lack the change
     STOPPED         the rollout is paused, was rolled back, or has failed
-    FAILED          a newer change replaced it
+    FAILED          a newer change superseded the rollout
 
-Waiting changes nothing: after a timeout or Ctrl-C, the rollout continues. A rollout *in steps*,
-which is one with an update policy, is reported task by task.
+The rollout continues after a timeout or Ctrl-C. For a rollout with an update policy, the progress
+of each task is printed.
 """
 
 import math
@@ -166,14 +166,14 @@ def _fetch_description(connection: Connection, rollout: str) -> str:
 
 BAR: Final = 20
 _SHARE: Final = {"pending": 0.0, "released": 0.5}
-"""The filled part of the bar in each state; other states are final and fill it."""
+"""The filled fraction of a task's progress bar, by task state; all other states are final."""
 _FAILED: Final = frozenset({"failed", "unreachable"})
 
 
 def bars(progress: api.RolloutProgress, heading: str, width: int, height: int) -> list[str]:
-    """Return the heading and a line for each task, within the size of the screen.
+    """Return `heading` and one progress bar per task, as lines that fit the screen.
 
-    Failed and unfinished tasks come first, because the screen may not have room for all.
+    Failed and unfinished tasks come first, because the screen may not have room for all tasks.
     """
     targets = [target for target in progress["targets"] if target.get("state") != "gone"]
     # The sort is stable: within a state the manager's order stays, so lines do not jump.
@@ -213,7 +213,7 @@ def _describe_state(target: api.RolloutTarget) -> str:
 
 
 def _rank(state: str) -> int:
-    """Return where tasks in a state are listed: the failed ones first, the finished ones last."""
+    """Return the sort key for a task state: failed tasks come first, and finished tasks last."""
     if state in _FAILED:
         return 0
     return {"released": 1, "pending": 2}.get(state, 3)
@@ -223,15 +223,15 @@ def _rank(state: str) -> int:
 
 POLL_S: Final = 10.0
 DRAWN_POLL_S: Final = 0.5
-"""The longest poll while progress bars are drawn."""
+"""The maximum duration of one long poll while progress bars are displayed."""
 EARLY_POLL_S: Final = 2.0
 """How long to wait before printing why the rollout is delayed, such as a lack of nodes."""
 POLL_MARGIN_S: Final = 10.0
 NOTIFICATION_WAIT_S: Final = 3.0
-"""How long a restart or an on-change command may take before it is reported as outstanding."""
+"""How long to wait for a program's restart or on-change command before printing a warning."""
 _NAMED: Final = 10
 _WAITING: Final = frozenset({"pending", "gone"})
-"""The states that are not printed when a task is first seen in them."""
+"""The task states that the progress output omits if they are a task's first observed state."""
 
 
 class Change(NamedTuple):
@@ -245,7 +245,7 @@ class Change(NamedTuple):
 
 
 def change_of(response: api.RolloutChanged | SecretRotated | ServiceChanged) -> Change:
-    """Return the change in the response to a write."""
+    """Build a `Change`, for `follow` to wait for, from the response to a write request."""
     return Change(response.get("name", ""), response.get("rollout"), response)
 
 
@@ -257,10 +257,11 @@ def follow(
     wanted: str = "finished",
     service: str = "",
 ) -> ExitCode:
-    """Wait for the rollout of a change, and print its result.
+    """Wait for the rollout of a change, print the result, and return the exit code.
 
-    `what`: the change in messages, such as "version 3". `wanted`: the final state that counts as
-    success, for a rollout in steps. `service`: the changed service, whose tasks may wait for nodes.
+    `what` describes the change in messages, such as "version 3". `wanted` is the final state that
+    counts as success for a staged rollout. `service` names the changed service, so that a lack of
+    nodes for its tasks can be reported.
     """
     if args.detach or change.rollout is None:
         return _report(args, change, None, f"{what} is stored; not waiting for nodes")
@@ -287,10 +288,10 @@ def follow(
 def warn_of_old_values(
     args: Namespace, connection: Connection, progress: api.RolloutProgress
 ) -> None:
-    """Name the programs that may not use a change yet, and update `not_notified` in `progress`.
+    """Warn about programs that may still use the old value after a rollout.
 
-    A restart that is under way gets `NOTIFICATION_WAIT_S` first, so that a quick one causes no
-    warning.
+    First waits up to `NOTIFICATION_WAIT_S` for restarts in progress, so that a quick restart causes
+    no warning. Updates `not_notified` in `progress`.
     """
     end_s = connection.clock.monotonic_s() + min(NOTIFICATION_WAIT_S, args.timeout)
     with suppress(ClusterError):  # the rollout's result is known
@@ -371,12 +372,19 @@ class _Watch:
         return tasks.get("waiting") or ""
 
     def _limit_s(self, progress: api.RolloutProgress | None) -> float:
-        """Return how long to wait. A rollout in steps always ends, so it has no default limit."""
+        """Return the timeout for waiting for the rollout, in seconds.
+
+        A staged rollout always ends by itself, so its timeout is infinite unless `--timeout` is
+        given.
+        """
         stepwise = progress is not None and bool(progress.get("policy"))
         return math.inf if stepwise and self._has_default_timeout else self._timeout_s
 
     def _poll(self, seen: api.RolloutProgress | None, wait_s: float) -> api.RolloutProgress | None:
-        """Return the progress once it differs from `seen`, or after `wait_s`; None in an outage."""
+        """Wait up to `wait_s` for the rollout to advance beyond `seen`, and return its progress.
+
+        Returns None if no manager is available.
+        """
         step = 0 if seen is None else seen.get("step", 0)
         wait_s = math.ceil(wait_s * 1000) / 1000  # upwards: 0 would poll without a pause
         request = api.inspect_rollout(
@@ -393,7 +401,7 @@ class _Watch:
             return None
 
     def _print_tasks(self, progress: api.RolloutProgress) -> None:
-        """Print each task's new state, if the rollout goes in steps."""
+        """Print each task whose state has changed, if the rollout has an update policy."""
         if not self._prints or not progress.get("policy"):
             return
         for target in progress["targets"]:
@@ -408,10 +416,10 @@ class _Watch:
 def _merge_progress(
     seen: api.RolloutProgress | None, progress: api.RolloutProgress
 ) -> api.RolloutProgress:
-    """Merge the changed tasks in `progress` with the full list from the previous poll.
+    """Merge the changed tasks in `progress` with the full task list from the previous poll.
 
-    A rollout may have thousands, so after the first poll the manager sends only those that changed,
-    with their `places` in the list.
+    A rollout may have thousands of tasks. So after the first poll, the manager sends only the tasks
+    that changed, and their list indexes in `places`.
     """
     places = progress.pop("places", None)
     if seen is not None and places is not None:
@@ -487,7 +495,10 @@ def _report_stop(
 def _report_timeout(
     args: Namespace, change: Change, progress: api.RolloutProgress | None, what: str, shortage: str
 ) -> ExitCode:
-    """Print what the rollout still waits for, and the commands that show more."""
+    """Report that waiting for a rollout timed out, and return the exit code.
+
+    The message says what the rollout still waits for, and which commands show details.
+    """
     if args.format == "json":
         print_json({**change.output, "progress": progress})
     if progress is None:

@@ -1,7 +1,8 @@
 """`--signed-by` and `--signed-by-rm`: the signing policy of a service or a secret.
 
-The managers store a policy by the object's name, apart from its spec. So it can be set before the
-object is created, and a rollback does not change it.
+The managers store a policy under the name of the service or secret, separately from the spec. A
+policy can therefore be set before the service or secret is created, and is not affected by a
+rollback.
 """
 
 from argparse import Namespace
@@ -18,9 +19,10 @@ from strongroom.cluster.protocol.errors import AlreadyExists, ClusterError, Inva
 
 @contextmanager
 def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> Iterator[None]:
-    """Set the signing policy before the block creates its object, so that there is no gap.
+    """Set the signing policy of a service or secret that the `with` block will create.
 
-    `preview` is the request that validates the new object. If it fails, no policy is set.
+    This way, the new object never exists without its policy. `preview` is the request that
+    validates the new object. If the validation fails, no policy is set.
     """
     if not args.signed_by:
         yield
@@ -48,9 +50,10 @@ def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> I
 
 
 def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> bool:
-    """Show a policy change's effects and ask if necessary; return False for `--dry-run`.
+    """Show the effects of changing a signing policy, and ask for confirmation if required.
 
-    Raises InvalidRequest if the operator declines.
+    Returns whether to apply the change, which is False for `--dry-run`. Raises InvalidRequest if
+    the operator declines.
     """
     if args.dry_run and has_other_changes:
         raise InvalidRequest("--dry-run goes only with --signed-by and --signed-by-rm")
@@ -66,14 +69,18 @@ def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> b
 
 
 def preview_policy(args: Namespace, kind: str) -> tuple[Mapping[str, object], list[str]]:
-    """Return what `--dry-run` prints of the policy: as JSON, and as lines."""
+    """Return the `--dry-run` output for a signing policy change, as (JSON object, text lines)."""
     preview, impact, notes = _fetch_impact(args, kind)
     lines = [*(impact or [signing_preview.NO_IMPACT]), *notes]
     return preview, [f"after this change, {_describe_policy(preview)}", *lines]
 
 
 def _fetch_impact(args: Namespace, kind: str) -> tuple[api.SigningPolicy, list[str], list[str]]:
-    """Return the policy after the change, the lines on who loses files, and further notes."""
+    """Ask the manager for a preview of a signing policy change.
+
+    Returns the resulting policy, lines that name the containers that would lose files, and any
+    additional warnings.
+    """
     if not set(args.signed_by).isdisjoint(args.signed_by_rm):
         raise InvalidRequest("a team is in both --signed-by and --signed-by-rm; give it once")
     connection = connect(args)
@@ -89,7 +96,10 @@ def _fetch_impact(args: Namespace, kind: str) -> tuple[api.SigningPolicy, list[s
 
 
 def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> ExitCode | None:
-    """Change the signing policy; return the exit code, or None if other changes follow."""
+    """Change the signing policy of a service or secret.
+
+    Returns the exit code, or None if the command still has other changes to apply.
+    """
     change = api.SigningPolicyUpdate(add=args.signed_by, remove=args.signed_by_rm)
     policy = connect(args).send(api.update_signing_policy(kind, args.name, body=change))
     for team in sorted(set(args.signed_by_rm) - set(policy["removed"])):

@@ -1,4 +1,7 @@
-"""Shows which containers a withdrawal or a new signing policy affects, and asks for consent."""
+"""Shows which containers would lose their files, and asks the operator for confirmation.
+
+It is used before an image signature is withdrawn or a signing policy is changed.
+"""
 
 import sys
 from argparse import Namespace
@@ -14,13 +17,16 @@ NO_IMPACT: Final = "by the nodes' last reports, no running container has an affe
 
 
 def name_services(preview: api.Impact) -> str:
-    """Return the affected services that are placed on a node, for a message; "" if none is."""
+    """Return the comma-separated names of the services in `preview` that run on some node."""
     placed = (service for service in preview["services"] if service.get("nodes"))
     return ", ".join(service["name"] for service in placed)
 
 
 def describe_impact(preview: api.Impact) -> list[str]:
-    """Return a line for each container, node and hidden service that may lose its files."""
+    """Return lines that name the containers and nodes that may lose files through a change.
+
+    Services that the operator may not view are only counted.
+    """
     lines = [line for service in preview["services"] for line in _describe_service(service)]
     if hidden := preview.get("hidden_services", 0):
         lines.append(f"services that you may not view are affected too: {hidden}")
@@ -54,7 +60,10 @@ def print_preview(args: Namespace, preview: Mapping[str, object], lines: Sequenc
 
 
 def confirm(args: Namespace, lines: Sequence[str], question: str) -> None:
-    """Print the preview on standard error. Raises InvalidRequest unless the operator agrees."""
+    """Print `lines` on standard error and ask `question`, unless `--yes` gives the answer.
+
+    Raises InvalidRequest if the operator does not agree.
+    """
     sys.stderr.write("".join(f"{printable(line)}\n" for line in lines))
     if args.yes:
         return

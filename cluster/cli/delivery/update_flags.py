@@ -1,6 +1,7 @@
-"""Flags for update policies and health checks, and their form in the API. Pure.
+"""Defines the flags for update policies and health checks, and converts them for the API.
 
-A request contains only what the flags name. The manager sets defaults and validates it.
+The module does no I/O. A request contains only the settings that were given as flags. The manager
+fills in the defaults and validates the request.
 """
 
 import json
@@ -89,7 +90,7 @@ def add_health_flags(parser: Parser, *, change: bool) -> None:
 
 
 def command_of(given: Sequence[Sequence[str]]) -> list[str]:
-    """Join the values of a repeated command flag into one argument list.
+    """Join the values of a repeated flag such as `--health-cmd` into one argument list.
 
     Raises InvalidRequest if the program's name contains spaces, because it is probably a whole
     command line. A JSON list is exempt, so that a path with spaces can be given.
@@ -140,7 +141,7 @@ def has_step_flags(args: Namespace) -> bool:
 
 
 def given_update(args: Namespace, present: UpdatePolicy | None) -> UpdateDraft | None:
-    """Return the present policy with the changes from the flags, or None if there are none."""
+    """Return the policy `present` with the `--update-*` flags applied; None without such flags."""
     given = UpdateDraft(
         parallelism=args.update_parallelism,
         delay_s=args.update_delay,

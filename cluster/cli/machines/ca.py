@@ -36,7 +36,7 @@ _ROOT_WARNING: Final = (
 )
 POLL_S: Final = 1.0
 NAMED_AFTER_S: Final = 15.0
-"""How long a rotation step may take before the command prints whom it is waiting for."""
+"""How long a step of a CA rotation may take before the command prints who is delaying it."""
 _NAMED: Final = 10
 
 
@@ -162,7 +162,10 @@ def _start_root(args: Namespace, connection: Connection) -> api.AuthorityRotatio
 
 
 def _follow_intermediates(connection: Connection, *, prints_progress: bool) -> None:
-    """Wait for the two rotations that a new root has started. They run at the same time."""
+    """Wait until the control CA and the workload CA have been replaced.
+
+    Replacing the root CA starts both rotations, which run concurrently.
+    """
     for role in ("control", "workload"):
         for row in _fetch_authorities(connection):
             if row["role"] == role and row.get("step") is not None:
@@ -170,7 +173,7 @@ def _follow_intermediates(connection: Connection, *, prints_progress: bool) -> N
 
 
 def _fetch_authorities(connection: Connection) -> list[api.AuthorityState]:
-    """Return the authorities as soon as a manager responds."""
+    """Fetch the list of certificate authorities, retrying until a manager responds."""
     while True:
         try:
             return connection.send(api.list_authorities())["authorities"]
@@ -210,7 +213,7 @@ def _step(row: api.AuthorityState) -> str:
 
 
 def _advise_on_waiting(row: api.AuthorityState) -> str:
-    """Return advice on how to unblock the rotation's current step."""
+    """Return advice on how to unblock the current step of a CA rotation."""
     if row.get("waits_for_admission"):
         return (
             "nodes of the restored backup await admission; run `strongroom node admit NAME` or "
@@ -227,7 +230,7 @@ def _advise_on_waiting(row: api.AuthorityState) -> str:
 
 
 def _describe_waiting(row: api.AuthorityState) -> str:
-    """Return the managers, nodes and operators that a rotation step waits for, as text."""
+    """Return the managers, nodes and operators that a CA rotation waits for, as text."""
     waiting = row["waiting"] if row.get("waiting") else []
     named = [
         f"{output.cell(holder.get('kind'))} {output.cell(holder.get('name'))}"

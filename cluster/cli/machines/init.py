@@ -1,7 +1,7 @@
-"""`strongroom init`: creates a cluster with this machine's manager as its first.
+"""`strongroom init`: creates a cluster whose first manager is the manager on this machine.
 
-The operator has the unlock key, in a file or on the terminal, before the cluster is created: no
-cluster can exist whose key is lost.
+The unlock key is written to a file or the terminal before the cluster is created. So a failure
+cannot leave a cluster whose unlock key nobody has.
 """
 
 import sys
@@ -121,7 +121,7 @@ def _init(args: Namespace) -> int:
 
 
 def _advise_to_move_the_key(context: Context, managers: Sequence[str]) -> None:
-    """Warn that the admin's key is on a manager's disk, and print how to replace it."""
+    """Warn that the admin's key is on a manager's disk, and print how to replace the key."""
     own = context.operator
     enrol = f"strongroom operator enrol --manager {managers[0]} --token-file NAME.token"
     say(
@@ -133,7 +133,10 @@ def _advise_to_move_the_key(context: Context, managers: Sequence[str]) -> None:
 
 
 def _require_empty(socket_path: str) -> None:
-    """Raise Conflict if the manager has a cluster, before an unused key is created."""
+    """Raise Conflict if the local manager already belongs to a cluster.
+
+    Checking this first avoids generating an unlock key that would never be used.
+    """
     state = admin_socket.send(socket_path, api.read_local_status()).get("state")
     if state != "empty":
         raise Conflict(
@@ -143,7 +146,7 @@ def _require_empty(socket_path: str) -> None:
 
 
 def _new_unlock_key(socket_path: str, engine: str) -> SecretBytes:
-    """Have the manager generate an unlock key; this fails if the engine is not installed."""
+    """Ask the manager for a new unlock key; fails if the storage engine is not installed."""
     response = admin_socket.send(socket_path, api.generate_unlock_key(engine=engine))
     return SecretBytes(response["unlock_key"].encode())
 

@@ -1,6 +1,6 @@
 """`strongroom key`: rotates the keys that seal the store, and manages unlock keys.
 
-A new unlock key is generated on this machine. The cluster gets only a part that cannot decrypt.
+A new unlock key is generated on this machine. Only its public part is sent to the cluster.
 """
 
 import time
@@ -73,7 +73,7 @@ def _rotate(args: Namespace) -> int:
 
 
 def _rotate_record_key(args: Namespace, connection: Connection) -> api.KeyEpoch:
-    """Create a new record key, and re-encrypt all records with it while showing progress."""
+    """Create a new encryption key for the store, and re-encrypt all records, showing progress."""
     started = connection.send_if_offered(api.start_key_epoch())
     if started is not None and _reseal(args, connection, started["epoch"], started["left"]):
         return {"epoch": started["epoch"], "resealed": started["left"]}
@@ -82,7 +82,10 @@ def _rotate_record_key(args: Namespace, connection: Connection) -> api.KeyEpoch:
 
 
 def _reseal(args: Namespace, connection: Connection, epoch: int, total: int) -> bool:
-    """Reseal until no record is left; return False if a manager is too old to continue."""
+    """Have the managers re-encrypt all records with the new key, one batch at a time.
+
+    Returns False if a manager's release is too old to support this.
+    """
     left, logged_s = total, connection.clock.monotonic_s()
     while left:
         line = f"key epoch {epoch}: {max(0, total - left)} of {total} records sealed again"
@@ -151,7 +154,7 @@ def _rotate_root(args: Namespace) -> int:
 
 
 def _print_remaining_keys(root_key: api.RootKeyState) -> None:
-    """Name the keys that open the new root key, in seal files and in new backups."""
+    """Print the unlock keys and recovery keys that can decrypt the new root key."""
     if "unlock_keys" not in root_key:  # a manager of an earlier release
         return
     output.say("these keys open the new root key; remove any that a person who left may have:")
@@ -206,7 +209,7 @@ def _wait_for_root_key(connection: Connection, *, prints_progress: bool) -> api.
 WAIT_S: Final = 5
 """How long to wait for the managers to apply a change of the unlock keys.
 
-A manager that is down applies it after its next start.
+A manager that is down applies the change after its next start.
 """
 MARGIN_S: Final = 10.0
 _COLUMNS: layouts.Columns[api.UnlockKeyState] = (
@@ -226,7 +229,7 @@ LEAVER: Final = (
 
 
 def _add_unlock_verbs(parser: Parser) -> None:
-    """Add the verbs of unlock keys."""
+    """Add the subcommands of `strongroom key unlock`."""
     verbs = Verbs(parser, "unlock_verb")
     add = verbs.add_parser(
         "add",
@@ -339,7 +342,11 @@ def _report(
     *,
     leaver: bool = False,
 ) -> None:
-    """Wait until the managers have applied the change, and name those that have not."""
+    """Wait briefly for the managers to apply an unlock key change, and print the result.
+
+    The output names the managers that have not applied the change yet. Set `leaver` if an unlock
+    key was removed or replaced, to print what the old key can still decrypt.
+    """
     output.show_progress("waiting for the managers")
     found: api.UnlockKeyList | None
     waiting: list[str] | None

@@ -17,7 +17,7 @@ _TWO: Final = 2
 
 
 def remove(args: Namespace) -> int:
-    """Remove a manager and wait until it has left the engine; return the exit code."""
+    """Remove a manager and wait until it has left the etcd cluster; return the exit code."""
     connection = connect(args)
     response = connection.send(api.remove_manager(args.name))
     name = response["name"]

@@ -1,4 +1,4 @@
-"""`strongroom node admit` and `node trust`: let a node that the cluster refuses connect again."""
+"""`strongroom node admit` and `node trust`: allow a rejected node to connect again."""
 
 import select
 from argparse import Namespace
@@ -13,9 +13,10 @@ from strongroom.cluster.protocol.api import tokens
 from strongroom.cluster.protocol.api.nodes import inspect_node
 
 CALL_WAIT_S: Final = 15.0
-"""How long to wait for the agents to contact a manager, and again for their sessions.
+"""The timeout for each of the two waits of `node admit`.
 
-The limit is shared by all nodes that the command names.
+The command waits first for the agents to contact a manager, and then for them to open sessions.
+Each timeout covers all the nodes together.
 """
 _POLL_S: Final = 0.2
 

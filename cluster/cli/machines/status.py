@@ -1,4 +1,4 @@
-"""`strongroom status`: shows managers, leader, engine, nodes, and what is unhealthy or weak."""
+"""`strongroom status`: shows the cluster's members, health problems and security warnings."""
 
 from argparse import Namespace
 from collections.abc import Sequence
@@ -73,7 +73,7 @@ def _show_local_status(args: Namespace) -> int:
 
 
 def _print_local(status: "LocalStatus") -> None:
-    """Print the state of one manager, then that of the cluster if the manager serves."""
+    """Print the local manager's state and, if it is serving requests, the cluster's status."""
     state, reason = output.cell(status.get("state")), status.get("reason")
     output.say(f"manager      {output.cell(status.get('name'))}")
     output.say(f"state        {state}{f' ({reason})' if reason else ''}")

@@ -24,7 +24,7 @@ _TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z")
 
 
 class _Steps(NamedTuple):
-    """What to do about a problem."""
+    """The commands and advice that `strongroom status` suggests for a problem."""
 
     see: str = ""
     fixes: Sequence[Fix] = ()
@@ -32,7 +32,7 @@ class _Steps(NamedTuple):
 
 
 class _Problem(NamedTuple):
-    """One entry of the report."""
+    """A health problem or security warning in the output of `strongroom status`."""
 
     is_unhealthy: bool
     text: str
@@ -58,7 +58,7 @@ def print_status(status: Status, context: str | None) -> None:
 
 
 def print_local_status(status: "LocalStatus", socket: str) -> None:
-    """Print the cluster's status as the local manager sees it, or why it is not serving."""
+    """Print the local manager's view of the cluster, or why the manager is not serving."""
     name, state = cell(status.get("name")), cell(status.get("state"))
     if (cluster := status.get("cluster")) is not None:
         findings, omission = finding_report.select_findings(cluster)
@@ -148,7 +148,7 @@ def _print_verdict(status: ClusterSummary, problems: Sequence[_Problem]) -> None
 
 
 def _print_problems(problems: Sequence[_Problem], context: str | None) -> None:
-    """Print the problems; consecutive problems with the same fix show it only once."""
+    """Print the problems with their fixes; a fix shared by consecutive problems appears once."""
     for is_unhealthy, heading, tone in ((True, "Unhealthy", Tone.BAD), (False, "Weak", Tone.WARN)):
         section = [problem for problem in problems if problem.is_unhealthy is is_unhealthy]
         if section:

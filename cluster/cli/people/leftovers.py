@@ -43,7 +43,10 @@ def add_leftover_verbs(verbs: Verbs) -> None:
 
 
 def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]", more: int) -> None:
-    """Print the commands that remove an operator's leftovers; `more` counts unlisted ones."""
+    """Print the commands that remove the leftovers of the removed operator `name`.
+
+    `more` is the number of additional leftovers that are not in the list.
+    """
     from strongroom.cluster.cli.backups.backup_rights import print_rights
 
     if args.quiet or args.format == "json":
@@ -67,7 +70,7 @@ def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> No
 
 
 def warn_of_unknown_origins(name: str, operators: "Sequence[str]") -> None:
-    """Name the operators whom a removed admin may have added."""
+    """Warn that the removed admin `name` may have added `operators`, whose origin is unknown."""
     warn(
         f"it is not known who added {', '.join(operators)}: check that it was not {name}; the "
         "audit archives may show it"

@@ -1,4 +1,4 @@
-"""`strongroom operator`: adds, lists and removes operators; on this machine, enrols and renews."""
+"""`strongroom operator`: manages operators, and obtains or renews an operator's certificate."""
 
 import os
 from argparse import SUPPRESS, Namespace

@@ -75,7 +75,7 @@ def add_commands(parser: Parser) -> None:
 
 
 def _limit(text: str) -> int | None:
-    """Return a whole number, or None for `none`: no limit."""
+    """Parse a quota as a whole number; return None, meaning unlimited, for the text "none"."""
     try:
         return None if text == "none" else count(text)
     except ArgumentTypeError:

@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.api.directory import review_directory_group
 
 LEVELS: Final = ("none", "view", "use", "control")
 _Levels: TypeAlias = dict[str, dict[str, str]]
-"""Access levels by kind (member, group or grant), and then by name."""
+"""A team's access levels: maps "member", "group" and "grant" to a dict of name to level."""
 _Wanted: TypeAlias = dict[str, dict[str, api.LevelName]]
 _COLUMNS: Columns[api.Team] = (
     ("NAME", lambda team: team["name"]),
@@ -156,9 +156,10 @@ def _get_levels(team: api.Team) -> _Levels:
 
 
 def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, list[str]]:
-    """Return the levels to set, and a warning for each removal that matches nothing.
+    """Convert the flags of `team update` to the access levels that should be set.
 
-    Groups and labels may contain colons, so `:LEVEL` is a level only if the whole text is no name.
+    Also returns a warning for each removal that matches nothing. Groups and labels may contain
+    colons, so a removal is read as `NAME:LEVEL` only if no entry has the whole text as its name.
     """
     wanted: _Wanted = {}
     unmatched = []
@@ -182,7 +183,10 @@ def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, li
 
 
 def _named_levels(wanted: _Wanted, team: _Levels) -> _Levels:
-    """Return only the entries that this update changes, to ignore concurrent changes."""
+    """Return the members, groups and grants of `team` that also appear in `wanted`.
+
+    This excludes concurrent changes to other entries from the report of an update.
+    """
     return {
         kind: {name: level for name, level in levels.items() if name in wanted[kind]}
         for kind, levels in team.items()

@@ -1,4 +1,4 @@
-"""`strongroom config`: files for services that are not secret and can be read back."""
+"""`strongroom config`: manages configs, the non-secret files that services receive."""
 
 import sys
 from argparse import Namespace
@@ -149,7 +149,7 @@ def _content(response: api.ConfigContent) -> bytes:
 
 
 def _write(content: bytes) -> None:
-    """Write the content unchanged; on a terminal, with control characters escaped."""
+    """Write a config's content to standard output, escaping control characters on a terminal."""
     if sys.stdout.isatty():
         _write_lines(content)
         return

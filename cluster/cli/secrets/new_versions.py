@@ -1,7 +1,7 @@
-"""How a secret gets new versions: the flags that `secret create`, `rotate` and `update` share.
+"""The flags that `secret create`, `secret rotate` and `secret update` share, and their handlers.
 
-They choose a generated value, a schedule, and a version's *terms*: its overlap, its expiry, and how
-many old values are retained.
+The flags select a value generator, a rotation schedule, the overlap between versions, a version's
+expiry, and the number of old values to retain.
 """
 
 import argparse
@@ -20,7 +20,10 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 
 
 class _Generators(tuple[str, ...]):
-    """The `choices` of `--generate`: help lists the kinds, but a format like {b:32} passes too."""
+    """The argparse `choices` of `--generate`.
+
+    The help lists only the generator names, but any format string such as `{b:32}` is accepted too.
+    """
 
     __slots__ = ()
 
@@ -34,7 +37,7 @@ SCHEDULE: Final = "schedule"
 
 
 def add_generation(parser: arguments.Parser, default: str | None = None) -> None:
-    """Add the flags for a generated value. `default`: the KIND if none is given."""
+    """Add `--generate` and `--length`; `default` is the generator for a bare `--generate`."""
     by_schedule = default == SCHEDULE
     default_text = "as in the secret's schedule" if by_schedule else default
     parser.add_argument(
@@ -57,7 +60,7 @@ def add_generation(parser: arguments.Parser, default: str | None = None) -> None
 
 
 def add_schedule(parser: arguments.Parser) -> None:
-    """Add the flags of a schedule."""
+    """Add `--rotate-every` and `--hook`, which define a secret's rotation schedule."""
     parser.add_argument(
         "--rotate-every",
         type=arguments.duration,
@@ -73,7 +76,7 @@ def add_schedule(parser: arguments.Parser) -> None:
 
 
 def add_schedule_change(parser: arguments.Parser) -> None:
-    """Add the flags that change or end a schedule."""
+    """Add the flags that change or remove a secret's rotation schedule."""
     add_generation(parser)
     add_schedule(parser)
     parser.add_switch(
@@ -84,7 +87,7 @@ def add_schedule_change(parser: arguments.Parser) -> None:
 
 
 def add_give_up(parser: arguments.Parser) -> None:
-    """Add the flag that cancels a rotation."""
+    """Add `--give-up`, which cancels the running rotation of a secret."""
     parser.add_switch(
         "--give-up",
         help="cancel the rotation that is in progress; nodes keep or return to the old version, "
@@ -93,12 +96,12 @@ def add_give_up(parser: arguments.Parser) -> None:
 
 
 def has_schedule(args: Namespace) -> bool:
-    """Return whether a flag sets a schedule."""
+    """Return whether `--rotate-every` or `--hook` was given."""
     return args.rotate_every is not None or args.hook is not None
 
 
 def contradiction(args: Namespace) -> str:
-    """Return the error in the combination of flags of `secret create`, or ""."""
+    """Return an error message if the flags of `secret create` conflict, and "" otherwise."""
     if has_schedule(args) and args.generate is None:
         return (
             "--rotate-every and --hook need --generate password, hex or another KIND, for the "
@@ -126,7 +129,7 @@ def generate(args: Namespace) -> api.SecretCreated:
 
 
 def preview_creation(args: Namespace) -> ApiRequest[object]:
-    """Return the request that validates a new secret together with its schedule."""
+    """Return the API request that validates a new secret and its rotation schedule."""
     from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
 
     plan = SecretPlan(
@@ -142,10 +145,10 @@ def preview_creation(args: Namespace) -> ApiRequest[object]:
 def schedule_new(
     args: Namespace, connection: Connection, created: api.SecretCreated
 ) -> output.ExitCode:
-    """Set the schedule of a secret that was just created.
+    """Set the rotation schedule of a secret that was just created.
 
-    With a hook and a generated value, also rotates it at once, because the third party does not
-    know the first value.
+    If the secret has a hook and a generated value, the secret is also rotated at once, because the
+    third party does not know the first value.
     """
     line = f"secret {args.name} created, version 1"
     try:
@@ -183,12 +186,12 @@ def schedule_new(
 
 
 def set_schedule(args: Namespace, connection: Connection) -> rotations.ScheduleChanged:
-    """Set the schedule from the flags."""
+    """Set a secret's rotation schedule as the command-line flags specify."""
     return connection.send(rotations.schedule_secret(args.name, body=schedule_of(args)))
 
 
 def schedule_of(args: Namespace) -> rotations.ScheduleDraft:
-    """Return the flags of a schedule in the API's form."""
+    """Convert the flags for a rotation schedule to an API request body."""
     hook = "" if "no_hook" in args and args.no_hook else args.hook
     return rotations.ScheduleDraft(
         every_s=args.rotate_every, hook=hook, generator=args.generate, length=args.length
@@ -196,7 +199,7 @@ def schedule_of(args: Namespace) -> rotations.ScheduleDraft:
 
 
 def update_schedule(args: Namespace, connection: Connection) -> rotations.ScheduleChanged | None:
-    """Change the schedule from the flags of `secret update`; return None if none concerns it."""
+    """Apply the rotation schedule flags of `secret update`; return None if there are none."""
     if args.no_rotate_every:
         return connection.send(rotations.unschedule_secret(args.name, hook=args.no_hook))
     if not schedule_of(args).to_json():
@@ -220,7 +223,7 @@ def warn_of_hook(response: api.SecretRotated) -> None:
 
 
 def rotate(args: Namespace) -> output.ExitCode:
-    """Rotate to a value that the manager generates."""
+    """Run `secret rotate --generate`, which gives a secret a value that the manager generates."""
     if args.file is not None:
         return output.complain("give a file or --generate, not both", output.ExitCode.USAGE)
     if args.expires:
@@ -242,9 +245,9 @@ def rotate(args: Namespace) -> output.ExitCode:
 
 
 def add_terms(parser: arguments.Parser, *, keep: bool, never: bool = False) -> None:
-    """Add the flags for how long versions are retained and valid.
+    """Add `--overlap` and `--expires`, which set how long a secret's versions are valid.
 
-    `keep`: add --keep. `never`: let --expires take "never".
+    If `keep` is true, `--keep` is added too. If `never` is true, `--expires` accepts "never".
     """
     if keep:
         parser.add_argument(
@@ -278,7 +281,7 @@ def terms_of(args: Namespace) -> api.VersionTerms:
 
 
 def expiry(text: str) -> api.VersionTerms:
-    """Return the expiry in `30d`, `2027-01-31`, `2027-01-31T18:00:00Z` or `never`."""
+    """Parse an expiry such as `30d`, `2027-01-31`, `2027-01-31T18:00:00Z` or `never`."""
     if text == "never":
         return api.VersionTerms(never_expires=True)
     if text[-1:].isalpha() and not text.endswith("Z"):

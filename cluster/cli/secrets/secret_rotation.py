@@ -1,8 +1,9 @@
-"""Starts a rotation to a generated value, waits for it, and reports what was observed.
+"""Rotates a secret to a generated value, waits for the rotation, and reports the result.
 
-Holds `strongroom secret rotate --generate`, `--give-up` and `secret rotation`. A rotation is
-durable before the wait starts, so after a timeout it continues. A command reports only on the
-rotation that carries out its own request, never on the one that it is queued behind.
+Implements `strongroom secret rotate --generate`, `secret rotate --give-up` and `secret rotation`. A
+rotation is stored before the wait starts, so the rotation continues after a timeout. If the
+requested rotation is queued behind an earlier rotation, the command reports only the result of the
+requested rotation.
 """
 
 import time
@@ -40,9 +41,10 @@ def start(
     body: api.RotationDraft,
     created: Mapping[str, object] | None = None,
 ) -> ExitCode:
-    """Start a rotation and wait until its new version is in place.
+    """Start rotating a secret, and wait until the new version is delivered.
 
-    `created`: the response to the creation by the same command, for its JSON output.
+    If the same command has just created the secret, `created` is the manager's response to that
+    request, and is included in the JSON output.
     """
     started = connection.send(api.start_rotation(args.name, body=body))
     for caution in (*cautions.of_read_once(started), *cautions.of_lockouts(started)):
@@ -78,7 +80,7 @@ def start(
 
 
 def give_up(args: Namespace) -> ExitCode:
-    """Cancel the rotation that is in progress."""
+    """Cancel the running rotation of the secret `args.name`."""
     response = connect(args).send(api.cancel_rotation(args.name))
     state = "is cancelled" if response.get("step") == "failed" else "is being taken back"
     print_result(
@@ -93,7 +95,7 @@ def give_up(args: Namespace) -> ExitCode:
 
 
 def show(args: Namespace) -> int:
-    """Show the schedule, the newest rotation and the revocations."""
+    """Print a secret's rotation schedule, latest rotation, and revocations of old versions."""
     print_object(args, connect(args).send(api.inspect_rotation(args.name)), name=None)
     return ExitCode.DONE
 
@@ -118,7 +120,7 @@ def _advise_inspect(args: Namespace) -> str:
 def _wait(
     args: Namespace, connection: Connection, started: api.RotationStarted
 ) -> api.RotationStatus | None:
-    """Poll until the rotation ends or times out; return its last known status, if any."""
+    """Poll until a secret's rotation ends or the wait times out; return the last known status."""
     clock = connection.clock
     end_s = clock.monotonic_s() + args.timeout
     requested = started.get("requested_operation") or ""
@@ -149,9 +151,9 @@ def _wait(
 def _is_waiting_for_tasks(
     connection: Connection, started: api.RotationStarted, progress: api.RotationStatus
 ) -> bool:
-    """Return whether the rotation is waiting for program restarts or a staged rollout.
+    """Return whether a secret's rotation is waiting for program restarts or a staged rollout.
 
-    The managers limit these waits, so the command can extend its own timeout.
+    The managers enforce timeouts for both, so the command can safely extend its own timeout.
     """
     own = rotation = rotation_report.own_rotation(progress, started)
     if own is None and started.get("step") != "retire":
@@ -183,7 +185,11 @@ def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBackl
 
 
 def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Rotation) -> bool:
-    """Return whether to follow the rotation's rollout, because it is staged or has stopped."""
+    """Return whether the command should watch the rollout of a secret's new version.
+
+    This applies to a staged rollout that has stopped. It also applies to a staged rollout that is
+    still running, unless the secret has a hook or `--timeout` was given.
+    """
     has_succeeded = rotation.get("settled") is True and rotation.get("step") != "failed"
     if has_succeeded or (found := _fetch_rollout(connection, rotation)) is None:
         return False
@@ -272,7 +278,7 @@ def _report(
 
 
 def _fetch_rollout(connection: Connection, rotation: api.Rotation) -> RolloutProgress | None:
-    """Return the rotation's rollout; None if it has none yet, or no manager shows it."""
+    """Fetch the rollout of a secret's rotation; None if there is none or the request fails."""
     if (rollout := rotation.get("rollout")) is None:
         return None
     try:
@@ -319,7 +325,7 @@ def _describe_delivery(connection: Connection, name: str, rollout: RolloutProgre
 
 
 def _is_used(connection: Connection, name: str) -> bool:
-    """Return whether a service gets the secret, as far as this operator may know."""
+    """Return whether any service uses the secret; assume True if the lookup fails."""
     try:
         secret = connection.send(inspect_secret(name))
     except ClusterError:

@@ -1,9 +1,9 @@
-"""`strongroom secret versions`, `rollback`, `update` and `prune`: the verbs on existing versions.
+"""`strongroom secret versions`, `rollback`, `update` and `prune`: manage existing versions.
 
-One command can take several requests, since the API sets a secret, its schedule and its
-restrictions separately. A refusal halfway would leave half a change, so such a command first has
-the manager validate the whole, in a *preview*. Requests contain only what the flags name, so all
-other settings stay as they are.
+`secret update` may need several requests, because the API changes a secret's settings, rotation
+schedule and restrictions separately. If a later request were refused, the update would be only
+partly applied. So the command first has the manager validate the whole update in a *preview*
+request. Settings for which no flag is given stay unchanged.
 """
 
 import argparse
@@ -28,7 +28,7 @@ from strongroom.cluster.protocol.api import secrets as api
 
 
 def _describe_remaining_hook(args: Namespace, scheduled: rotations.ScheduleChanged | None) -> str:
-    """Return a note on the hook that stays after its schedule was ended, or ""."""
+    """Return a reminder if a secret still has a hook after `--no-rotate-every`, or else ""."""
     schedule = scheduled.get("schedule") if scheduled is not None else None
     hook = schedule.get("hook") if args.no_rotate_every and schedule is not None else None
     return f"; rotations still call hook {hook} (remove it with --no-hook)" if hook else ""
@@ -69,7 +69,7 @@ _WHOLE_LISTS: layouts.Columns[api.VersionUse] = (
 
 
 def add_version_verbs(verbs: arguments.Verbs) -> None:
-    """Add the verbs on versions."""
+    """Add the subcommands `versions`, `rollback`, `update` and `prune` to `strongroom secret`."""
     versions = verbs.add_parser(
         "versions", help="list a secret's versions and the nodes that have them"
     )
@@ -158,10 +158,10 @@ def _roll_back(args: Namespace) -> int:
 
 
 def _validate_settings(args: Namespace) -> bool:
-    """Return whether the flags change anything besides confinement and signing policy.
+    """Return whether `secret update` changes more than the confinement and signing policy.
 
-    If the update takes several requests, a preview validates the settings first. Raises the
-    manager's refusal.
+    If the update needs several requests, this function first has the manager validate the new
+    settings, and raises the manager's error if they are invalid.
     """
     from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
 
@@ -181,9 +181,9 @@ def _validate_settings(args: Namespace) -> bool:
 
 
 def _update_restrictions(args: Namespace, *, has_settings: bool) -> output.ExitCode | None:
-    """Change the confinement and the signing policy.
+    """Change a secret's confinement and signing policy as the flags specify.
 
-    Returns the exit code if the command ends here, and None if other changes follow.
+    Returns the exit code, or None if the command still has other changes to apply.
     """
     from strongroom.cluster.cli.delivery.restrictions import update_confinement
     from strongroom.cluster.cli.delivery.signing_policy import agree_to_policy, update_policy
@@ -207,7 +207,7 @@ def _update_restrictions(args: Namespace, *, has_settings: bool) -> output.ExitC
 
 
 def _update(args: Namespace) -> int:
-    """Send one request for each part that the flags change: restrictions, terms and schedule."""
+    """Run `secret update`, which sends a separate request for each group of changed settings."""
     terms = terms_of(args)
     has_terms, update = bool(terms.to_json()), api.update_secret(args.name, body=terms)
     if args.rotate_every and (terms.overlap_s or 0) >= args.rotate_every:

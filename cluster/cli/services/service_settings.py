@@ -1,7 +1,8 @@
-"""Lists the settings of a spec as the flags name them, so that two specs can be compared. Pure.
+"""Lists a service's settings under their flag names, so that two specs can be compared.
 
-A spec that is about to be sent lacks the defaults, and has values as they were typed. Here it gets
-the form in which a manager stores it, so that `--dry-run` works with managers of every release.
+A spec that has not been sent yet lacks the defaults, and has values as the user typed them. This
+module normalises such a spec as a manager would, but without any I/O, so that `--dry-run` works
+with managers of every release.
 """
 
 from collections.abc import Iterator, Mapping
@@ -22,7 +23,7 @@ _FLAGS: Final = {
     "health-command": "health-cmd",
     "health-replace-after": "health-replace",
 }
-"""The flags that are not named after their field."""
+"""Maps the name of a service setting to the name of its flag, where the two differ."""
 
 
 def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) -> Entries:
@@ -39,10 +40,10 @@ def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) 
 
 
 def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> service_specs.ServiceSpec:
-    """Return the spec that a rollback would restore, by the same rule as the managers.
+    """Predict the spec that the managers would restore in a `service rollback`.
 
     A rollback never restores a removed `--account`, and never relaxes the constraints of a service
-    that has one.
+    that uses `--account`.
     """
     if not former.get("account"):
         return former
@@ -54,7 +55,10 @@ def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> servic
 
 
 def _list_sources(references: list[service_specs.ReferenceDraft]) -> dict[str, str]:
-    """Return each source with the options of its references; a source may have several files."""
+    """Map the name of each referenced secret or config to its file options, as text.
+
+    If a secret or config is mounted as several files, their options are joined with "and".
+    """
     options: dict[str, list[str]] = {}
     for reference in references:
         options.setdefault(reference.source, []).append(_format_options(reference))
@@ -65,7 +69,7 @@ def _list_sources(references: list[service_specs.ReferenceDraft]) -> dict[str, s
 
 
 def _format_options(reference: service_specs.ReferenceDraft) -> str:
-    """Return the options of a reference that differ from the defaults, as `--secret` takes them."""
+    """Format the non-default options of a reference in the syntax of `--secret`."""
     mode, version = str(reference.mode).zfill(4), str(reference.version).lstrip("0")
     options = {
         "target": None if reference.target in {"", reference.source} else reference.target,

@@ -1,7 +1,7 @@
-"""Builds a service's spec from flags, and applies flags to an existing spec. Pure.
+"""Builds a service's spec from flags, and applies flags to an existing spec; sends no requests.
 
-A request body contains only what the flags name. The manager sets defaults and validates it, with
-its references to secrets and configs.
+A request body contains only the settings that were given as flags. The manager fills in the
+defaults, and validates the spec and its references to secrets and configs.
 """
 
 from argparse import ArgumentTypeError, BooleanOptionalAction, Namespace
@@ -104,7 +104,7 @@ def add_spec_flags(parser: arguments.Parser) -> None:
 
 
 def add_change_flags(parser: arguments.Parser) -> None:
-    """Add the flags that change single entries of the present spec."""
+    """Add the `service update` flags that add or remove one entry, such as `--label-add`."""
     add_reference_changes(parser)
     for noun, metavar in (("constraint", "EXPR"), ("placement-pref", "spread=node.labels.KEY")):
         for ending, verb in (("add", "add"), ("rm", "remove")):
@@ -131,7 +131,7 @@ _REMOVED: Final[Mapping[str, Sequence[str]]] = {
 
 
 def contradiction(args: Namespace) -> str:
-    """Return what is wrong with flags that both set and remove something; "" if nothing is."""
+    """Return an error message if the flags both set and remove a setting, and "" otherwise."""
     given = {name.replace("_", "-") for name, value in vars(args).items() if value is not None}
     for removing, setting in _REMOVED.items():
         if getattr(args, removing.replace("-", "_")):
@@ -147,9 +147,9 @@ def new_service(args: Namespace) -> service_specs.ServiceDraft:
 
 
 def spec_changes(args: Namespace, spec: service_specs.ServiceSpec) -> service_specs.ServiceDraft:
-    """Return the fields of the present spec that the flags change.
+    """Return the changes that the flags of `service update` make to `spec`.
 
-    Flags that replace a list apply first, then those that add or remove entries.
+    Flags that replace a whole list are applied before flags that add or remove entries.
     """
     given, name = _given(args, spec), args.name
     replaces_references = args.secret is not None or args.config is not None
@@ -189,7 +189,7 @@ def _without(present: Sequence[str], removed: Sequence[str], service: str, noun:
 
 
 def changes_spec(args: Namespace) -> bool:
-    """Return whether a flag of `service update` concerns the spec."""
+    """Return whether any flag given to `service update` changes the service's spec."""
     entries = (
         *(args.secret_add, args.config_add, args.constraint_add, args.placement_pref_add),
         *(args.secret_rm, args.config_rm, args.constraint_rm, args.placement_pref_rm),
@@ -204,7 +204,7 @@ def changes_spec(args: Namespace) -> bool:
 
 
 def refuse_changes(args: Namespace) -> None:
-    """Raise InvalidRequest if a flag changes the spec: `--rollback` restores a whole spec."""
+    """Raise InvalidRequest if `--rollback` is combined with a flag that changes the service."""
     if changes_spec(args) or args.signed_by or args.signed_by_rm:
         raise InvalidRequest(
             "--rollback takes no other changes; run `strongroom service update` again for them"
@@ -214,7 +214,7 @@ def refuse_changes(args: Namespace) -> None:
 def _given(
     args: Namespace, present: service_specs.ServiceSpec | None
 ) -> service_specs.ServiceDraft:
-    """Return a draft with the service's name, and only those fields that the flags set."""
+    """Return a request body with the service's name and only the fields that the flags set."""
     given = service_specs.ServiceDraft(
         name=args.name,
         constraints=args.constraint,
@@ -281,15 +281,15 @@ _FILE_SETTINGS: Final = {
 
 
 def reference(text: str) -> service_specs.ReferenceDraft:
-    """Return the reference in `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=,version=`.
+    """Parse a `--secret` value: `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=,version=`.
 
-    A bare `previous` also mounts the version before.
+    The option `previous`, which takes no value, also mounts the secret's previous version.
     """
     return _reference_of(_parse_reference(text))
 
 
 def config_reference(text: str) -> service_specs.ReferenceDraft:
-    """Return the reference to a config in `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=`."""
+    """Parse a `--config` value: `NAME` or `source=NAME,target=FILE,uid=,gid=,mode=`."""
     flags = _parse_reference(text)
     if flags.version is not None or flags.previous:
         raise ArgumentTypeError("takes no version or previous: a config has only one version")
@@ -359,7 +359,7 @@ def add_reference_flags(parser: arguments.Parser) -> None:
 
 
 def add_reference_changes(parser: arguments.Parser) -> None:
-    """Add the flags that add and remove single references."""
+    """Add `--secret-add`, `--secret-rm`, `--config-add` and `--config-rm`."""
     for kind, read in (("secret", reference), ("config", config_reference)):
         parser.add_repeatable(
             f"--{kind}-add",
@@ -380,7 +380,8 @@ def _given_references(
 ) -> list[service_specs.ReferenceDraft]:
     """Return the references from `--secret` and `--config`.
 
-    If only one of them is given, the references of the other kind come from the present spec.
+    Without `--secret`, the secrets of the `present` spec are retained. Without `--config`, its
+    configs are retained.
     """
     existing = references_of(present) if present is not None else []
     secrets = _of_kind(existing, config=False) if args.secret is None else args.secret
@@ -391,7 +392,7 @@ def _given_references(
 def changed_references(
     references: Sequence[service_specs.ReferenceDraft], args: Namespace
 ) -> list[service_specs.ReferenceDraft]:
-    """Return the references after the changes of the `-add` and `-rm` flags."""
+    """Return `references` with the `-add` and `-rm` flags for secrets and configs applied."""
     return [
         *_apply_reference_changes(
             _of_kind(references, config=False), args.secret_add, args.secret_rm, "secret"

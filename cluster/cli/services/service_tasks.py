@@ -13,13 +13,16 @@ from strongroom.cluster.protocol.api import services as api
 
 
 class _TaskWithBlocked(api.Task):
-    """A task as the command prints it: with the containers that wait for its files."""
+    """A task, together with the containers that cannot start until the task's files arrive."""
 
     held: NotRequired[list[api.HeldContainer]]
 
 
 class _Row(TypedDict, total=False):
-    """A row of the table: a file of a task, a task without files, or the tasks without a node."""
+    """A row of the `service ps` table.
+
+    A row describes one file of a task, a task that has no files, or all tasks that have no node.
+    """
 
     service: str
     node: str | None
@@ -85,7 +88,10 @@ def show_tasks(args: Namespace) -> int:
 
 
 def _describe_node(row: _Row) -> str | None:
-    """Return the node with its state, unless it is ready: that saves a column on a terminal."""
+    """Return the node's name, followed by its state if the node is not ready.
+
+    This avoids a separate state column on a terminal.
+    """
     node, state = row.get("node"), row.get("node_state")
     return node if state in {None, "ready"} else f"{node} ({state})"
 
@@ -110,7 +116,7 @@ def _all_tasks(response: api.TaskList) -> list[api.Task]:
 
 
 def _not_placed(blocked: api.HeldContainer) -> _TaskWithBlocked:
-    """Return the entry of a node that has blocked containers of a service, but no task."""
+    """Return a placeholder task for a node where a service has blocked containers but no task."""
     return {
         "node": blocked["node"],
         "node_id": blocked["node_id"],
@@ -145,7 +151,7 @@ def _add_blocked(task: api.Task, blocked: list[api.HeldContainer]) -> api.Task:
 
 
 def _rows(service: str, response: api.TaskList) -> Iterator[_Row]:
-    """Yield the rows of each task, then one for the tasks without a node, if there are any."""
+    """Yield the `service ps` rows of each task, plus a last row if some tasks have no node."""
     for task in _all_tasks(response):
         yield from _task_rows(service, task)
     if reason := response.get("waiting"):

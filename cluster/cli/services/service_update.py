@@ -1,4 +1,4 @@
-"""`strongroom service update` and `service rollback`: change a spec, and name the differences."""
+"""`strongroom service update` and `service rollback`: change a spec, and print what changed."""
 
 from argparse import Namespace
 from contextlib import suppress
@@ -24,7 +24,7 @@ from strongroom.cluster.protocol.errors import ClusterError, Conflict, StaleVers
 
 _UPDATE_ATTEMPTS: Final = 3
 _LIST_FLAGS: Final = ("secret", "config", "label", "constraint")
-"""The flags that replace a whole list."""
+"""The `service update` flags that replace a whole list instead of adding to the list."""
 
 
 def update(args: Namespace) -> int:
@@ -122,13 +122,16 @@ def _preview(
 
 
 def _validate(connection: Connection, service: api.Service, draft: ServiceDraft) -> bool:
-    """Have the manager validate a change; return False if it is too old to do that."""
+    """Have the manager validate a service update; return False if the manager is too old."""
     plan = ServicePlan(spec=changed_spec(service, draft))
     return connection.preview(preview_service(draft.name, body=plan)) is not None
 
 
 def _is_restorable(connection: Connection, old: api.Service, present: changes.Entries) -> bool:
-    """Return whether `service rollback` now restores the whole spec of `old`."""
+    """Return whether `service rollback` would completely undo an update.
+
+    `old` is the service before the update, and `present` lists its settings afterwards.
+    """
     if restored_spec(present, old["spec"]) != old["spec"]:
         return False
     has_its_labels = old["spec"]["labels"].items() <= present["label"].items()
