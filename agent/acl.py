@@ -1,7 +1,7 @@
 """The POSIX access ACL of an open file: rights for accounts other than its owner and group.
 
-Linux stores the ACL in an extended attribute, and changes the mode with it in one step. If the ACL
-has a mask, the mode's group bits show the mask, and `chmod` changes the mask.
+Linux stores the ACL in an extended attribute, and updates the ACL and the mode atomically. If the
+ACL has a mask, the mode's group bits show the mask, and `chmod` changes the mask.
 
 Sources: acl(5), linux/posix_acl_xattr.h.
 """
@@ -16,16 +16,16 @@ USER: Final = 0x02
 OWNING_GROUP: Final = 0x04
 GROUP: Final = 0x08
 MASK: Final = 0x10
-"""The tag of the entry that limits the rights of USER, OWNING_GROUP and GROUP entries.
+"""The tag of the ACL mask, which limits the rights of USER, OWNING_GROUP and GROUP entries.
 
-An ACL with a USER or GROUP entry must have one.
+An ACL with a USER or GROUP entry must have a mask entry.
 """
 OTHERS: Final = 0x20
 NO_ID: Final = 0xFFFFFFFF
-"""The placeholder id in entries that name no user or group."""
+"""The placeholder uid or gid in ACL entries that name no user or group."""
 
 Entries = dict[tuple[int, int], int]
-"""The rwx bits for each tag and id."""
+"""The entries of a POSIX ACL: maps (entry tag, uid or gid) to the rwx permission bits."""
 
 _ATTRIBUTE: Final = "system.posix_acl_access"
 _HEADER: Final = struct.pack("<I", 2)  # the format's version
@@ -33,7 +33,10 @@ _ENTRY: Final = struct.Struct("<HHI")
 
 
 def from_mode(mode: int) -> Entries:
-    """Return the entries that grant the same as a mode. Storing them removes a file's ACL."""
+    """Return the ACL entries that are equivalent to the permission bits in `mode`.
+
+    Storing these entries on a file removes the file's extended ACL.
+    """
     return {
         (OWNER, NO_ID): mode >> 6 & 0o7,
         (OWNING_GROUP, NO_ID): mode >> 3 & 0o7,
@@ -42,7 +45,7 @@ def from_mode(mode: int) -> Entries:
 
 
 def load(descriptor: int) -> Entries:
-    """Return a file's ACL entries, or the equivalent of its mode if it has no ACL."""
+    """Return a file's ACL entries. For a file without an ACL, derive them from the mode."""
     try:
         packed = os.getxattr(descriptor, _ATTRIBUTE)[len(_HEADER) :]
     except OSError as error:
@@ -53,7 +56,7 @@ def load(descriptor: int) -> Entries:
 
 
 def store(descriptor: int, entries: Entries) -> None:
-    """Replace a file's ACL, and with it the permission bits of its mode.
+    """Replace a file's ACL, which also updates the file's permission bits.
 
     Raises OSError: EOPNOTSUPP if the file system has no ACLs, and EINVAL if the mask is missing or
     the user namespace does not map an id.

@@ -1,7 +1,8 @@
-"""Logs the events that the callers of a local socket can cause at will, at a bounded rate.
+"""Rate-limited logging for events that the clients of a local socket can trigger.
 
-A program that retries a refused call would otherwise fill the disk, or make the journal drop the
-agent's other lines. Each socket has its own log, so that one service cannot hide another's lines.
+Without a limit, a program that retries a refused call would fill the disk, or make journald drop
+the agent's other log lines. Each socket has its own limit, so that one service cannot suppress the
+log lines about another service.
 """
 
 import asyncio
@@ -13,14 +14,15 @@ import structlog
 log = structlog.get_logger(__name__)
 
 MAX_LINES: Final = 20
-"""The most lines that are logged for each event in one period."""
+"""The maximum number of log lines with the same event name within `PERIOD_S` seconds."""
 PERIOD_S: Final = 60.0
 
 
 class BoundedLog:
-    """Logs the first lines of a period, and counts the others in `log.suppressed` at its end.
+    """A rate-limited logger: writes at most `MAX_LINES` lines per event name and period.
 
-    Use it in the event loop. `context`: fields of every line.
+    At the end of a period, a `log.suppressed` line reports how many lines were dropped. The fields
+    in `context` are added to every line. The methods need a running event loop.
     """
 
     def __init__(self, **context: str) -> None:
@@ -28,12 +30,12 @@ class BoundedLog:
         self._counts: Counter[str] = Counter()
 
     def info(self, event: str, **fields: str) -> None:
-        """Log an event, or only count it if it has reached its limit."""
+        """Log `event` at info level. If its rate limit is exceeded, only count the event."""
         if self._admit(event):
             log.info(event, **self._context, **fields)
 
     def warning(self, event: str, **fields: str) -> None:
-        """Log an event as a warning, or only count it if it has reached its limit."""
+        """Log `event` as a warning. If its rate limit is exceeded, only count the event."""
         if self._admit(event):
             log.warning(event, **self._context, **fields)
 

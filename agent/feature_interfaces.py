@@ -33,50 +33,59 @@ class AgentParts:
     may_serve: MayServe
     get_connection_failure: Callable[[], str]
     plugin_socket: socket.socket | None
-    """The Docker plugin's listening socket, if the agent's supervisor has passed one."""
+    """The Docker plugin's listening socket if systemd passed it to the agent, or None."""
 
 
 class VolumeDriver:
-    """Copies the files of services into containers' volumes. This base class has no volumes."""
+    """The interface for copying services' files into Docker volumes.
+
+    The methods of this base class do nothing.
+    """
 
     async def start(self) -> None:
-        """Take over an earlier agent's volumes, and serve."""
+        """Take over the volumes from the agent's previous run, and start serving Docker."""
 
     async def close(self) -> None:
-        """Stop; the volumes stay for their containers."""
+        """Stop the volume driver. The volumes stay mounted, so containers keep their files."""
 
     def record_results(self, results: Iterable[wire.ServiceResult]) -> None:
-        """Remember why services failed when the assignments were last applied."""
+        """Remember each service's error, if any, from the latest update of the services' files."""
 
     def follow(self) -> None:
-        """Update each volume to the present files of its service."""
+        """Update each Docker volume so that it contains the current files of its service."""
 
     async def wait_for_image_checks(self) -> None:
-        """Wait briefly until changed signing policies have reached the volumes."""
+        """Wait briefly for containers' images to be checked against changed signing policies."""
 
     def sweep(self, now_s: float) -> None:
-        """Do the work that is due. `now_s`: seconds of a monotonic clock."""
+        """Do the periodic maintenance of the Docker volumes. `now_s` is a monotonic time."""
 
     def reports(
         self, _connection_id: int, _moved: Collection[str], /
     ) -> tuple[wire.VolumeReport, ...]:
-        """Return the volume reports that were not sent on this connection yet."""
+        """Return the volume status reports not yet sent on the given connection to a manager."""
         return ()
 
     def report_engine(self, _connection_id: int, /) -> wire.EngineReport | None:
-        """Return the report of blocked containers, or None if this connection has had it."""
+        """Return a report for the manager that lists the containers waiting for their files.
+
+        Returns None if the same report was already sent on the given connection.
+        """
         return None
 
     def find_notices(self) -> dict[str, set[str]]:
-        """Return why containers do not use their present files yet, by service id."""
+        """Return, for each service id, the reasons why its containers still use outdated files."""
         return {}
 
     def find_restarting(self) -> set[str]:
-        """Return the ids of the services with a volume that restarts its containers on change."""
+        """Return the ids of the services whose containers are restarted when files change."""
         return set()
 
     def find_containers(self, _is_wanted: Callable[[str], bool], /) -> Iterable[tuple[str, str]]:
-        """Return (service name, container id) for the wanted services' running containers."""
+        """Return (service name, container id) for each running container that uses a volume.
+
+        Only services for which `_is_wanted` returns True are included.
+        """
         return ()
 
 
@@ -87,17 +96,17 @@ class Listener(Protocol):
         """Listen. Raises Unavailable if the address is in use."""
 
     async def close(self) -> None:
-        """Stop listening, also after a failed start."""
+        """Stop listening. This is safe to call even if `start` failed."""
 
 
 class LogReader(Protocol):
     """Handles the managers' requests for the output of services."""
 
     def handle_request(self, connection_id: int, request: wire.LogRequest) -> None:
-        """Start to handle a request; the response is sent on the same connection."""
+        """Start handling a manager's log request. The response is sent on `connection_id`."""
 
     def cancel(self) -> None:
-        """Cancel all requests in progress."""
+        """Cancel all log requests that are in progress."""
 
 
 SendLogs = Callable[[int, wire.LogChunk], Awaitable[None]]
@@ -115,9 +124,10 @@ class Features:
     build_volume_driver: Callable[[AgentParts], VolumeDriver] | None = None
 
     def check_settings(self, config: AgentConfig, *, has_plugin_socket: bool) -> None:
-        """Raise InvalidRequest if a setting needs a missing feature.
+        """Raise InvalidRequest if a setting needs a feature that this build lacks.
 
-        The settings decide what an agent announces, such as that it checks images.
+        Otherwise the agent would announce capabilities to the managers that it does not have, such
+        as checking container images.
         """
         if self.build_volume_driver is None and (has_plugin_socket or config.docker_plugin):
             raise InvalidRequest("this build has no Docker plugin; remove its setting or socket")

@@ -1,14 +1,17 @@
 """Requests, checks and renews the certificates of the services on this node.
 
-`Certificates` has the schedule and the keys. A key is generated here, stays in memory until its
-certificate arrives, and then exists only in the service's tmpfs: it is never sent, saved to disk or
-reused. A request without a response is repeated with the same key. Times are CLOCK_BOOTTIME
-seconds, and a certificate's life counts from the sending of its request, so the regular renewal is
-on time whatever this node's calendar says.
+`Certificates` holds the renewal schedule and the private keys. Each private key is generated here,
+stays in memory until its certificate arrives, and then exists only in the service's tmpfs. The key
+is never sent, saved to disk or used for a later renewal. A request that gets no response is
+repeated with the same key.
 
-Applications judge by the calendar, though, and a paused virtual machine does not count its pause.
-So a certificate is also replaced when the calendar says that it is overdue, or has not begun. And a
-request insists on a certificate that fits the calendar, unless that seems to be wrong (`_Demand`).
+The schedule uses CLOCK_BOOTTIME seconds, and measures a certificate's age from the moment the
+request was sent. Regular renewals are therefore on time even if this node's wall clock is wrong.
+
+However, applications validate certificates against the wall clock, and CLOCK_BOOTTIME stops while a
+virtual machine is paused. A certificate is therefore also replaced when, by the wall clock, it is
+overdue for renewal or not valid yet. Each request asks for a certificate that is valid by this
+node's wall clock, unless that clock seems to be wrong (see `_Demand`).
 
 Nothing here reads a clock or does any IO. Source:
 docs/design/adr/0007-ca-and-join-tokens.md#how-a-certificate-is-issued.
@@ -33,64 +36,74 @@ from strongroom.cluster.protocol.identity import Kind, SpiffeId
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 CertificateFiles = Mapping[str, SecretBytes]
-"""One service's certificate files by target: chain, private key and trust anchors, all PEM."""
+"""A service's PEM files (certificate chain, private key, CA certificates), keyed by file name."""
 
 RESPONSE_TIMEOUT_S: Final = 5.0
 LEAST_LIFE_S: Final = 1.0
-"""The minimum time between a service's renewals, however short its certificate's lifetime."""
+"""The minimum time between two renewals of a service's certificate, whatever its lifetime."""
 SPREAD_S: Final = 5.0
-"""The period over which early renewals are spread, so that nodes do not all ask at once."""
+"""The maximum random delay of an early certificate renewal, so that nodes do not renew at once."""
 FAULT_AFTER: Final = 2
-"""Consecutive failures before a service's certificate is reported as faulty."""
+"""The number of consecutive failed certificate requests at which a fault is reported."""
 _FIRST_RETRY_S: Final = 1.0
 _LAST_RETRY_S: Final = 60.0
 _DOUBLINGS: Final = 10
 _URGENT_RETRY_S: Final = 4.0
-"""The longest pause between retries while a certificate is overdue or not valid."""
+"""The maximum retry delay while the installed certificate is invalid or overdue for renewal."""
 _CLOCK_RETRY_S: Final = 8.0
-"""The longest pause after a refusal for differing clocks. Such a refusal costs no write."""
+"""The maximum retry delay after a manager refused a certificate request because of clock skew.
+
+The delay can be short, because such a refusal writes nothing to the store.
+"""
 _OVERDUE: Final = 0.85
-"""The fraction of its lifetime after which a certificate has missed its regular renewal."""
+"""The fraction of a certificate's lifetime after which its renewal is considered overdue."""
 _JUMP_S: Final = 30.0
-"""How far the wall clock must move against the time since boot to count as reset."""
+"""The shift of the wall clock, relative to CLOCK_BOOTTIME, above which a clock jump is assumed."""
 OTHER_TIME: Final = "the manager's clock differs from this machine's"
 
 
 class _Demand(IntEnum):
-    """How well a new certificate's dates must fit this node's wall clock."""
+    """The requirement on a new certificate's validity period, by this node's wall clock."""
 
     ANY = 0
     VALID = 1
     YOUNG = 2
-    """Valid, and not due for renewal yet."""
+    """The new certificate must be valid, and not yet due for renewal."""
 
 
 _ASKED_SHARES: Final = {_Demand.VALID: LATEST, _Demand.YOUNG: 0.35}
-"""For each demand, the fraction of a requested certificate's lifetime that may be over.
+"""For each `_Demand`, the maximum age of a requested certificate, as a fraction of its lifetime.
 
-The node accepts more than it requests, which leaves time for the response.
+The node accepts a somewhat older certificate than it requests, because the response takes time to
+arrive.
 """
 
 
 class WrongDates(Exception):  # noqa: N818  # names what went wrong
-    """The dates of a certificate from a manager do not fit this node's clock."""
+    """By this node's clock, a newly received certificate is too old or not valid yet."""
 
 
 class Dates(NamedTuple):
-    """A certificate's validity period in Unix seconds, and its lifetime since it was issued."""
+    """A certificate's validity period (in Unix seconds), lifetime and time of issue."""
 
     begins: float
     ends: float
     life_s: float
     issued_s: float
-    """When it was issued, as the time since boot."""
+    """The time at which the certificate was issued, in CLOCK_BOOTTIME seconds."""
 
     def fit(self, date: float, share: float = 1.0) -> bool:
-        """Return whether the certificate is valid at `date`, within `share` of its lifetime."""
+        """Return whether the certificate is valid at the Unix time `date`.
+
+        `share` also limits the age: with 0.5, less than half of the lifetime may have elapsed.
+        """
         return self.begins <= date < self.ends - (1 - share) * self.life_s
 
     def describe_problem(self, date: float) -> str:
-        """Return why the certificate is overdue or not valid at `date`, or ""."""
+        """Describe the certificate's problem at the Unix time `date`, such as "has expired".
+
+        Returns an empty string if the certificate is valid and not overdue for renewal.
+        """
         if self.fit(date):
             return "" if self.fit(date, _OVERDUE) else "is overdue for renewal"
         return "is not valid yet" if date < self.begins else "has expired"
@@ -98,32 +111,38 @@ class Dates(NamedTuple):
 
 @dataclass(slots=True)
 class _Renewal:
-    """The state of one service's next certificate."""
+    """The schedule and the request state for renewing one service's certificate."""
 
     name: str
     due_s: float
-    """When the regular renewal is due, or the one that a manager asks for."""
+    """When the certificate is due for renewal. A manager can ask for an earlier renewal."""
     installed: Dates | None = None
     replaced: Dates | None = None
-    """The previous certificate, which stays in use if the new one cannot be written."""
+    """The dates of the previous certificate, which stays in use if installing a new one fails."""
     problem: str = ""
-    """Why the installed certificate is overdue or not valid; empty if it is neither."""
+    """The installed certificate's problem, such as "has expired", or an empty string."""
     key: ec.EllipticCurvePrivateKey | None = field(default=None, repr=False)
     asked_s: float | None = None
     demand: _Demand = _Demand.ANY
-    """What the last request demanded of the certificate's dates."""
+    """The requirement on the validity period that was sent in the last certificate request."""
     failures: int = 0
     reason: str = ""
     retry_s: float = 0.0
-    """No request is sent before this time."""
+    """The earliest time for the next certificate request, in CLOCK_BOOTTIME seconds."""
     unmet: _Demand = _Demand.YOUNG
     insist_again_s: float = 0.0
-    """The earliest time for another request whose demand is as strict as `unmet`."""
+    """The earliest time to retry a certificate request that failed because of clock skew.
+
+    A request with a weaker `_Demand` than the field `unmet` may be sent sooner.
+    """
     clock_pause_s: float = 0.0
 
 
 class Certificates:
-    """Schedules the certificate requests of a node's services. `draw` returns jitter in [0, 1]."""
+    """Schedules the certificate requests of a node's services.
+
+    `draw` returns a random number between 0 and 1, which is used for jitter.
+    """
 
     def __init__(self, trust_domain: str, draw: Callable[[], float]) -> None:
         self._trust_domain = trust_domain
@@ -131,10 +150,16 @@ class Certificates:
         self._renewals: dict[str, _Renewal] = {}
         self.dispute = ClockDispute()
         self._date = self._boot_date = 0.0
-        """The wall-clock times of the last `check_dates` and of the boot; 0 until it is called."""
+        """The Unix time of the last `check_dates` call, and the Unix time of the system's boot.
+
+        Both are 0 until `check_dates` is first called.
+        """
 
     def follow(self, services: Iterable[wire.ServiceAssignment], now_s: float) -> None:
-        """Manage the certificates of exactly these services; a new one is due at once."""
+        """Set the services whose certificates are managed, and forget all other services.
+
+        The first certificate request of a newly added service is due immediately.
+        """
         wanted = {service.service_id: service.name for service in services if service.certificate}
         for gone in self._renewals.keys() - wanted.keys():
             del self._renewals[gone]
@@ -142,18 +167,19 @@ class Certificates:
             self._renewals.setdefault(service_id, _Renewal(name, now_s))
 
     def resume(self, service: wire.ServiceAssignment, installed: Dates, due_s: float) -> None:
-        """Manage a certificate that an earlier agent installed."""
+        """Schedule the renewal of a certificate that was installed before the agent restarted."""
         self._renewals[service.service_id] = _Renewal(service.name, due_s, installed)
 
     def list_installed(self) -> dict[str, Dates]:
-        """Return the dates of the installed certificates, by service id."""
+        """Return the validity dates of the installed certificates, keyed by service id."""
         renewals = self._renewals.items()
         return {key: renewal.installed for key, renewal in renewals if renewal.installed}
 
     def check_dates(self, date: float, now_s: float) -> list[str]:
-        """Compare the certificates with the calendar's `date`, in Unix seconds.
+        """Check the installed certificates against the wall-clock time `date` (Unix seconds).
 
-        Returns the ids of the services whose certificate has another problem now, or none any more.
+        Returns the ids of the services whose certificate changed its status (fine, overdue for
+        renewal, expired or not valid yet) since the previous check.
         """
         if abs(date - now_s - self._boot_date) > _JUMP_S:
             self.dispute.end()
@@ -171,23 +197,26 @@ class Certificates:
         return changed
 
     def end_pauses(self) -> None:
-        """Allow failed requests to be retried at once, after the manager or the date changed."""
+        """Cancel the retry delays of failed certificate requests.
+
+        Call this after the agent has connected to another manager, or the wall clock has jumped.
+        """
         for renewal in self._renewals.values():
             renewal.insist_again_s = 0.0
             if renewal.asked_s is None:
                 renewal.retry_s = 0.0
 
     def renew_early(self, service_ids: Iterable[str], now_s: float) -> None:
-        """Make these certificates due within `SPREAD_S`."""
+        """Schedule the renewal of the given services' certificates within `SPREAD_S` seconds."""
         for service_id in service_ids:
             renewal = self._renewals.get(service_id)
             if renewal is not None:
                 renewal.due_s = min(renewal.due_s, now_s + self._draw() * SPREAD_S)
 
     def due(self, now_s: float) -> list[wire.ServiceSigningRequest]:
-        """Return the requests to send now. The caller must send them.
+        """Return the certificate requests that are due now. The caller must send them.
 
-        An earlier request without a response counts as a failure.
+        If a service's previous request got no response, that request is counted as a failure.
         """
         requests = []
         for service_id, renewal in self._renewals.items():
@@ -207,10 +236,12 @@ class Certificates:
         return requests
 
     def _choose_demand(self, renewal: _Renewal, now_s: float) -> _Demand:
-        """Return how well the next certificate must fit the calendar.
+        """Choose the requirement on the validity period for the next certificate request.
 
-        If this node's clock is the wrong one, none fits, and peers on other nodes still need the
-        regular renewals. But a valid certificate goes only if there is evidence against this clock.
+        If this node's wall clock is wrong, no new certificate looks valid here, but peers on other
+        nodes still need the regular renewals. The requirement is therefore relaxed after the other
+        managers have been tried. However, a certificate that looks valid is replaced by a
+        certificate that looks invalid only if there is evidence that this node's clock is wrong.
         """
         if now_s < renewal.due_s or not self.dispute.has_searched(now_s):
             return _Demand.YOUNG if self._date else _Demand.ANY
@@ -223,11 +254,13 @@ class Certificates:
         return _Demand.ANY if is_behind or self.dispute.is_outvoted else _Demand.VALID
 
     def accept(self, message: wire.ServiceCertificate, now_s: float) -> CertificateFiles | None:
-        """Return a service's new certificate files, or None if there was no request.
+        """Verify a certificate from a manager, and return the service's new certificate files.
 
-        Raises PermissionDenied or MalformedMessage unless the certificate is for the requested key,
-        chains to one of its anchors, and names this service in the node's trust domain. Raises
-        WrongDates if it does not fit although the request insisted, as older managers ignore that.
+        Returns None if no request is pending for the service. Raises PermissionDenied or
+        MalformedMessage unless the certificate is for the requested key, chains to a CA certificate
+        in `message`, and names the service in the node's trust domain. Raises WrongDates if the
+        validity period does not meet the request's requirement, which managers of older releases
+        ignore.
         """
         renewal = self._renewals.get(message.service_id)
         if renewal is None or renewal.key is None or renewal.asked_s is None:
@@ -253,9 +286,11 @@ class Certificates:
         return dict(zip(wire.CERTIFICATE_TARGETS, map(SecretBytes, contents), strict=True))
 
     def declined(self, service_id: str, now_s: float, *, was_issued: bool) -> None:
-        """Record that a manager cannot issue a certificate that fits this node's clock.
+        """Record that a certificate request failed because the manager's clock differs.
 
-        One that `was_issued` has cost an audit entry, and counts against the manager's limit.
+        `was_issued` means that the manager did issue a certificate, which this node rejected. The
+        retry delay can then grow longer, because each issued certificate adds an audit entry and
+        counts against the manager's rate limit.
         """
         if (renewal := self._renewals.get(service_id)) is not None:
             longest_s = LONGEST_PAUSE_S if was_issued else _CLOCK_RETRY_S
@@ -264,12 +299,12 @@ class Certificates:
             renewal.asked_s, renewal.retry_s, renewal.reason = None, now_s, OTHER_TIME
 
     def not_installed(self, service_id: str, now_s: float) -> None:
-        """Record that the mount still has the certificate from before the last `accept`."""
+        """Record that a new certificate could not be installed, so the old one is still in use."""
         renewal = self._renewals[service_id]
         renewal.installed, renewal.due_s = renewal.replaced, now_s
 
     def failed(self, service_id: str, reason: str, now_s: float) -> None:
-        """Record that a request was refused, or that its certificate could not be installed."""
+        """Record that requesting or installing a certificate failed, and schedule a retry."""
         renewal = self._renewals.get(service_id)
         if renewal is not None:
             renewal.asked_s = None
@@ -278,7 +313,7 @@ class Certificates:
             renewal.retry_s = now_s + self._pause_s(renewal)
 
     def fault_of(self, service_id: str) -> str:
-        """Return why a service gets no certificate; empty if there is no fault."""
+        """Return a message that says why a service gets no certificate, or "" if all is well."""
         renewal = self._renewals.get(service_id)
         if renewal is None or (renewal.failures < FAULT_AFTER and not renewal.problem):
             return ""
@@ -302,10 +337,10 @@ def _pem(certificates: Iterable[bytes]) -> bytes:
 
 
 class StagedCertificates:
-    """Certificate files that are not in a mount yet, by service id.
+    """Holds each service's new certificate files until they are written to the service's tmpfs.
 
-    After publication they exist only in the mount, and are read from there when the service's other
-    files change.
+    Afterwards the certificate files exist only in the tmpfs. The agent reads them back from there
+    when it updates the service's other files.
     """
 
     def __init__(self) -> None:
@@ -315,20 +350,23 @@ class StagedCertificates:
         return service_id in self._sets
 
     def stage(self, service_id: str, files: CertificateFiles) -> None:
-        """Keep a service's files until they are published; older ones are wiped."""
+        """Store a service's new certificate files, and wipe any that were staged before."""
         self.discard(service_id)
         self._sets[service_id] = files
 
     def get(self, service_id: str) -> CertificateFiles | None:
-        """Return a service's staged files, or None."""
+        """Return a service's certificate files that are not in its tmpfs yet, or None."""
         return self._sets.get(service_id)
 
     def discard(self, service_id: str) -> None:
-        """Wipe a service's staged files, after publication or removal of the service."""
+        """Wipe a service's staged certificate files from memory.
+
+        Call this when the files have been written to the tmpfs, or the service has been removed.
+        """
         wipe(self._sets.pop(service_id, {}))
 
     def keep_only(self, service_ids: Collection[str]) -> None:
-        """Wipe the staged files of all other services."""
+        """Wipe the staged certificate files of every service that is not in `service_ids`."""
         for service_id in self._sets.keys() - service_ids:
             self.discard(service_id)
 

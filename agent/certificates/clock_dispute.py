@@ -1,15 +1,21 @@
-"""Finds out whose clock is wrong when a manager's certificates do not fit this node's date (pure).
+"""Determines whose clock is wrong when this node and a manager disagree about the time.
 
-The node cannot tell from one manager, so it asks the others. If one of them issues a certificate
-that fits, the dispute is over. If none does, the node's own clock is probably wrong, and it must
-not go without certificates for that. Times are CLOCK_BOOTTIME seconds. Source: ADR 0007.
+Clock skew makes a manager's new certificates look too old or not yet valid on this node. The node
+then requests a certificate from the other managers. If any of them issues an acceptable
+certificate, the problem is solved. Otherwise the node's own clock is probably wrong, and the node
+must accept certificates despite their dates.
+
+This module does no IO. Times are CLOCK_BOOTTIME seconds. Source: ADR 0007.
 """
 
 import math
 from typing import Final
 
 SEARCH_S: Final = 10.0
-"""How long the node waits for the other managers, some of which may be down."""
+"""The time limit for finding a manager whose clock agrees with this node's clock.
+
+A limit is needed because some managers may be down.
+"""
 LONGEST_PAUSE_S: Final = 600.0
 
 
@@ -19,13 +25,19 @@ def lengthen(pause_s: float, longest_s: float = LONGEST_PAUSE_S) -> float:
 
 
 class ClockDispute:
-    """The managers whose clocks have differed since the last certificate that fitted."""
+    """Tracks the managers whose clocks disagree with this node's clock.
+
+    The state is reset when a certificate with acceptable dates arrives.
+    """
 
     def __init__(self) -> None:
         self.end()
 
     def end(self) -> None:
-        """Reset the dispute, because a certificate fits or this node's clock was set."""
+        """Forget all recorded clock skew.
+
+        Call this when a certificate with acceptable dates arrives, or this node's clock is set.
+        """
         self._differing: set[str] = set()
         self._to_leave: str | None = None
         self._has_asked_all = False
@@ -33,9 +45,10 @@ class ClockDispute:
         self._pause_s = self._next_move_s = 0.0
 
     def note(self, manager_id: str, managers: int, now_s: float) -> bool:
-        """Record that a manager's clock differs; return whether that is new.
+        """Record that a manager's clock disagrees with this node's clock.
 
-        `managers`: the number of managers in the cluster.
+        Returns False if that was already known. `managers` is the number of managers in the
+        cluster.
         """
         is_new = manager_id not in self._differing
         self._differing.add(manager_id)
@@ -45,7 +58,10 @@ class ClockDispute:
         return is_new
 
     def take_move(self, manager_id: str, now_s: float) -> bool:
-        """Return whether to leave the present manager now. The caller must do so."""
+        """Return whether the agent should switch away from `manager_id` because of clock skew.
+
+        If the result is True, the switch is recorded, and the caller must perform it.
+        """
         if manager_id != self._to_leave or now_s < self._next_move_s:
             return False
         self._to_leave, self._pause_s = None, lengthen(self._pause_s)
@@ -53,10 +69,13 @@ class ClockDispute:
         return True
 
     def has_searched(self, now_s: float) -> bool:
-        """Return whether all managers were asked, or the time for asking them is over."""
+        """Return whether the search for a manager that agrees with this node's clock is over.
+
+        The search ends when all managers have been tried, or after `SEARCH_S` seconds.
+        """
         return self._has_asked_all or now_s >= self._search_ends_s
 
     @property
     def is_outvoted(self) -> bool:
-        """Whether there are several managers, and all of them differ from this node."""
+        """Whether there are several managers, and all disagree with this node about the time."""
         return self._has_asked_all and len(self._differing) > 1

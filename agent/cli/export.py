@@ -1,7 +1,8 @@
-"""`strongroom-agent export`: lists the files of a service on this node, or writes one to a pipe.
+"""`strongroom-agent export`: lists a service's files on this node, or writes one file to a pipe.
 
-For values that a restored cluster lacks. It reads the service's mount, which root can read in any
-case, so it needs neither a running agent nor a manager.
+Use it to recover secret values that are missing after the cluster was restored from a backup. The
+command reads the service's tmpfs directly, as root always can, so it needs neither a running agent
+nor a manager.
 """
 
 import argparse
@@ -54,13 +55,13 @@ def add_place_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def get_mount_root(arguments: argparse.Namespace) -> Path:
-    """Return the directory that has a subdirectory for each service."""
+    """Return the parent directory of the services' mounts, as chosen on the command line."""
     root: Path = arguments.given_root or arguments.run_dir / "secrets"
     return root
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """List the files, or write the bytes of one as they were stored."""
+    """List a service's files, or write one file's stored value to standard output."""
     if arguments.name is not None and not _is_output_a_pipe():
         return fail(
             "a value is written only to a pipe, so that it reaches no disk or screen; add "

@@ -1,7 +1,8 @@
-"""The fixed list of the agent's features: the only module of its core that names one.
+"""Registers the agent's optional features. No other core module refers to a feature by name.
 
-To delete a feature, remove its folder and every line here that has its name. Imports are inside
-functions, because the zipapp has only the standard library.
+To delete a feature, remove its folder and every line here that contains its name. The imports are
+inside functions, because this module is also part of the agent's zipapp, which has no third-party
+packages.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -28,7 +29,7 @@ ZIPAPP_MODULES: Final[tuple[str, ...]] = (
 
 
 def load_features() -> "Features":
-    """Return what the features add to a running agent."""
+    """Import the agent's optional features, and return the components that they provide."""
     from strongroom.agent.feature_interfaces import Features
     from strongroom.agent.features import metrics
     from strongroom.agent.features import service_logs
@@ -44,13 +45,13 @@ def load_features() -> "Features":
 
 
 def import_for_exec() -> None:
-    """Import the modules that `exec_program` would import on use."""
+    """Preload the modules that `exec_program` would otherwise import lazily."""
     import strongroom.agent.features.dev.launch
     import strongroom.agent.programs.sandbox  # noqa: F401
 
 
 def exec_program(launch: "Launch", *, is_unisolated: bool) -> int:
-    """Run the program of `exec`, and return its exit code."""
+    """Run the program given to `strongroom-agent exec`, and return its exit code."""
     from strongroom.agent.features import dev
     from strongroom.agent.programs.sandbox import exec_service
 

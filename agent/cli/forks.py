@@ -1,18 +1,19 @@
-"""The fork server: runs the agent's commands as `exec` does, without a start of Python for each.
+"""The fork server: runs health checks and on-change commands without starting Python each time.
 
-The agent starts this module as a new program (`agent.programs.fork_server`), and passes it one
-connection for each command, over standard input. On that connection:
+The agent starts this module as a separate program (see `agent.programs.fork_server`). For each
+command, the agent passes a connected socket over the server's standard input. A supervisor process
+then runs the command as `strongroom-agent exec` would. The protocol on that socket is:
 
     server   forks a supervisor, and sends its pid
     agent    sends a line of JSON: the service's id and name, the command, the run directory
     server   reaps the supervisor, and sends its exit code (negative for a signal)
 
-Only the supervisor reads the JSON, so no command inherits anything of another service. The server
-never waits for one command. It ends with the agent, and its supervisors end with it.
+Only the supervisor reads the JSON, so no command inherits data of another service. The server
+never blocks on a command. When the agent exits, the server and all supervisors exit too.
 
-After an upgrade, the agent of an earlier release may start this module: keep its name and protocol.
-The name lacks the word "server", because checks see it and may search with `pgrep -f`. Standard
-library only. Source: docs/design/exec.md#commands-of-the-agent.
+Do not change this module's name or protocol: after an upgrade, an agent of the earlier release may
+still start it. The name avoids the word "server", which a health check such as `pgrep -f server`
+would match. Standard library only. Source: docs/design/exec.md#commands-of-the-agent.
 """
 
 import json
@@ -35,7 +36,7 @@ _STANDARD_STREAMS: Final = (0, 1, 2)
 
 
 def serve() -> None:
-    """Fork a supervisor for each connection, until the agent has ended."""
+    """Fork a process for each command that the agent sends, until the agent exits."""
     # Now, because an upgrade may replace the files with modules that do not fit the loaded ones.
     import_for_exec()
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, no child has a status
@@ -84,7 +85,11 @@ def _send(connection: int, number: int) -> None:
 
 
 def _run_command(connection: int, server: int, inherited: Iterable[int]) -> NoReturn:
-    """Become a command's supervisor, in the state of a newly started `exec`."""
+    """In a forked child, read a command from `connection`, run it, and exit with its exit code.
+
+    File descriptors and the signal mask are reset first, as if `strongroom-agent exec` had just
+    started.
+    """
     code = FAILED
     try:
         for descriptor in inherited:

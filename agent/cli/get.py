@@ -1,4 +1,4 @@
-"""`strongroom-agent get NAME`: one value, raw, on standard output."""
+"""`strongroom-agent get NAME`: writes a secret's value, unchanged, to standard output."""
 
 import argparse
 
@@ -17,12 +17,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Write the value's bytes unchanged, with a newline only for `--newline`."""
+    """Write a secret's value to standard output, adding a newline only if `--newline` is given."""
     return print_value(arguments.socket, arguments.name, b"\n" * arguments.newline)
 
 
 def add_socket_argument(parser: argparse.ArgumentParser) -> None:
-    """Declare --socket. It has no environment variable, which child processes would inherit."""
+    """Declare the `--socket` flag.
+
+    There is no equivalent environment variable, because child processes would inherit it.
+    """
     parser.add_argument(
         "--socket",
         default=DEFAULT_SOCKET,

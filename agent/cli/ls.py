@@ -1,4 +1,4 @@
-"""`strongroom-agent ls`: lists the secrets that this service may get."""
+"""`strongroom-agent ls`: lists the secrets that the calling service may read."""
 
 import argparse
 import json
@@ -21,7 +21,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Print names, targets and versions, but no values."""
+    """Print the name, file name and version of each of the service's secrets, but no values."""
     try:
         rows = json.loads(ask(arguments.socket, "ls"))
     except CallFailed as failure:
@@ -34,7 +34,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def format_table(rows: list[dict[str, object]]) -> str:
-    """Return rows as aligned columns, the name first."""
+    """Format `rows` as a text table with aligned columns. The `name` column comes first."""
     columns = list(dict.fromkeys(["name", *(key for row in rows for key in row)]))
     lines = [[column.upper() for column in columns]]
     lines += [[str(row.get(column, "")) for column in columns] for row in rows]

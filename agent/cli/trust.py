@@ -1,4 +1,7 @@
-"""`strongroom-agent trust`: gives this node a new key by a trust token; its files stay."""
+"""`strongroom-agent trust`: uses a trust token to replace this node's key and certificate.
+
+The services on the node keep their files.
+"""
 
 import argparse
 import os
@@ -54,7 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Spend the token, print the node's id, and return the exit code."""
+    """Exchange a trust token for a new certificate, print the node's id, return the exit code."""
     from strongroom.agent.hardening import harden_process
     from strongroom.agent.identity import DataDirectory
     from strongroom.agent.trust import TrustHandover
@@ -86,14 +89,17 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _act_as_owner(directory: Path) -> None:
-    """Continue as the agent's user, if that is not root: the agent must own the new files."""
+    """If running as root, switch the effective uid and gid to the owner of `directory`.
+
+    The agent's user must own the key and certificate files that are written there.
+    """
     if os.geteuid() == 0 and directory.exists() and (found := directory.stat()).st_uid:
         os.setegid(found.st_gid)
         os.seteuid(found.st_uid)
 
 
 def _install(data: "DataDirectory") -> str | None:
-    """Install the new identity, or wait for the running agent to do so.
+    """Install the node's new key and certificate, or wait for the running agent to do so.
 
     Returns a message for the operator, or None after a timeout.
     """

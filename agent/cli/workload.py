@@ -1,6 +1,7 @@
-"""Calls to the service's socket for `get` and `ls`, with their error messages.
+"""Sends the requests of `strongroom-agent get` and `ls` to the agent, and prints any errors.
 
-Imports neither argparse nor pathlib, because applications wait for `print_value`.
+Applications wait for these commands, so this module avoids the slow imports of argparse and
+pathlib.
 """
 
 import os
@@ -22,7 +23,7 @@ DEFAULT_SOCKET = _find_default_socket()
 
 
 class CallFailed(Exception):  # noqa: N818  # the message is already printed; it has only the exit code
-    """The call failed, and an error message was printed."""
+    """A request to the agent failed, and the error message has already been printed."""
 
     def __init__(self, exit_code: int) -> None:
         super().__init__(exit_code)
@@ -30,7 +31,10 @@ class CallFailed(Exception):  # noqa: N818  # the message is already printed; it
 
 
 def ask(socket: str, operation: str, name: str | None = None) -> bytes:
-    """Return the agent's response; on failure, print an error message and raise CallFailed."""
+    """Send a request to the agent over the Unix socket `socket`, and return the response.
+
+    On failure, prints an error message and raises CallFailed.
+    """
     try:
         return call(socket, operation, name)
     except Refused as refusal:
@@ -51,7 +55,7 @@ def ask(socket: str, operation: str, name: str | None = None) -> bytes:
 
 
 def print_value(socket: str, name: str, end: bytes = b"") -> int:
-    """Write a value's bytes and `end` to standard output; return the exit code."""
+    """Write the value of the secret `name`, then `end`, to stdout. Return the exit code."""
     if sys.stdout is None:  # after `>&-` the socket would get descriptor 1, and the output
         return fail("standard output is closed; the value was not requested")
     try:

@@ -1,12 +1,15 @@
-"""Builds a zipapp with the commands that need only Python: `get`, `ls`, `exec` and `doctor`.
+"""Builds a zipapp with the agent's commands `get`, `ls`, `exec` and `doctor`.
 
-The result is one file for applications and images without the agent's dependencies. It runs with
-Python 3.11 or later:  python -m strongroom.agent.cli.zipapp OUTPUT [PYTHON]
+Usage: python -m strongroom.agent.cli.zipapp OUTPUT [PYTHON]
 
-PYTHON is the interpreter's path in the image, if it is not /usr/bin/python3. It starts without
-`site`, which is not needed. The archive contains source and the bytecode of the Python that builds
-it; other minor versions use the source. The bytecode is not checked against the source, because
-anyone who can change one can change both.
+The zipapp is a single file that needs only Python 3.11 or later. It is meant for applications and
+container images that lack the agent's dependencies. PYTHON is the interpreter's path on the target
+system (default: /usr/bin/python3). The interpreter is started without the `site` module, which is
+not needed.
+
+The zipapp contains source code, and bytecode for the Python version that built it. Other Python
+versions use the source code. The bytecode is not validated against the source code, because anyone
+who can modify the zipapp can modify both.
 """
 
 import py_compile
@@ -19,7 +22,10 @@ from pathlib import Path
 from strongroom.agent.cli.features import ZIPAPP_MODULES
 
 PYTHON = "/usr/bin/python3"
-"""The default interpreter, as on Debian. `env` is avoided: it would search the caller's PATH."""
+"""The default interpreter in the zipapp's shebang line: Python's path on Debian.
+
+`/usr/bin/env` is avoided, because it would search the user's PATH.
+"""
 _PACKAGE = Path(__file__).parents[2]
 MODULES = (
     "__init__.py",
@@ -85,7 +91,7 @@ MODULES = (
 
 
 def build(target: Path, python: str = PYTHON) -> None:
-    """Write the archive to `target`. `python`: the interpreter's path where it will run."""
+    """Write the agent's zipapp to `target`, with the interpreter `python` in its shebang line."""
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         for module in MODULES:
@@ -105,7 +111,7 @@ def _add(module: str, directory: Path) -> None:
 
 
 def _compile(directory: Path, path: str) -> None:
-    """Add bytecode next to the source: without it, a command takes twice as long."""
+    """Write a .pyc file next to the source file `path`, which halves a command's run time."""
     py_compile.compile(
         str(directory / path),
         cfile=str((directory / path).with_suffix(".pyc")),

@@ -1,4 +1,4 @@
 """The agent's optional features. Each has a folder of its own, which can be deleted.
 
-Only `agent/cli/features.py` names a feature.
+Outside this package, only `agent/cli/features.py` refers to a feature by name.
 """

@@ -1,6 +1,6 @@
-"""The node of `strongroom dev`, with fallbacks for a machine on which it may not mount.
+"""The agent's support for `strongroom dev`, which also works without permission to mount.
 
-Needs no other feature.
+This optional feature does not depend on any other feature.
 """
 
 from strongroom.agent.programs.launch import Launch
@@ -13,7 +13,7 @@ def is_active() -> bool:
 
 
 def exec_program(launch: Launch, *, is_unisolated: bool) -> int:
-    """Run a program as a service of the temporary cluster, and return its exit code."""
+    """Run a program as a service of the `strongroom dev` cluster, and return its exit code."""
     from strongroom.agent.features.dev.launch import exec_in_dev
 
     return exec_in_dev(launch, is_unisolated=is_unisolated)

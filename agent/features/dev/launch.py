@@ -1,8 +1,9 @@
-"""`exec` inside `strongroom dev`: it leaves no mount points in /run, and also works without root.
+"""The variant of `strongroom-agent exec` that is used inside `strongroom dev`.
 
-On a node that may not mount, the program runs as the calling user. Where user namespaces are
-available, it finds its files in /run/secrets as on any node. That is a convenience and no
-protection: it can also read the files of other services. Standard library only.
+This variant creates no mount points in the host's /run, and also works without root. If the agent
+lacks permission to mount, the program runs as the calling user. Where user namespaces are
+available, the program still finds its files in /run/secrets. That is only a convenience: the
+program can also read the files of other services. Standard library only.
 """
 
 import os
@@ -21,7 +22,10 @@ from strongroom.cluster.protocol import dev_paths
 
 
 def exec_in_dev(launch: Launch, *, is_unisolated: bool) -> int:
-    """Run the program and return its exit code. It finds `strongroom-agent` on its PATH."""
+    """Run a service's program in `strongroom dev`, and return the program's exit code.
+
+    The directory of `strongroom-agent` is added to the program's PATH.
+    """
     environment = dict(launch.environment or {})
     if environment["PATH"] == DEFAULT_PATH:
         environment["PATH"] = build_path(launch, is_unisolated=is_unisolated)

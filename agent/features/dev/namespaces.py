@@ -1,4 +1,4 @@
-"""Gives a program of `strongroom dev` its /run/secrets without changing the machine's /run.
+"""Gives a program in `strongroom dev` a private /run/secrets without changing the host's /run.
 
 Standard library only. Source: user_namespaces(7), mount_namespaces(7).
 """
@@ -17,7 +17,7 @@ _REPLACED: Final = frozenset({"secrets", "strongroom"})
 
 
 def succeeds_in_child(attempt: Callable[[], None]) -> bool:
-    """Return whether a function raises nothing in a forked process; this one stays unchanged."""
+    """Call `attempt` in a forked child process, and return whether it raised no exception."""
     child = os.fork()
     if child == 0:
         code = 1
@@ -30,12 +30,15 @@ def succeeds_in_child(attempt: Callable[[], None]) -> bool:
 
 
 def can_enter_user_namespace() -> bool:
-    """Return whether `enter_user_namespace` works. Ubuntu refuses only its later steps."""
+    """Return whether `enter_user_namespace` succeeds, by trying it in a child process.
+
+    The whole function is tried, because Ubuntu allows creating a user namespace but not using it.
+    """
     return succeeds_in_child(enter_user_namespace)
 
 
 def enter_user_namespace() -> None:
-    """Enter a user and a mount namespace with the same uid and gid, and a private /run."""
+    """Enter new user and mount namespaces with a private /run, keeping the uid and gid."""
     uid, gid = os.geteuid(), os.getegid()
     linux.unshare(_CLONE_NEWUSER | linux.CLONE_NEWNS)
     Path("/proc/self/setgroups").write_text("deny")
@@ -45,9 +48,10 @@ def enter_user_namespace() -> None:
 
 
 def make_run_private() -> None:
-    """Cover /run with a tmpfs that has the same entries, except `secrets` and `strongroom`.
+    """Mount a tmpfs over /run, and bind-mount the original entries of /run into it.
 
-    Call it in a new mount namespace. Mount points that are created there end with the namespace.
+    /run/secrets and /run/strongroom are left out. Call this in a new mount namespace. Mount points
+    that are later created in /run then disappear with the namespace.
     """
     with linux.opened(_RUN, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as covered:
         linux.mount("strongroom-run", str(_RUN), "tmpfs", os.ST_NOSUID | os.ST_NODEV, "mode=0755")
@@ -58,7 +62,7 @@ def make_run_private() -> None:
 
 
 def bind(source: Path, target: Path) -> None:
-    """Create `target` and show `source` there, with the mounts below it."""
+    """Create `target`, and recursively bind-mount `source` on it. A symlink is copied instead."""
     if source.is_symlink():
         target.symlink_to(source.readlink())
         return

@@ -1,8 +1,10 @@
 """The agent of `strongroom dev`:  python -m strongroom.agent.features.dev.node NAME JOIN_ADDRESS
 
-Prints which isolation this machine allows, reads a join token from standard input, joins and
-runs. One process does all of it, so that its modules load while the manager starts. Only this
-program and the lab can turn on `AgentConfig.unisolated`.
+The program prints how well services can be isolated on this machine. It then reads a join token
+from standard input, joins the cluster and runs the agent. All steps run in one process, so that the
+agent's modules are imported while the manager is still starting.
+
+Only this program and the lab can turn on `AgentConfig.unisolated`.
 """
 
 import asyncio
@@ -30,9 +32,10 @@ from strongroom.cluster.protocol.service_ids import IdRange
 
 
 def find_isolation(secrets: Path) -> str:
-    """Return the level of isolation that this process can give to services.
+    """Return how well this process can isolate services from each other.
 
-    It finds out by trying, because root in a container may lack the right to mount.
+    The necessary system calls are tried out, because even root may lack permission to mount inside
+    a container.
     """
     if _can_isolate(secrets, allow_swap=False):
         return dev_paths.FULL_ISOLATION
@@ -46,7 +49,10 @@ def _can_isolate(secrets: Path, *, allow_swap: bool) -> bool:
 
 
 def _try_isolating(secrets: Path, *, allow_swap: bool) -> None:
-    """Take the privileged steps of a kernel mount and of `exec`, in new namespaces."""
+    """Try the privileged system calls needed to mount a tmpfs and to sandbox a program.
+
+    The calls are made in new namespaces. An exception is raised if any call is refused.
+    """
     linux.unshare(linux.CLONE_NEWNS | linux.CLONE_NEWIPC | linux.CLONE_NEWPID)
     linux.mount("none", "/", "", linux.MS_REC | linux.MS_PRIVATE)
     if not succeeds_in_child(lambda: linux.mount("proc", "/proc", "proc", 0)):
@@ -63,7 +69,10 @@ def _try_isolating(secrets: Path, *, allow_swap: bool) -> None:
 
 
 def main(name: str, join_address: str, *keep_alive: str) -> int:
-    """Run the node until it is killed. Further arguments are the setting `keep_alive`."""
+    """Join the `strongroom dev` cluster as node `name`, and run the agent until it is killed.
+
+    `keep_alive` names the services whose sockets use HTTP keep-alive.
+    """
     if not dev_paths.get_dev_directory():
         return fail("only `strongroom dev` starts this program", USAGE)
     log_to_stderr()

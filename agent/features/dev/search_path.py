@@ -1,6 +1,7 @@
-"""The PATH of a program in `strongroom dev`: the caller's, as with a virtual environment.
+"""Builds the PATH of a program in `strongroom dev`.
 
-Standard library only.
+The program inherits the user's PATH, so that an active virtual environment keeps working. Standard
+library only.
 """
 
 import os
@@ -15,7 +16,10 @@ from strongroom.cluster.protocol.printable import printable
 
 
 def build_path(launch: Launch, *, is_unisolated: bool) -> str:
-    """Return the caller's directories that the service can enter, and then the system's."""
+    """Return the PATH for a service's program: the user's PATH, then the system directories.
+
+    Unless `is_unisolated`, directories that the service's uid cannot access are left out.
+    """
     # Through the cluster's own link, `strongroom-agent get` would not look in the program's /run.
     links = Path(dev_paths.get_dev_directory(), dev_paths.PROGRAMS)
     directories = [name for name in os.get_exec_path() if Path(name) != links]
@@ -26,9 +30,9 @@ def build_path(launch: Launch, *, is_unisolated: bool) -> str:
 
 
 def _warn_if_unreachable(launch: Launch) -> None:
-    """Warn if the service's uid may not run the program that is on the caller's PATH.
+    """Warn if the service's uid cannot execute the program that is found on the user's PATH.
 
-    Otherwise the system's program of the same name would run silently in its place.
+    Without the warning, a system program with the same name would silently run instead.
     """
     name = launch.argv[0]
     if "/" in name or name == "strongroom-agent":

@@ -1,7 +1,8 @@
-"""Supervises a program of `strongroom dev` that has no pid namespace. Standard library only.
+"""Supervises a program that runs in `strongroom dev` without a pid namespace.
 
-The supervisor adopts the program's orphans and ends them, as pid 1 of a namespace would. Otherwise
-the server that `npm start` has started would outlive it.
+The supervisor adopts the program's orphaned processes and terminates them when the program exits,
+as pid 1 of a namespace would. Otherwise a server started by `npm start`, for example, would outlive
+npm. Standard library only.
 """
 
 import os
@@ -21,7 +22,10 @@ _POLL_S: Final = 0.05
 
 
 def run_supervised(become_program: Callable[[], int], watches: Sequence[Watch]) -> int:
-    """Run a program in a child until all its processes have ended; return its exit code."""
+    """Run a program in a child process, and return the program's exit code.
+
+    Any processes that the program leaves behind are terminated first.
+    """
     with suppress(OSError):  # an emulator may refuse it; `strongroom dev` has warned of that
         linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, WAITED)
@@ -45,7 +49,7 @@ def run_supervised(become_program: Callable[[], int], watches: Sequence[Watch]) 
 
 
 def _end_orphans(program: int) -> None:
-    """Send each orphan SIGTERM once, and SIGKILL after the grace period."""
+    """Terminate the processes that `program` left behind: SIGTERM, then SIGKILL after a delay."""
     children = Path("/proc/thread-self/children")
     terminated: set[int] = set()
     waited_s = 0.0

@@ -1,1 +1,4 @@
-"""Checks of how well a node protects secrets: `strongroom-agent doctor`. Needs no other feature."""
+"""The command `strongroom-agent doctor`, which checks how well a node protects secrets.
+
+This optional feature does not depend on any other feature.
+"""

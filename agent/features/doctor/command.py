@@ -60,7 +60,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Print the result of every check; return 1 if one is insecure."""
+    """Run and print the node's security checks. Return 1 if any result is "insecure"."""
     checks = [*(check() for check in _CHECKS), _check_service_ids(arguments.service_ids)]
     status = _fetch_status()
     checks += [*_disk_checks(status), *_session_checks(status)]
@@ -165,7 +165,7 @@ def _check_service_ids(ids: IdRange) -> Check:
 
 
 def _fetch_status() -> Mapping[str, object]:
-    """Return the agent's status; empty if no agent responds in the default directory."""
+    """Return the agent's status, or an empty dict if the default control socket is unreachable."""
     try:
         return dict(json.loads(call(get_default_path(_CONTROL_SOCKET), "status")))
     except (OSError, Refused, ValueError):
@@ -173,7 +173,10 @@ def _fetch_status() -> Mapping[str, object]:
 
 
 def _disk_checks(status: Mapping[str, object]) -> list[Check]:
-    """Check that the agent can save its state. The list is empty without a data directory."""
+    """Check that the agent has disk space to save its state.
+
+    Returns an empty list if the agent's data directory does not exist.
+    """
     if failure := status.get("write_failure"):
         return [Check("disk space", Strength.WEAK, printable(str(failure)))]
     directory = str(status.get("data_dir") or get_default_path(_DATA_DIRECTORY))
@@ -188,7 +191,7 @@ def _disk_checks(status: Mapping[str, object]) -> list[Check]:
 
 
 def _session_checks(status: Mapping[str, object]) -> list[Check]:
-    """Check that the agent has a session. The list is empty if its status is unknown."""
+    """Check that the agent is connected to a manager. Return no checks if `status` is empty."""
     if not status:
         return []
     reason = printable(str(status.get("last_error") or "its log has the reason"))

@@ -1,4 +1,7 @@
-"""The agent's counters in Prometheus' format, on loopback. Needs no other feature."""
+"""Serves the agent's Prometheus metrics on a loopback address.
+
+This optional feature does not depend on any other feature.
+"""
 
 from collections.abc import Callable
 

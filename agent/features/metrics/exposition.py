@@ -1,7 +1,8 @@
-"""An agent's metrics in Prometheus' text format: their names and help texts.
+"""Defines the agent's metrics, and renders them in Prometheus' text format.
 
-Imported only when a listener is configured: `prometheus_client` takes 1.1 MB of memory and 23 ms of
-CPU time. No label contains a name. Source: docs/how-to/alerts/README.md#metrics.
+This module is imported only if `metrics_listen` is set, because importing `prometheus_client` takes
+1.1 MB of memory and 23 ms of CPU time. No metric label contains the name of a secret or service.
+Source: docs/how-to/alerts/README.md#metrics.
 """
 
 from collections.abc import Iterable
@@ -25,7 +26,7 @@ _PREFIX: Final = "strongroom_agent_"
 
 
 def render(counters: Counters, state: AgentState) -> bytes:
-    """Return all metrics as text, those of the process included."""
+    """Return the agent's metrics and the standard process metrics, in Prometheus' text format."""
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
     registry.register(AgentCollector(counters, state))
@@ -33,14 +34,14 @@ def render(counters: Counters, state: AgentState) -> bytes:
 
 
 class AgentCollector(Collector):
-    """Converts the agent's numbers to the library's metrics."""
+    """A Prometheus collector that exports the agent's counters and state."""
 
     def __init__(self, counters: Counters, state: AgentState) -> None:
         self._counters = counters
         self._state = state
 
     def collect(self) -> Iterable[Metric]:
-        """Return all metrics but those of the process."""
+        """Yield the agent's counters, histogram and gauges as Prometheus metrics."""
         yield from self._counts()
         yield self._apply_seconds()
         yield from self._gauges()

@@ -1,8 +1,9 @@
-"""Serves `/metrics` on loopback.
+"""A minimal HTTP server for `/metrics` on a loopback address.
 
-Serves every local user, one request per connection, and reads no request body. The server of
-`prometheus_client` has no time limit and keeps a thread for each connection: 200 idle ones take
-5 MB of an agent that has 30. Source: RFC 9112, implemented by h11.
+Every local user may connect. The server handles one request per connection, and reads no request
+body. The built-in server of `prometheus_client` is not used, because it has no timeout and needs a
+thread per connection: 200 idle connections would add 5 MB to the agent's 30 MB. Source: RFC 9112,
+implemented by h11.
 """
 
 import asyncio
@@ -19,11 +20,11 @@ from strongroom.cluster.protocol.errors import Unavailable
 log = structlog.get_logger(__name__)
 
 REQUEST_TIMEOUT_S: Final = 5.0
-"""The time limit for a whole connection, until the end of the response."""
+"""The timeout for reading a metrics request and sending the whole response."""
 MAX_CONNECTIONS: Final = 8
 HEAD_LIMIT: Final = 16 * 1024
 LOG_PERIOD_S: Final = 10.0
-"""Dropped connections are logged at most once in this time."""
+"""The minimum interval between two log lines about dropped connections."""
 _READ_SIZE: Final = 4 * 1024
 _OK, _BAD, _NOT_FOUND = 200, 400, 404
 
@@ -32,7 +33,10 @@ class MetricsListener:
     """The HTTP server for `/metrics`. The caller must close it."""
 
     def __init__(self, address: LoopbackUrl, content_type: str, read: Callable[[], bytes]) -> None:
-        """`read` returns the text. It runs on the agent's event loop and must not block."""
+        """Set up the server. `read` returns the response body for `/metrics`.
+
+        `read` is called on the agent's event loop, and must not block.
+        """
         self._address = address
         self._content_type = content_type
         self._read = read
@@ -41,7 +45,7 @@ class MetricsListener:
         self._open: dict[asyncio.Task[None], None] = {}
         self._log_timer: asyncio.TimerHandle | None = None
         self._dropped = 0
-        """Connections dropped without a response since the last log entry."""
+        """The number of connections dropped without a response that are not logged yet."""
 
     async def start(self) -> None:
         """Listen. Raises Unavailable if the address is in use."""
@@ -86,7 +90,10 @@ class MetricsListener:
             writer.close()
 
     def _drop_oldest_at_limit(self) -> None:
-        """Drop the oldest connection at the limit, so that idle clients cannot block others."""
+        """Close the oldest connection if `MAX_CONNECTIONS` connections are open.
+
+        This prevents idle clients from locking out new clients.
+        """
         active = [task for task in self._open if not task.cancelling()]
         if len(active) >= MAX_CONNECTIONS:
             active[0].cancel()

@@ -1,4 +1,7 @@
-"""Handles the managers' requests for the output of services. Needs no other feature."""
+"""Handles the managers' requests for the log output of services.
+
+This optional feature does not depend on any other feature.
+"""
 
 from strongroom.agent.features.service_logs.logs import ServiceLogs
 

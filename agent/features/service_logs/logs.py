@@ -1,8 +1,11 @@
-"""Responds to managers' log requests with lines from the log keepers on this node.
+"""Responds to managers' requests for the log output of the services on this node.
 
-Only for services that are mounted here and keep a log. The keepers have redacted each line when it
-arrived. Lines are redacted again here with the current files, because a program may have printed a
-value before it was in a file. Source: docs/how-to/troubleshoot.md#logs.
+The lines come from the log keepers, the processes that buffer each program's recent output. A
+service must be mounted on this node and have logging enabled.
+
+A keeper redacts secret values from each line as the line arrives. This module redacts the lines
+again with the service's current secrets, because a program may have printed a value before that
+value was delivered as a secret. Source: docs/how-to/troubleshoot.md#logs.
 """
 
 import asyncio
@@ -29,22 +32,30 @@ from strongroom.cluster.protocol.wire import LOG_BYTES, LOG_LINES, LogChunk, Log
 log = structlog.get_logger(__name__)
 
 MAX_CONCURRENT: Final = 4
-"""Concurrent requests per service; further ones are refused, so that services do not wait for each
-other."""
+"""The maximum number of concurrent log requests for one service.
+
+Further requests are refused, so that one service cannot occupy all reader threads.
+"""
 READERS: Final = 40
-"""Threads for concurrent requests: as many as five managers send. Each thread waits for keepers, so
-with fewer threads services would wait for each other."""
+"""The number of threads that handle log requests, enough for the full load of five managers.
+
+Each thread blocks while it reads a log. With fewer threads, a slow service would delay the requests
+for other services.
+"""
 KEEPERS: Final = 8
-"""How many of a service's log keepers are queried, newest first."""
+"""The maximum number of log keeper processes to query for a service. The newest are chosen."""
 KEEPER_S: Final = 1.0
-"""The time limit for one keeper."""
+"""The timeout for reading log lines from one log keeper process."""
 READ_S: Final = 4.0
-"""The time limit for all keepers of one request. A manager waits one second longer; stopping the
-agent takes no longer than this."""
+"""The total timeout for collecting the lines for one log request.
+
+The manager's timeout is one second longer. This value also limits how long a log request can delay
+the agent's shutdown.
+"""
 
 
 class ServiceLogs:
-    """Handles the log requests for one node, each in its own task."""
+    """Handles managers' requests for service logs, with one asyncio task per request."""
 
     def __init__(
         self,
@@ -61,17 +72,17 @@ class ServiceLogs:
         self._send = send
         self._tasks: set[asyncio.Task[None]] = set()
         self._reading: Counter[str] = Counter()
-        """The number of requests in progress, by service id."""
+        """The number of log requests in progress, keyed by service id."""
         self._readers = ThreadPoolExecutor(READERS, "logs")
 
     def handle_request(self, connection_id: int, request: LogRequest) -> None:
-        """Start a task that responds to a request on the same connection."""
+        """Start an asyncio task that reads a service's log and responds on `connection_id`."""
         task = self._group.create_task(self._respond(connection_id, request))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     def cancel(self) -> None:
-        """Cancel all requests in progress."""
+        """Cancel all log requests that are in progress."""
         for task in list(self._tasks):
             task.cancel()
         self._readers.shutdown(wait=False)
@@ -107,13 +118,16 @@ class ServiceLogs:
 
 
 def _read(directory: Path, files: int, request: LogRequest, clock: Clock) -> LogChunk:
-    """Return the response to a request, and close `files`."""
+    """Return the log lines that `request` asks for, and close the file descriptor `files`."""
     with linux.closing(files):
         return _collect_lines(directory, Path(f"/proc/self/fd/{files}"), request, clock)
 
 
 def _collect_lines(directory: Path, mount: Path, request: LogRequest, clock: Clock) -> LogChunk:
-    """Return the lines that the keepers have now; later ones are left for the next request."""
+    """Collect a service's log lines from the sockets in `directory`, and redact secret values.
+
+    Lines that are written after this call began are left for the next request.
+    """
     until_s = clock.boottime_s()
     end_s = clock.monotonic_s() + READ_S
     found: list[Line] = []
@@ -148,7 +162,11 @@ def _collect_lines(directory: Path, mount: Path, request: LogRequest, clock: Clo
 
 
 def _limit_lines(lines: list[Line], limit: int, *, last: bool) -> tuple[list[Line], float | None]:
-    """Return the lines that fit into a chunk, and the next cursor if later lines were cut."""
+    """Limit log lines to `limit` lines and `LOG_BYTES` bytes, keeping the newest if `last`.
+
+    Returns the selected lines and a cursor. The cursor is the time of the last selected line if
+    newer lines were left out, and otherwise None.
+    """
     selected: list[Line] = []
     size = 0
     for line in reversed(lines) if last else lines:
@@ -160,7 +178,7 @@ def _limit_lines(lines: list[Line], limit: int, *, last: bool) -> tuple[list[Lin
 
 
 def _list_sockets(directory: Path) -> list[Path]:
-    """Return the sockets of the newest keepers."""
+    """Return the newest log sockets in `directory`, at most `KEEPERS` of them."""
     with suppress(OSError):
         found = [path for path in directory.iterdir() if path.suffix == ".sock"]
         found.sort(key=lambda path: path.stat().st_mtime, reverse=True)
@@ -171,7 +189,10 @@ def _list_sockets(directory: Path) -> list[Path]:
 def _fetch_from_keeper(
     path: Path, after_s: float, request: LogRequest, timeout_s: float
 ) -> list[Line] | None:
-    """Return a keeper's lines, or None after an incomplete response, which is worth a retry."""
+    """Return the log lines newer than `after_s` from the log keeper at the socket `path`.
+
+    Returns None after a timeout or a truncated response, in which case a retry may succeed.
+    """
     fields: dict[str, object] = {"op": "logs", "after": after_s, "last": request.after_s is None}
     try:
         return _decode_lines(ask(path, fields, timeout_s))

@@ -1,1 +1,4 @@
-"""The SPIFFE Workload API for one service: `strongroom-agent spiffe`. Needs no other feature."""
+"""The command `strongroom-agent spiffe`, which serves the SPIFFE Workload API for one service.
+
+This optional feature does not depend on any other feature.
+"""

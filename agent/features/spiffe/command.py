@@ -1,4 +1,7 @@
-"""`strongroom-agent spiffe`: the SPIFFE Workload API for one service, until SIGTERM or SIGINT."""
+"""`strongroom-agent spiffe`: serves the SPIFFE Workload API for one service.
+
+The command runs until it receives SIGTERM or SIGINT.
+"""
 
 import argparse
 import json
@@ -34,7 +37,7 @@ class _Place:
     socket: Path
     owner: tuple[int, int] | None
     mounted_at: Path | None = None
-    """The path where the agent mounts the service; None with `--files`."""
+    """The mount point of the service's tmpfs, or None if the `--files` flag was given."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -69,7 +72,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Serve until a signal arrives; return 0 after a clean stop."""
+    """Serve the SPIFFE Workload API until a signal arrives. Return 0 after a clean shutdown."""
     if arguments.label and arguments.files is not None:
         return fail("--label goes with --service", USAGE)
     try:
@@ -140,7 +143,10 @@ def _serve(place: _Place) -> int:
 
 
 async def _serve_until_signalled(place: _Place) -> bool:
-    """Serve until a signal arrives or the mount is replaced; return whether it was replaced."""
+    """Serve the SPIFFE Workload API until a signal arrives or the service's tmpfs is replaced.
+
+    Returns True if the tmpfs was replaced.
+    """
     import asyncio
 
     import structlog
@@ -176,7 +182,7 @@ def _is_replaced(place: _Place) -> bool:
 
 
 def _switch_to_service_user(place: _Place) -> None:
-    """Give the socket to the service, and continue with the service's uid and gid only."""
+    """Make the service's user own the SPIFFE socket, then drop privileges to that user."""
     if place.owner is None or place.owner[0] == os.geteuid():
         return
     uid, gid = place.owner

@@ -1,10 +1,14 @@
-"""The SPIFFE Workload API over gRPC: streams the X.509 SVIDs and bundles of one service.
+"""The SPIFFE Workload API over gRPC: streams a service's X.509 certificates and CA bundle.
 
-They are read from the generation of the service's mount that `..data` points to, so that chain and
-key match. The socket's permissions decide who may connect: it belongs to the service's uid with
-mode 0600, in a directory that only the service's group can enter, and no two services on a node
-share a uid. The JWT methods are missing, so gRPC rejects them with UNIMPLEMENTED. Source: the
-SPIFFE Workload API and X.509-SVID standards; `agent.mounts.generations` has the layout.
+SPIFFE calls such a certificate an SVID. The files are read from the service's tmpfs. The `..data`
+symlink is resolved only once for all files, so that the certificate and the private key match (see
+`agent.mounts.generations`).
+
+File permissions decide who may connect. The socket is owned by the service's uid with mode 0600, in
+a directory that only the service's group can enter. No two services on a node share a uid.
+
+The API's JWT methods are not implemented, so gRPC rejects them with UNIMPLEMENTED. Source: the
+SPIFFE Workload API and X.509-SVID standards.
 """
 
 import asyncio
@@ -33,12 +37,15 @@ from strongroom.cluster.protocol.wire import CERTIFICATE_TARGETS
 log = structlog.get_logger(__name__)
 
 LOOK_PERIOD_S: Final = 0.5
-"""The polling interval. A poll reads one symlink, and also notices a new mount at this path."""
+"""The interval at which the service's tmpfs is polled for a new certificate.
+
+A poll reads only one symlink, and also detects that the tmpfs was replaced.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Svid:
-    """One identity with its private key and the trust anchors for its peers; all DER."""
+    """A service's SPIFFE id with its certificate chain, private key and CA certificates (DER)."""
 
     identity: SpiffeId
     chain: bytes
@@ -49,14 +56,14 @@ class Svid:
 
     @property
     def trust_domain_id(self) -> str:
-        """The SPIFFE id of the trust domain, which names its bundle."""
+        """The trust domain as a `spiffe://` URI, which identifies the CA bundle in responses."""
         return f"spiffe://{self.identity.trust_domain}"
 
 
 def load_svid(mount: Path) -> Svid:
-    """Return the SVID in a service's mount.
+    """Read a service's certificate, private key and CA certificates from the directory `mount`.
 
-    Raises OSError if there is no certificate, InvalidRequest if it cannot be read.
+    Raises OSError if a file is missing, and InvalidRequest if a file cannot be parsed.
     """
     generation = mount / (mount / "..data").readlink()
     chain_pem, key_pem, anchors_pem = (
@@ -81,7 +88,7 @@ def load_svid(mount: Path) -> Svid:
 
 
 class SvidFeed:
-    """The current SVID of one mount, and a count that increases with each change."""
+    """Watches a service's tmpfs, and provides its current certificate and a change counter."""
 
     def __init__(self, mount: Path) -> None:
         self._mount = mount
@@ -92,13 +99,13 @@ class SvidFeed:
         self._changed = asyncio.Condition()
 
     async def run(self) -> None:
-        """Poll the mount until cancelled."""
+        """Poll the service's tmpfs for a new certificate, until cancelled."""
         while True:
             await self.look()
             await asyncio.sleep(LOOK_PERIOD_S)
 
     async def look(self) -> None:
-        """Load the SVID again if the mount has changed."""
+        """Reload the service's certificate if the files in its tmpfs have changed."""
         async with self._changed:
             seen = self._identify_files()
             if self._count and seen == self._seen:
@@ -114,13 +121,19 @@ class SvidFeed:
             log.info("svid.changed", present=svid is not None)
 
     async def next(self, after: int) -> tuple[int, Svid | None]:
-        """Wait for a count above `after`; return it with the SVID, or None if there is none."""
+        """Wait until the certificate's change counter exceeds `after`.
+
+        Returns the counter and the current certificate, which is None if the service has none.
+        """
         async with self._changed:
             await self._changed.wait_for(lambda: self._count > after)
             return self._count, self._svid
 
     def _identify_files(self) -> tuple[int, str] | None:
-        """Return an identifier of the current files: the mount's device and its generation."""
+        """Return a value that changes whenever the service's files change, or None on error.
+
+        The value is the tmpfs's device number and the target of the `..data` symlink.
+        """
         try:
             return self._mount.stat().st_dev, str((self._mount / "..data").readlink())
         except OSError:
@@ -142,7 +155,10 @@ def _der(certificates: list[x509.Certificate]) -> bytes:
 
 SERVICE: Final = "SpiffeWorkloadAPI"
 HEADER: Final = ("workload.spiffe.io", "true")
-"""The metadata that the standard requires, which a tricked browser or proxy would not send."""
+"""The gRPC header that the SPIFFE standard requires in every request.
+
+It protects against request forgery, because a browser or proxy would not send it.
+"""
 CONCURRENT_CALLS: Final = 64
 GRACE_S: Final = 1.0
 _OPTIONS: Final = (("grpc.so_reuseport", 0), ("grpc.max_receive_message_length", 4096))
@@ -151,13 +167,13 @@ Context = grpc.aio.ServicerContext[object, object]
 
 
 class WorkloadApi:
-    """Implements the Workload API's gRPC methods with the SVIDs of one feed."""
+    """Implements the SPIFFE Workload API's gRPC methods with certificates from an `SvidFeed`."""
 
     def __init__(self, feed: SvidFeed) -> None:
         self._feed = feed
 
     def handler(self) -> grpc.GenericRpcHandler:
-        """Return the gRPC handler, with the standard's service name."""
+        """Return the handler for the gRPC service `SpiffeWorkloadAPI`."""
         return grpc.method_handlers_generic_handler(
             SERVICE,
             {
@@ -193,7 +209,10 @@ class WorkloadApi:
             yield pb.X509BundlesResponse(bundles={svid.trust_domain_id: svid.anchors})
 
     async def _stream_svids(self, context: Context) -> AsyncIterator[Svid]:
-        """Yield the current SVID and each later one; end the call if there is none."""
+        """Yield the service's current certificate, and then each renewed certificate.
+
+        Aborts the gRPC call if the service has no certificate.
+        """
         if HEADER not in {(key, value) for key, value in context.invocation_metadata() or ()}:
             await context.abort(
                 grpc.StatusCode.INVALID_ARGUMENT, "the metadata workload.spiffe.io: true is missing"
@@ -211,11 +230,12 @@ class WorkloadApi:
 async def serve(
     mount: Path, path: Path, stop: asyncio.Event, on_bound: Callable[[], None] = lambda: None
 ) -> None:
-    """Serve the certificate in `mount` on the unix socket `path` until `stop` is set.
+    """Serve the SPIFFE Workload API on the Unix socket `path` until `stop` is set.
 
-    `on_bound` is called after the socket was created with mode 0600 and before any request is
-    served, to change its owner and to drop privileges. Raises AlreadyExists if another process
-    listens on `path`, Unavailable if the socket cannot be created.
+    The certificate is read from the directory `mount`. `on_bound` is called after the socket is
+    created with mode 0600, and before any request is served. Use it to change the socket's owner
+    and to drop privileges. Raises AlreadyExists if another process listens on `path`, and
+    Unavailable if the socket cannot be created.
     """
     _require_free(path)
     feed = SvidFeed(mount)

@@ -1,4 +1,7 @@
-"""Vault's API on the sockets of services and volumes. Needs no other feature."""
+"""A Vault-compatible HTTP API, served on the agent's socket for each service and Docker volume.
+
+This optional feature does not depend on any other feature.
+"""
 
 from strongroom.agent.features.vault_api.kv import handle_request
 

@@ -1,8 +1,11 @@
-"""Serves a service's files to Vault clients on its socket, as a read-only KV store `secret/`.
+"""Serves a service's files to HashiCorp Vault clients, as a read-only KV store at `secret/`.
 
-The socket identifies the service, so no token is needed, any is accepted, and every login gets a
-placeholder that opens nothing. A value that is a JSON object is the secret's data; other text is in
-its field `value`. Source: Vault's HTTP API, KV secrets engine, versions 2 and 1.
+Each service has its own socket, which identifies the service. Vault tokens are therefore ignored,
+and every login returns a dummy token that grants nothing.
+
+If a file contains a JSON object, that object is returned as the Vault secret's data. Any other
+content is returned as `{"value": ...}`. Source: Vault's HTTP API, KV secrets engine, versions 2 and
+1.
 """
 
 import json
@@ -26,7 +29,7 @@ _TRUE: Final = frozenset({"1", "t", "T", "true", "TRUE", "True"})
 """The strings that Vault accepts as true, as in Go's `strconv.ParseBool`."""
 _TOKEN_ROUTES: Final = frozenset({"auth/token/lookup-self", "auth/token/renew-self"})
 _LOGIN: Final = re.compile(r"auth/.+/login(/.+)?")
-"""Matches the login path of any auth method, with or without a user name at the end."""
+"""Matches the login path of any Vault auth method, with or without a user name at the end."""
 _HEALTH: Final = {
     "initialized": True,
     "sealed": False,
@@ -64,11 +67,14 @@ _ENVELOPE: Final = (
 )
 
 Response = tuple[int, SecretBytes]
-"""A status and the JSON that goes with it."""
+"""An HTTP status code and a JSON response body."""
 
 
 def handle_request(source: LocalApi, service: str, method: str, target: str) -> Response:
-    """Handle a request of a service, given by its id. `target`: path and query."""
+    """Handle a Vault API request from the service whose id is `service`.
+
+    `target` is the URL's path and query string.
+    """
     if refusal := source.explain_refusal(service):
         return _errors(403, refusal)
     try:
@@ -153,9 +159,10 @@ class _File(NamedTuple):
 
 
 def _find_file(source: LocalApi, service: str, path: Sequence[str]) -> _File:
-    """Return the service's file with this target, or else of the secret or config of this name.
+    """Return the service's file that the Vault path `path` refers to.
 
-    Neither can have a slash, so `myapp/db` means `myapp.db`.
+    The path is matched first against file names, then against the names of secrets and configs.
+    These names cannot contain a slash, so `myapp/db` is looked up as `myapp.db`.
     """
     spec = source.find(service, ".".join(path))
     return _File(spec.target, spec.version, source.written_at(service, spec))
@@ -171,7 +178,7 @@ def _value(before: bytes, value: SecretBytes, after: bytes) -> Response:
 
 
 def _as_object(value: SecretBytes) -> bytes:
-    """Return a value as the JSON object that Vault would store."""
+    """Return `value` unchanged if it is a JSON object, or else wrapped as `{"value": ...}`."""
     content = value.reveal()
     try:
         if isinstance(msgspec.json.decode(content), dict):

@@ -1,8 +1,11 @@
-"""Decides whether a container may start with a volume.
+"""Decides whether a container may start with one of the agent's Docker volumes.
 
-Many programs run without their password if its file is missing, so a volume without all files of
-its service is refused, and so is one that an unsigned container names under a signing policy. A
-Mount and the start of blocked containers both use `find_refusal`.
+A volume is refused while it lacks any file of its service, because many programs would run without
+a password if the password file were missing. If the service has a signing policy, the volume is
+also refused while any container with an unsigned image refers to it.
+
+`find_refusal` makes the decision, both for Docker's mount requests and before the agent starts a
+blocked container.
 """
 
 from dataclasses import dataclass
@@ -14,14 +17,17 @@ from strongroom.agent.features.volume_plugin.signed_images import ImageGate
 from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
 
 CONNECT_WAIT_S: Final = 2.0
-"""How long a Mount waits for an agent that is opening a session."""
+"""How long a mount request from Docker waits while the agent is connecting to a manager."""
 BLOCKED_MARK: Final = "is held"
-"""The words in every refusal by which the agent later recognises a blocked container."""
+"""A phrase in the error message of every refused volume mount.
+
+Docker stores that message with the container, so the agent can recognise blocked containers later.
+"""
 
 
 @dataclass(eq=False, repr=False)
 class Admission:
-    """The conditions for mounting this agent's volumes."""
+    """Decides whether Docker may mount one of the agent's volumes into a container."""
 
     volumes: Volumes
     deliveries: Deliveries
@@ -29,7 +35,10 @@ class Admission:
     gate: ImageGate
 
     async def find_refusal(self, volume: Volume) -> str:
-        """Return why no container may start with a volume now, with the next step; or ""."""
+        """Return why containers may not start with `volume` now, and what the user can do.
+
+        Returns an empty string if containers may start.
+        """
         has_files = not self._explain_undelivered(volume)
         if has_files and (refusal := await self.gate.find_refusal(volume)):
             return refusal
@@ -39,7 +48,10 @@ class Admission:
         return ""
 
     def explain_missing(self, volume: Volume) -> str:
-        """Return why a volume lacks files of its service, with the next step; "" if it has all."""
+        """Return why `volume` lacks some of its service's files, and what the user can do.
+
+        Returns an empty string if no file is missing.
+        """
         if reason := self._explain_undelivered(volume):
             return reason
         if not self.volumes.lacks_copies(volume.name):
@@ -48,17 +60,21 @@ class Admission:
         return f"it lacks files of service {volume.service}: {fault}; see the agent's log"
 
     def awaits_files(self, volume: Volume) -> bool:
-        """Return whether a Mount should wait for missing files. Image checks do not count."""
+        """Return whether Docker's request to mount `volume` should wait for missing files.
+
+        Files that are withheld only because of an image check are not waited for.
+        """
         if self.gate.is_restricted(volume.name):
             return bool(self._explain_undelivered(volume))
         return bool(self.explain_missing(volume))
 
     def get_wait_s(self, volume: Volume) -> float:
-        """Return how long a Mount waits for a volume's files, counted from its request.
+        """Return how many seconds Docker's request to mount `volume` may wait for the files.
 
-        An engine that starts serves no request until every Mount has ended, not even the one that
-        unlocks a manager in a container. So by default a Mount does not wait for an absent manager
-        if the agent can start the container later.
+        While the Docker daemon starts, it serves no API request until all volume mounts have
+        finished. A long wait would thus block the command that unlocks a manager running in a
+        container. So by default there is no waiting for an unreachable manager, provided that the
+        agent can start the container later.
         """
         starts_later = self.engine is not None and not self._allows_empty(volume)
         if self.deliveries.is_in_session or volume.has_own_wait or not starts_later:
@@ -66,7 +82,7 @@ class Admission:
         return CONNECT_WAIT_S if self.deliveries.is_connecting else 0.0
 
     def describe_refusal(self, volume: Volume, reason: str) -> str:
-        """Return the message for the engine, which retains it as the container's error."""
+        """Return the error message for a refused mount, which Docker stores with the container."""
         if self.engine is None:
             then = (
                 "afterwards run `docker compose up -d`, since the agent has no --engine-socket to"

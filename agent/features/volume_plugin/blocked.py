@@ -1,15 +1,17 @@
-"""Finds the containers whose start was refused, and starts them when their volumes are ready.
+"""Finds containers that could not start for lack of secrets, and starts them when files arrive.
 
-The code calls such a container *blocked*. In messages, on the wire and in the manual it is "held".
+The code calls such a container *blocked*. Messages, the wire protocol and the manual call it
+"held".
 
-The engine is the only record: it retains why a container's last start failed (`State.Error`) until
-one succeeds. So an agent finds blocked containers after its own restart too, and those that failed
-before it ran. A container that a person stopped had started, and one that was only created was
-never refused: neither has such an error. Stopping a container that does not run leaves no trace in
-the engine, so that does not end a hold; removing it does.
+The agent saves no list of blocked containers. Instead it reads each container's `State.Error`,
+where Docker keeps the reason for a failed start until a start succeeds. The agent therefore also
+finds containers that failed before the agent started. Containers that a user stopped, or never
+started, have no such error and are left alone. `docker stop` has no effect on a blocked container.
+To prevent the agent from starting the container, remove the container.
 
-All requests to the engine are sent by one task, never by the agent's loop. It sends none while
-nothing is blocked, because a request starts an engine that has a socket unit.
+One background task sends all requests to Docker, so the agent's main loop never waits for Docker.
+The task does not poll while no container is blocked, because a request would start a
+socket-activated Docker daemon.
 """
 
 import asyncio
@@ -32,12 +34,18 @@ from strongroom.cluster.protocol.wire import MAX_BLOCKED_CONTAINERS, BlockedCont
 log = structlog.get_logger(__name__)
 
 POLL_S: Final = 5.0
-"""How often blocked containers are checked without an event: a person may start or remove them."""
+"""The polling interval for blocked containers, which a user may start or remove at any time."""
 FAST_POLLING_S: Final = 10.0
 FAST_POLL_S: Final = 1.0
-"""The polling interval for `FAST_POLLING_S` after a refusal, which the engine records late."""
+"""The interval for polling Docker during the `FAST_POLLING_S` seconds after a refused mount.
+
+Polling is needed because Docker records the container's error only after a delay.
+"""
 UNREACHABLE_S: Final = 30.0
-"""How long the engine may be silent before that is reported. It is also silent while starting."""
+"""How long Docker may fail to respond before the agent reports it as unreachable.
+
+The delay allows for the Docker daemon's startup, during which it does not respond.
+"""
 LONGEST_RETRY_S: Final = 300.0
 NO_ENGINE_SOCKET: Final = "its agent has no --engine-socket"
 _NOT_RUNNING: Final = frozenset({"created", "exited"})
@@ -54,12 +62,12 @@ class _Hold:
     retry_at_s: float = 0.0
     retry_pause_s: float = POLL_S
     has_failed: bool = False
-    """Whether a start by the agent has failed."""
+    """Whether the agent has tried to start the container, and failed."""
     has_renewed_error: bool = False
 
 
 class BlockedContainers:
-    """The containers that wait for this agent's volumes."""
+    """Tracks containers that wait for their secrets, and starts them when the files arrive."""
 
     def __init__(
         self,
@@ -68,24 +76,31 @@ class BlockedContainers:
         engine: Engine | None,
         now_s: Callable[[], float],
     ) -> None:
-        """`engine`: None if the agent may not start containers; it then only reports refusals."""
+        """Set up the tracking of blocked containers.
+
+        `engine` is the Docker API client. If it is None, refused mounts are only reported, and no
+        container is started.
+        """
         self._volumes = volumes
         self._admission = admission
         self._engine = engine
         self._now_s = now_s
         self._holds: dict[str, _Hold] = {}
-        """By container id."""
+        """The state of each blocked container, keyed by container id."""
         self._refused: set[str] = set()
-        """The volumes refused since the engine was last queried, and not mounted since."""
+        """The volumes whose latest mount request was refused, since Docker was last polled."""
         self._replaced: dict[str, list[BlockedContainer]] = {}
-        """By volume name: the containers that get a local volume of that name instead."""
+        """The containers affected by each volume that Docker has replaced with a local volume.
+
+        The keys are volume names.
+        """
         self._wake = asyncio.Event()
         self._poll_fast_until_s = 0.0
         self._engine_error = ""
         self._failing_since_s: float | None = None
 
     def note_refusal(self, volume_name: str) -> None:
-        """Look for the container whose Mount of a volume is being refused."""
+        """Record that a mount of the volume was refused, and look for the blocked container."""
         self._refused = {*self._refused, volume_name} & self._volumes.known.keys()
         self._poll_fast_until_s = self._now_s() + FAST_POLLING_S
         self._wake.set()
@@ -96,16 +111,19 @@ class BlockedContainers:
         self.note_change()
 
     def note_change(self) -> None:
-        """Check the blocked containers now, because files have changed."""
+        """Trigger a check of the blocked containers, because the files in a volume changed."""
         if self._holds or self._replaced:
             self._wake.set()
 
     def note_engine(self) -> None:
-        """Look for blocked containers now: the engine has found the plugin, or created a volume."""
+        """Trigger a search for blocked containers.
+
+        Call this when Docker has activated the plugin or created a volume.
+        """
         self._wake.set()
 
     def report(self) -> EngineReport:
-        """Return what is blocked, for the managers."""
+        """Return a report for the managers that lists the blocked containers and the reasons."""
         cannot_start = NO_ENGINE_SOCKET if self._engine is None else self._engine_error
         blocked: Iterable[BlockedContainer]
         if cannot_start:
@@ -155,10 +173,10 @@ class BlockedContainers:
         return BlockedContainer("", volume.name, volume.service, reason)
 
     async def _check_all(self, engine: Engine) -> None:
-        """Check each container that may be blocked, oldest first.
+        """Check all stopped containers, and start the blocked ones whose volumes are ready.
 
-        Compose creates a container after those that it depends on. Raises ClusterError if the
-        engine does not list the containers.
+        The oldest container is checked first, because Compose creates containers in dependency
+        order. Raises ClusterError if Docker fails to list the containers.
         """
         listed = await engine.list_containers() if self._volumes.known else ()
         local = await engine.list_local_volumes() if self._volumes.known else set()
@@ -184,9 +202,9 @@ class BlockedContainers:
     async def _check(
         self, engine: Engine, container: ListedContainer, owner: ListedContainer | None
     ) -> None:
-        """Start a container if it is blocked and can start, or else record what it waits for.
+        """If `container` is blocked, start it, or record why it cannot start yet.
 
-        `owner`: the container whose network it uses.
+        `owner` is the container whose network namespace `container` shares, if any.
         """
         volumes = self._find_volumes(container)
         owner_hold = self._holds.get(owner.id) if owner is not None else None
@@ -224,9 +242,10 @@ class BlockedContainers:
             await self._start(engine, container, hold, volumes)
 
     async def _renew_error(self, engine: Engine, container: ListedContainer, hold: _Hold) -> None:
-        """Attempt one start that will be refused, so that the engine records the present reason.
+        """Try once to start a blocked container, only to update the error that Docker stores.
 
-        It still says that the plugin is missing, and without a manager nothing else shows why.
+        The stored error still says that the plugin is missing. While no manager is reachable, that
+        error is the only place where a user can see why the container is blocked.
         """
         deliveries = self._admission.deliveries
         if hold.has_renewed_error or deliveries.is_in_session or deliveries.is_connecting:
@@ -257,7 +276,10 @@ class BlockedContainers:
         hold.causes = ()  # the next check removes it; those that use its network follow before
 
     def _find_failed_subpaths(self, error: str, volumes: Iterable[Volume]) -> dict[str, str]:
-        """Return, by volume name, the file that the engine did not find after a Mount."""
+        """Return the missing file that Docker's message `error` names, keyed by volume name.
+
+        This error occurs when a container mounts a `subpath` that the volume does not contain.
+        """
         files = {}
         for volume in volumes:
             if (path := self._volumes.path(volume.name)) is None:
@@ -289,7 +311,7 @@ def _restate(
 
 
 def _is_about_volumes(error: str, container: ListedContainer, volumes: Iterable[Volume]) -> bool:
-    """Return whether a start failed because the agent refused a volume, or did not run."""
+    """Return whether the container's `error` means that the agent refused a mount or was down."""
     names = {volume.name for volume in volumes}
     drivers = {mount.driver for mount in container.mounts or () if mount.name in names}
     patterns = (
