@@ -28,7 +28,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 T = TypeVar("T")
 
-_CONCRETE: Final = {Sequence: list, Mapping: dict}
+_CONCRETE: Final[dict[object, Any]] = {Sequence: list, Mapping: dict}
 _WHERE: Final = re.compile(r" - at `\$([A-Za-z0-9_.\[\]]{0,80})`$")
 """Matches the field's path at the end of a msgspec error; the text before may quote the body."""
 _EXPECTED: Final = re.compile(r"Expected (`[a-z| ]+`(?: (?:of length )?[<>=]+ [0-9.]+)?)")

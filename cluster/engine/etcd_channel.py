@@ -158,12 +158,12 @@ class EtcdChannel:
     ) -> "grpc.aio.UnaryUnaryCall[Request, Reply]":
         """Send a request; `reply` waits for its reply. Raises Unavailable once closed."""
         self.check_open()
-        send = self._methods.get(method.path)
-        if send is None:
+        if method.path not in self._methods:
             path = f"/etcdserverpb.{method.path}"
-            send = self._methods[method.path] = self._channel.unary_unary(
+            self._methods[method.path] = self._channel.unary_unary(
                 path, method.request.SerializeToString, method.reply.FromString
             )
+        send = self._methods[method.path]
         call: grpc.aio.UnaryUnaryCall[Request, Reply] = send(request, timeout=timeout_s)
         return call
 

@@ -6,7 +6,7 @@ would act on it. Source: `ServiceSpec` in the Docker Engine API, version 1.47.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, get_args
+from typing import Any, Final, get_args
 
 from strongroom.cluster.api.bodies import body_fields, convert_body
 from strongroom.cluster.protocol.api import docker as api
@@ -217,7 +217,7 @@ def _known_fields(sent: object, hint: object, path: str) -> object:
     Docker's engine ignores the case of fields, and clients vary. Raises InvalidRequest for another
     field that is not empty.
     """
-    bodies = [
+    bodies: list[Any] = [
         candidate
         for candidate in (hint, *get_args(hint))
         if Body in getattr(candidate, "__mro__", ())
