@@ -114,7 +114,7 @@ def main(words: list[str]) -> int:
         case ["call", port, who, *times]:
             return 1 if call(int(port), who, int(*times)) else 0
         case _:
-            sys.exit(f"usage:\n{(__doc__ or '').partition(':')[2]}")
+            sys.exit(__doc__)
 
 
 if __name__ == "__main__":
