@@ -47,9 +47,6 @@ STARTS_AT_ONCE: Final = 32
 AGENTS_OF_A_PART: Final = 10_000
 _LOOK_S: Final = 0.05
 _LAG_LOOK_S: Final = 0.1
-_DESCRIPTORS_LEFT: Final = 512
-_DESCRIPTORS_EACH: Final = 2
-"""The descriptors of one agent: its connection and its lock. Each service adds one more."""
 
 
 @dataclass(frozen=True, slots=True)
