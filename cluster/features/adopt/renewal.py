@@ -1,8 +1,11 @@
-"""Updates a wrapper's copies of the entrypoint, command and healthcheck after an image update.
+"""Updates the override file of an adopted compose project after an image update.
 
-This is a three-way merge of the recorded copy, the image's new version, and the user's edits of the
-override. In a conflict, the user's edit wins. The same merge applies edits of the compose file
-(`following`) and of the wrapper (`exports`), and fixes unsafe scripts (`scripts`).
+A service's wrapper script contains copies of the image's entrypoint, command and healthcheck, which
+can become stale. They are updated by a three-way merge of the recorded copy, the new image, and the
+user's edits of the override file. In a conflict, the user's edit wins.
+
+The same merge applies edits of the compose file (module `following`) and of the wrapper script
+(module `exports`), and fixes unsafe shell scripts (module `scripts`).
 """
 
 import json
@@ -37,13 +40,13 @@ from strongroom.cluster.protocol.lockouts import EXEC_FILE
 
 @dataclass(slots=True, repr=False)
 class Renewal:
-    """The updated adoption and override text, with notes for the user."""
+    """A project's `Adoption` and override file after an update, with notes for the user."""
 
     adoption: Adoption
     override: str
     notes: list[str] = field(default_factory=list)
     rewritten: list[str] = field(default_factory=list)
-    """The services for which the content of a variable's file changes."""
+    """The services that need a restart, because the file behind a `*_FILE` variable changes."""
 
 
 def plan_renewal(
@@ -54,7 +57,10 @@ def plan_renewal(
     inspect: Callable[[str], Image | None],
     harmless: Sequence[str] = (),
 ) -> Renewal:
-    """Return the adoption and override, updated for new images and edits. Writes nothing."""
+    """Return `adoption` and the override file, updated for new images and the user's edits.
+
+    No file is written.
+    """
     renewal = Renewal(adoption, override)
     wrapped = [move for move in adoption.moves if overridden_words(move)]
     running = services_of(project.resolve(override, ignore_guards=True)) if wrapped else {}
@@ -100,7 +106,10 @@ def _apply_user_edits(
     running: Tree,
     harmless: Sequence[str],
 ) -> Move:
-    """Return the move with the user's later edits applied, where that is safe."""
+    """Return `move` updated with the user's edits of variables and commands since adoption.
+
+    An edit is skipped if it causes a conflict, or could copy a secret into the override file.
+    """
     plain = mapping(resolved.configuration, "services", move.service)
     agreed, current = follow_edits(move, plain, running).copies(), move
     aligned = align_copies(resolved, move, found)
@@ -152,7 +161,7 @@ def _list_harmful_edits(move: Move, running: Tree) -> Iterator[str]:
 
 
 def _copy_image(move: Move, service: Tree, image: Image) -> Move:
-    """Update a move with the image's entrypoint, command and healthcheck.
+    """Return `move` with the current entrypoint, command and healthcheck of `image`.
 
     Fields that the user has set are not changed.
     """
@@ -205,7 +214,10 @@ def _renew(renewal: Renewal, old: Move, new: Move, running: Tree, stale: Sequenc
 
 
 def merge_words(old: list[str], edited: list[str], new: list[str]) -> list[str] | None:
-    """Return `edited` with the change from `old` to `new`; None if the two changes conflict."""
+    """Merge `edited` and `new`, two changed versions of the command `old`.
+
+    Returns None if the changes conflict.
+    """
     if edited in (old, new):
         return new
     if old == new:

@@ -1,7 +1,10 @@
-"""Finds where an adopted project can start without its real credentials, and plans the repair.
+"""Finds adopted services that could start without their real passwords, and plans the repair.
 
-There are two causes, and release 0.3.0 wrote both: originals that are gone while the service has no
-guard, and a file setting that the image is not known to read.
+Release 0.3.0 could leave a compose project with either of two defects:
+
+- The passwords were removed from the project's files, but nothing stops a service from starting
+  without the override file.
+- A service gets a `*_FILE` variable that its image is not known to support.
 """
 
 from collections.abc import Callable, Sequence
@@ -37,7 +40,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 @dataclass(slots=True, repr=False)
 class Repair:
-    """The repaired adoption and override text, with findings for the user."""
+    """A project's `Adoption` and override file after a repair, with findings for the user."""
 
     adoption: Adoption
     override: str
@@ -56,7 +59,10 @@ def plan_repair(
     inspect: Callable[[str], Image | None],
     harmless: Sequence[str] = (),
 ) -> Repair:
-    """Return the repairs that an adoption and its override need. Writes nothing."""
+    """Plan repairs for adopted services that could start without their real passwords.
+
+    No file is written.
+    """
     repair = Repair(adoption, override)
     present = find_credentials(resolved, Corrections(include=adoption.corrections.include))
     for move in adoption.moves:
@@ -86,7 +92,7 @@ def plan_repair(
 
 
 def _find_own_fields(resolved: Resolved, effective: Resolved, move: Move) -> tuple[str, ...]:
-    """Return the fields that the user has added to the override."""
+    """Return the fields, such as `command`, that the user has added to the override file."""
     plain = mapping(resolved.configuration, "services", move.service)
     edited = mapping(effective.configuration, "services", move.service)
     uncopied = [key for key in WORD_FIELDS if getattr(move, key) is None]

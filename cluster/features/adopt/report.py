@@ -1,10 +1,11 @@
 """The report of `strongroom compose adopt`, as JSON and as text.
 
-Adoption has to guess, and it cannot make every credential safe. So besides what was moved, the
-report says what was left, where values remain on disk, and what the user should check or decide.
-Each `list_` function yields one kind of row or note; `command` collects them into a `Report`.
+The command finds credentials by heuristics, and cannot move all of them into Strongroom. So the
+report also lists the credentials that were not moved, the places where passwords remain on disk,
+and what the user should check or decide. Each `list_` function yields one kind of row or note, and
+the `command` module collects them into a `Report`.
 
-Reports end up in terminals and logs, so they have names and places, never a value.
+Reports end up in terminals and logs, so they never contain a secret value.
 """
 
 from argparse import Namespace
@@ -36,30 +37,30 @@ _COLUMNS: Final[Columns[Mapping[str, object]]] = (
 
 
 class Row(NamedTuple):
-    """One moved credential of a service."""
+    """A report row for one credential that a compose service gets from Strongroom."""
 
     service: str
     name: str
-    """Its variable, its entry of `secrets:`, or one of `WORD_FIELDS`."""
+    """The variable, `secrets:` entry or field (such as `command`) that has the credential."""
     secrets: tuple[str, ...]
     way: str
-    """How it is delivered: `file`, `wrapper`, `secrets` or `healthcheck`."""
+    """How the credential is delivered: `file`, `wrapper`, `secrets` or `healthcheck`."""
     detail: str
     """A readable description of how the credential is delivered."""
     new: bool
-    """Whether this run moves it."""
+    """Whether the credential is moved by this run of `compose adopt`, not by an earlier run."""
 
 
 class Report(NamedTuple):
-    """What a run found and did. The fields are the keys of the JSON."""
+    """What `compose adopt` found and did. The field names are the keys of the JSON output."""
 
     project: str
     node: str
     override: str
     result: str
-    """`planned`, `applied`, `removed` or `unchanged`."""
+    """The outcome of the command: `planned`, `applied`, `removed` or `unchanged`."""
     services: Mapping[str, str]
-    """Name in the compose file -> name in Strongroom."""
+    """Maps each service's name in the compose file to its name in Strongroom."""
     moved: Sequence[Row]
     left: Sequence[Left]
     notes: Sequence[str]
@@ -71,9 +72,9 @@ class Report(NamedTuple):
 
 
 def list_rows(moves: Sequence[Move], new: set[tuple[str, str]]) -> Iterator[Row]:
-    """Yield a row for each moved credential.
+    """Yield a report row for each credential in `moves`.
 
-    `new`: the (service, name) pairs that this run moves.
+    `new` contains a (service, credential name) pair for each credential that no earlier run moved.
     """
     for move in moves:
         for name, secrets, way, detail in _describe_credentials(move):
@@ -97,7 +98,7 @@ def _describe_credentials(move: Move) -> Iterator[tuple[str, tuple[str, ...], st
 def list_notes(
     resolved: Resolved, moves: Sequence[Move], originals: Sequence[Original]
 ) -> Iterator[str]:
-    """Yield notes on wrappers, on values that are easy to guess, and on values inside others."""
+    """Yield notes about wrapper scripts, weak passwords, and secrets within other secrets."""
     if wrapped := [move.service for move in moves if move.entrypoint is not None]:
         yield (
             f"{', '.join(wrapped)}: a shell as a wrapper puts the values into the program's "
@@ -124,7 +125,7 @@ def list_notes(
 
 
 def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterator[str]:
-    """Yield a note for each word of a command that was taken for a password, but may be a name."""
+    """Yield a note for each command argument that is treated as a password but may be a name."""
 
     def names_in(credential: Credential) -> list[str]:
         return resolved.inserted_names(credential.service, credential.key)
@@ -147,7 +148,7 @@ def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterato
 
 
 def list_leaks(before: Sequence[Move], leaked: Sequence[Credential], file: str) -> Iterator[str]:
-    """Yield a note for each newly moved value that an earlier run leaked into `file`."""
+    """Yield a note for each password that an earlier `compose adopt` copied into `file`."""
     moves = {move.service: move for move in before}
     for credential in leaked:
         move = moves[credential.service]
@@ -165,7 +166,7 @@ def list_leaks(before: Sequence[Move], leaked: Sequence[Credential], file: str) 
 
 
 def list_exec_notes(moves: Sequence[Move], compose: str) -> Iterator[str]:
-    """Yield how to run a command with the moved variables."""
+    """Yield notes on how to give a `docker compose exec` command the secret variables."""
     for directory in sorted({move.directory for move in moves if move.variables}):
         services = [
             move.service for move in moves if move.variables and move.directory == directory
@@ -177,7 +178,7 @@ def list_exec_notes(moves: Sequence[Move], compose: str) -> Iterator[str]:
 
 
 def list_equal_secrets(moves: Sequence[Move], originals: Sequence[Original]) -> Iterator[str]:
-    """Yield a note for each value that became several secrets, with the flag that merges them."""
+    """Yield a note for each group of secrets with the same value, saying how to merge them."""
     selectors = {row.secrets: f"{row.service}.{row.name}" for row in list_rows(moves, set())}
     for secrets in _group_by_value(originals).values():
         first, *others = sorted(secrets)
@@ -192,10 +193,10 @@ def list_equal_secrets(moves: Sequence[Move], originals: Sequence[Original]) -> 
 def list_chance_sharing(
     resolved: Resolved, moves: Sequence[Move], originals: Sequence[Original]
 ) -> Iterator[str]:
-    """Yield a note for each variable that may share a secret by mistake.
+    """Yield a note for each variable that may share a secret with another variable by mistake.
 
-    An earlier run may have joined two variables only because both had a placeholder such as
-    `changeme`.
+    An earlier `compose adopt` may have given two variables the same secret only because both had a
+    placeholder value such as `changeme`.
     """
     stand_ins = {original.secret for original in originals if resolved.is_stand_in(original.value)}
     for move in moves:
@@ -212,7 +213,7 @@ def list_chance_sharing(
 
 
 def list_change_steps(originals: Sequence[Original], compose: str) -> Iterator[str]:
-    """Yield how to change a credential without locking the application out."""
+    """Yield instructions for changing a credential without locking the application out."""
     yield (
         "to change a password, first change it where it is checked (a database or an admin account "
         "reads its variable only once), then give `strongroom secret rotate` the same value for "
@@ -235,9 +236,9 @@ def _group_by_value(originals: Sequence[Original]) -> dict[str, set[str]]:
 
 
 def print_report(args: Namespace, report: Report, following: NextSteps | None = None) -> None:
-    """Print the report; `-q` prints the names of the secrets.
+    """Print the report, or with `-q` only the names of the secrets.
 
-    `following`: those of its next steps that are also known as complete commands.
+    `following` contains the next steps for which a ready-to-run command is printed.
     """
     if args.quiet:
         for name in sorted({name for row in report.moved for name in row.secrets}):

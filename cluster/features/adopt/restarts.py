@@ -1,7 +1,9 @@
-"""`--restart-on-change`: restarts a container whose wrapper reads its secrets only at start.
+"""Implements `compose adopt --restart-on-change`. Pure.
 
-Docker never changes the options of an existing volume. The volume therefore gets a new name, and
-the next `up` creates it. Pure.
+A wrapper script reads the secrets only when its container starts, so the container must restart
+after a rotation. An option of the secrets volume requests that restart. Docker never changes the
+options of an existing volume, so the volume gets a new name, and the next `docker compose up`
+creates it.
 """
 
 import re
@@ -17,9 +19,10 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 def with_restarts(adoption: Adoption, own_volumes: Container[str]) -> Adoption:
-    """Return the adoption with restarts enabled for all current and future wrappers.
+    """Return `adoption` with restart-on-change enabled for services with a wrapper script.
 
-    Raises InvalidRequest.
+    The setting also applies to services that are adopted later. Raises InvalidRequest if a new
+    volume's name is already in `own_volumes`.
     """
     moves = tuple(replace(move, restarts=move.entrypoint is not None) for move in adoption.moves)
     for move in moves:
@@ -29,7 +32,10 @@ def with_restarts(adoption: Adoption, own_volumes: Container[str]) -> Adoption:
 
 
 def patch_restarts(text: str, before: Adoption, after: Adoption) -> str:
-    """Return the override with the new volumes; the user's edits stay. Raises InvalidRequest."""
+    """Return the override file `text` with the restart-on-change volumes of `after`.
+
+    The user's own edits of the file are preserved. Raises InvalidRequest.
+    """
     if before == after:
         return text
     if text == render_override(before):
@@ -55,7 +61,7 @@ def _patch_volume(text: str, old: Move, new: Move) -> str:
 
 
 def list_restart_notes(before: Adoption, after: Adoption) -> Iterator[str]:
-    """Yield notes about the services for which this run enables restarts."""
+    """Yield notes about the services for which `after` newly enables restart-on-change."""
     earlier = {move.service: move for move in before.moves}
     for move in after.moves:
         old = earlier.get(move.service)

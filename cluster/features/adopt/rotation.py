@@ -1,8 +1,11 @@
-"""Advises how to rotate each secret, judging by the variables and flags that receive it. Pure.
+"""Advises how to rotate each adopted secret, based on the variables and flags that use it. Pure.
 
-The rules go by names, since derived images and clients use the variables of the official images.
-A needless warning costs less than a lockout, so the most demanding use of a secret decides, and
-a secret that no name shows to be a password or a token counts as a key.
+The rules match variable names instead of image names, because derived images and clients use the
+same variables as the official images.
+
+A needless warning does less harm than a lockout. So a secret with several uses gets the most
+cautious advice. A secret that is not recognised as a password or token is treated as an encryption
+key.
 """
 
 import re
@@ -21,7 +24,7 @@ class Rotation(NamedTuple):
 
     secret: str
     kind: str
-    """`key`, `password`, `restart` or `unknown`."""
+    """The category of the advice: `key`, `password`, `restart` or `unknown`."""
     advice: str
 
 
@@ -29,7 +32,7 @@ _ISSUED: Final = (
     r"S3|AWS|MINIO|STORAGE_SECRET|STRIPE|CAPTCHA|API_?(KEY|SECRET)|ACCESS_?KEY|CLIENT_?SECRET"
     r"|CONSUMER|OAUTH|OIDC|WEBHOOK|LICEN[CS]E|SMTP|MAILGUN|SENDGRID"
 )
-"""Matches the names of keys that only authenticate, and encrypt no stored data."""
+"""Matches the names of credentials, such as API keys, that do not encrypt stored data."""
 _KEY_ADVICE: Final = (
     "stored data may depend on it; change it only by the application's own procedure"
 )
@@ -83,7 +86,10 @@ def list_rotations(configuration: Tree, moves: Sequence[Move]) -> Iterator[Rotat
 
 
 def _find_uses(service: Tree, move: Move) -> Iterator[tuple[str, str]]:
-    """Yield (secret, hint) pairs. A hint is a variable, flag or URL scheme that uses it."""
+    """Yield a (secret name, hint) pair for each place where a service uses a secret.
+
+    The hint is the variable name, flag or URL scheme at that place.
+    """
     for key, secrets in move.secrets_by_key().items():
         yield from ((secret, key) for secret in secrets)
     for variable in move.variables:

@@ -1,7 +1,8 @@
-"""Keeps a value from becoming code in the script of `sh -c` or `CMD-SHELL`. Pure.
+"""Prevents shell injection by secret values in `sh -c` and `CMD-SHELL` scripts. Pure.
 
-The script reads the volume's shell file itself, and has a variable in the value's place, quoted to
-suit that place. A script with syntax that is not followed here stays as it is, with a warning.
+A script is rewritten to load the secrets into shell variables from a file in the secrets volume.
+Each secret in the script is replaced by a correctly quoted reference to its variable. A script with
+syntax that this module cannot parse is left unchanged, and the user gets a warning.
 """
 
 import re
@@ -22,29 +23,35 @@ _SHELL_CALL: Final = re.compile(
 _INTERPRETER: Final = re.compile(
     rf"(?<![\w.-])(?:{_SHELLS}|eval|trap|su|runuser|ssh|watch|flock|chroot|docker)(?![\w./-])"
 )
-"""Matches commands that run their arguments as code, or without access to the volume."""
+"""Matches commands such as `eval` and `ssh`, in which secrets cannot be quoted safely.
+
+These commands run their arguments as code, or run them where the secrets volume is not mounted.
+"""
 _UNFOLLOWED: Final = re.compile(r"`|<<|\(\(|\$'|\$\{(?!\w+\})|[\\$]\0|\bcase\b")
 _LEXEMES: Final = {
     "'": re.compile(r"(?s)."),
     '"': re.compile(r"(?s)\\.|\$\(|."),
     ")": re.compile(r"(?s)\\.#?|(?<![^\s;&|(])#[^\n\0]*|."),
 }
-"""The token pattern for each quoting context, by its closing character.
+"""The token pattern for each kind of shell quoting, keyed by the closing quote.
 
-`)` represents any unquoted context.
+The key `)` is for unquoted text.
 """
 _OPENERS: Final = {"'": {}, '"': {"$(": ")"}, ")": {"(": ")", "'": "'", '"': '"'}}
 _REFERENCES: Final = {"'": "'\"${%s}\"'", '"': "${%s}", ")": '"${%s}"'}
 
 
 def protect_scripts(move: Move) -> Move:
-    """Return the move with its scripts reading secrets from variables, if any script can."""
+    """Return `move` with its `sh -c` scripts changed to read secrets from shell variables.
+
+    That prevents shell injection. If no script can be rewritten, `move` is returned unchanged.
+    """
     protected = replace(move, scripts_read_values=True)
     return move if started_words(protected) == started_words(move) else protected
 
 
 def started_words(move: Move) -> dict[str, list[Text]]:
-    """Return the commands that the override's entrypoint and healthcheck execute."""
+    """Return the commands that a service's wrappers run for `entrypoint` and `healthcheck`."""
     test = move.words("healthcheck")
     shell = as_texts(SHELL) if test[:1] == (("CMD-SHELL",),) else ()
     started = {
@@ -59,7 +66,7 @@ def started_words(move: Move) -> dict[str, list[Text]]:
 
 
 def list_script_warnings(move: Move) -> Iterator[str]:
-    """Yield a warning for each field in which a shell may still read a value as code."""
+    """Yield a warning for each command in which a secret's value could run as shell code."""
     for key, words in started_words(move).items():
         if _has_raw_value(words) and _INTERPRETER.search(_outline(words)):
             yield (
@@ -83,7 +90,7 @@ def _has_raw_value(words: Sequence[Text]) -> bool:
 
 
 def _find_script(words: Sequence[Text]) -> int | None:
-    """Return the index of the word after a shell's last option."""
+    """Return the index of SCRIPT in a command such as `sh -c SCRIPT`, or None."""
     for at in reversed(range(len(words))):
         before = _outline(words[:at])
         if call := _SHELL_CALL.search(before):

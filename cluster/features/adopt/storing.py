@@ -1,8 +1,11 @@
-"""Creates an adoption's secrets, configs and services, without changing anybody else's.
+"""Creates the secrets, configs and services for an adopted compose project.
 
-A name is not ownership. An object is this project's only if it has the label `LABEL` with the
-adoption's owner, which nobody can compute without the key of the operator who began it. An existing
-secret goes to a further service only if it is known to have that service's value.
+Objects that belong to anybody else are never changed, even if they have the expected names. An
+object belongs to the project only if its label `LABEL` has the project's owner value. Computing
+that value requires the private key of the operator who first adopted the project.
+
+An existing secret is given to another service only if the secret is known to equal the password
+that this service already uses.
 """
 
 import socket
@@ -53,18 +56,21 @@ def choose_node(connection: Connection, named: str | None) -> str:
 
 
 def derive_owner(connection: Connection, project: str, node: str, directory: Path) -> str:
-    """Return this project's value for `LABEL`, which is the same when a run is repeated."""
+    """Return the label value that marks objects as belonging to a compose project.
+
+    The value is derived from the operator's private key, so a repeated run gets the same value.
+    """
     mark = salt_of(connection.context.key_pem, f"adopted {project} {node} {directory}")
     return f"{project[:64]}@{mark[:10].hex()}"
 
 
 def is_owned(labels: Mapping[str, str], owner: str) -> bool:
-    """Return whether the secret, config or service with these labels is this project's."""
+    """Return whether `labels` mark an object as belonging to the compose project `owner`."""
     return labels.get(LABEL) == owner
 
 
 class Objects:
-    """The objects that a plan needs, compared with those of the cluster."""
+    """Checks and creates the secrets, configs and services that a `compose adopt` plan needs."""
 
     def __init__(
         self,
@@ -106,10 +112,13 @@ class Objects:
                 name: service["spec"]["labels"] for name, service in self._services.items()
             },
         }
-        """The labels of each object that exists, by kind and by name in lower case."""
+        """The labels of existing objects, by object type and then by lower-case name."""
 
     def find_unlabelled(self) -> list[str]:
-        """Return the existing secrets that still need the label that makes a rotation warn."""
+        """Return the existing secrets that should have the read-once label, but lack it.
+
+        The label causes a warning when the secret is rotated.
+        """
         return [
             name
             for name in self._read_once
@@ -118,7 +127,10 @@ class Objects:
         ]
 
     def find_changed(self, originals: Sequence[Original]) -> list[str]:
-        """Return the secrets that were never rotated, and whose original was edited since."""
+        """Return the secrets whose value was edited in the project's files after it was stored.
+
+        Secrets that have been rotated are skipped.
+        """
         values = {}
         for original in originals:
             secret = self._secrets.get(original.secret.lower())
@@ -128,9 +140,10 @@ class Objects:
         return sorted(values.keys() - self._marked.find_unchanged(values.values()))
 
     def find_lacking_script(self, *, refused: bool = False) -> list[Move]:
-        """Return the services of earlier runs that lack the current `EXEC_FILE`, and can get it.
+        """Return the already adopted services whose `EXEC_FILE` script is missing or outdated.
 
-        `refused`: return those that cannot, because of their commands.
+        A service's configured commands can forbid adding the script. Such services are normally
+        omitted. With `refused`, only such services are returned.
         """
         lacking = []
         for move in self._adoption.moves:
@@ -152,7 +165,7 @@ class Objects:
         return source != move.config_name(script) and is_owned(labels, self._adoption.owner)
 
     def check(self) -> None:
-        """Raise ClusterError if a name is taken, or an earlier run's object is missing."""
+        """Raise ClusterError if a needed name is taken, or an adopted object is missing."""
         for move in self._adoption.moves:
             self._require_own("service", move.name, is_new=move.service in self._changed)
             if found := self._services.get(move.name.lower()):
@@ -214,7 +227,10 @@ class Objects:
         return list(by_target.values())
 
     def create(self) -> dict[str, int]:
-        """Create the missing objects, and return the spec number of each service to wait for."""
+        """Create the missing secrets, configs and services, and update changed services.
+
+        Returns the spec number of each created or updated service, by name.
+        """
         labels = {**self._given, LABEL: self._adoption.owner}
         warnings = {name: {read_once.LABEL: kind} for name, kind in self._read_once.items()}
         for name in self.find_unlabelled():
@@ -249,8 +265,8 @@ class Objects:
     def _config_labels(self, move: Move, labels: Mapping[str, str]) -> dict[str, str]:
         """Return the labels for a service's new config.
 
-        A script added to an existing service gets that service's labels, so that its team can use
-        it.
+        If the service is otherwise unchanged, the config gets the service's labels, so that the
+        service's team may use the config.
         """
         is_new = move.service in self._changed
         return dict(labels if is_new else self._labels["service"][move.name.lower()])
@@ -311,7 +327,7 @@ def _references(move: Move) -> list[ReferenceDraft]:
 
 
 def fetch_own_secrets(connection: Connection, adoption: Adoption) -> dict[str, secrets.Secret]:
-    """Return the adoption's secrets by name."""
+    """Fetch the secrets that belong to an adopted compose project, keyed by name."""
     found = _fetch_secrets(connection)
     return {
         secret["name"]: secret for secret in found if is_owned(secret["labels"], adoption.owner)

@@ -1,4 +1,4 @@
-"""Finds the values that look secret but are not moved, so that the report can name them all."""
+"""Finds values that look secret but that `compose adopt` does not move, so it can report them."""
 
 from collections.abc import Iterator
 
@@ -21,7 +21,7 @@ from strongroom.cluster.features.imports.patterns import PLACEHOLDER, looks_secr
 
 
 def find_suspects(project: Project, resolved: Resolved, plan: Plan) -> Iterator[Left]:
-    """Yield the unmoved values that look secret, unless the plan already lists them."""
+    """Yield the variables and fields that look secret, but that `plan` does not mention."""
     moves = {move.service: move for move in plan.adoption.moves}
     explained = {(left.service, name) for left in plan.left for name in left.names}
     values = {
@@ -61,7 +61,7 @@ def _find_unused(project: Project, resolved: Resolved, used: set[str]) -> Iterat
 
 
 def _remaining_texts(service: Tree, move: Move | None) -> dict[str, str]:
-    """Return the service's variables and fields as they are without the moved values."""
+    """Return the text of each variable and field of a service, with adopted secrets masked."""
     texts = {name: value or "" for name, value in environment_of(service).items()}
     texts |= {key: " ".join(words_of(service, key) or ()) for key in WORD_FIELDS}
     for key in ("labels", "build", "logging"):

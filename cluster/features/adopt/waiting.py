@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.api import services as api
 def await_files(
     connection: Connection, name: str, node: str, spec_number: int, timeout_s: float
 ) -> int:
-    """Wait until the node has every file of the service's spec, and return an exit code.
+    """Wait until `node` has all files of the service `name`, and return an exit code.
 
     A node that has just started may need a moment.
     """
@@ -31,7 +31,10 @@ def await_files(
 
 
 def is_complete(task: api.Task, spec_number: int) -> bool:
-    """Return whether the node has every file, by its last report. A node that is down has none."""
+    """Return whether a task's node has reported having all files of spec `spec_number`.
+
+    The result is False if the node is down.
+    """
     if task.get("node_state") != "ready" or task.get("spec_number") != spec_number:
         return False
     # A failed update leaves the older files, which may be the same versions under other names.

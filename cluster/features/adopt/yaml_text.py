@@ -1,6 +1,7 @@
-"""Adds and replaces entries in the text of a YAML file; every other byte stays. Pure.
+"""Adds and replaces entries in YAML text, without changing any other byte. Pure.
 
-An anchor can carry an edit to other places, so callers check the result with compose.
+Editing a node with a YAML anchor also affects its aliases, so the result must be checked with
+`compose config`.
 """
 
 import re
@@ -22,7 +23,7 @@ _ALIAS: Final = re.compile(r"(?:[\s:]|#.*)*+(\*[\w-]+)")
 
 @contextmanager
 def refusing_bad_yaml() -> Iterator[None]:
-    """Raise InvalidRequest in place of the parser's errors, which quote the file."""
+    """Convert YAML errors to InvalidRequest, because their messages could quote a password."""
     try:
         yield
     except (yaml.YAMLError, RecursionError, ValueError):
@@ -40,7 +41,7 @@ def parse_services(text: str) -> dict[str, yaml.MappingNode]:
 
 
 def entries_of(node: yaml.Node | None) -> dict[str, yaml.Node]:
-    """Return the entries of a mapping, with those that `<<` merges into it."""
+    """Return the entries of a YAML mapping, including entries merged in with `<<`."""
     entries: dict[str, yaml.Node] = {}
     for source in merged_mappings(node):
         for key, value in source.value:
@@ -50,7 +51,7 @@ def entries_of(node: yaml.Node | None) -> dict[str, yaml.Node]:
 
 
 def merged_mappings(node: yaml.Node | None) -> Iterator[yaml.MappingNode]:
-    """Yield a mapping and those that `<<` merges into it, in their order of precedence."""
+    """Yield `node` and every YAML mapping merged into it with `<<`, in order of precedence."""
     waiting, seen = [node], set()
     while waiting:
         source = waiting.pop(0)
@@ -63,12 +64,12 @@ def merged_mappings(node: yaml.Node | None) -> Iterator[yaml.MappingNode]:
 
 
 def items_of(node: yaml.Node | None) -> list[yaml.Node]:
-    """Return the items of a list; none for anything else."""
+    """Return the items of a YAML sequence, or an empty list for any other node."""
     return node.value if isinstance(node, yaml.SequenceNode) else []
 
 
 def apply_edits(text: str, edits: Iterable[Edit]) -> str:
-    """Return the text with the edits; of two that overlap, the first counts."""
+    """Return `text` with `edits` applied. An edit that starts inside another edit is skipped."""
     parts, at = [], 0
     for start, end, new in sorted(edits, key=lambda edit: (edit[0], -edit[1])):
         if start >= at:
@@ -78,7 +79,10 @@ def apply_edits(text: str, edits: Iterable[Edit]) -> str:
 
 
 def plan_first_item(text: str, node: yaml.CollectionNode, entry: str) -> Edit:
-    """Return the edit for a new first item of a list, or `key: value` of a mapping."""
+    """Return an edit that inserts `entry` at the start of a YAML list or mapping.
+
+    For a mapping, `entry` has the form `key: value`.
+    """
     start = _content_start(text, node)
     if node.flow_style:
         return start + 1, start + 1, f"{entry}{', ' if node.value else ''}"
@@ -89,7 +93,10 @@ def plan_first_item(text: str, node: yaml.CollectionNode, entry: str) -> Edit:
 
 
 def plan_entry(text: str, node: yaml.MappingNode, name: str, value: str) -> Edit:
-    """Return the edit that sets `name` directly in this mapping to a flow-style `value`."""
+    """Return an edit that sets the key `name` of the mapping `node` to `value`.
+
+    `value` is YAML in flow style. Mappings merged in with `<<` are not changed.
+    """
     for key, old in node.value:
         if key.value != name:
             continue
@@ -100,7 +107,7 @@ def plan_entry(text: str, node: yaml.MappingNode, name: str, value: str) -> Edit
 
 
 def set_entry(text: str, node: yaml.MappingNode, name: str, value: str) -> str:
-    """Return the text with the edit of `plan_entry`."""
+    """Return the YAML `text` with the key `name` of the mapping `node` set to `value`."""
     return apply_edits(text, [plan_entry(text, node, name, value)])
 
 

@@ -1,5 +1,6 @@
-"""`strongroom audit` and its routes: searches, verdicts, exports and signed checkpoints.
+"""`strongroom audit` and its routes, which search, verify, export and checkpoint the audit log.
 
-The core writes the audit, trims it, and refuses a store that contradicts it. The web page gets its
-audit entries from these routes. It needs no other feature.
+Writing and trimming the log, and refusing a store that contradicts the log, are done by the
+manager's core instead. The web page gets its audit entries from these routes. This feature needs no
+other feature.
 """

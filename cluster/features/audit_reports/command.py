@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 FOLLOW_S: Final = 1.0
 ARCHIVES_TIMEOUT_S: Final = 3_600.0
-"""The timeout for verifying every export file ever written, at some seconds each."""
+"""The timeout for verifying all audit export files. Each file takes a few seconds."""
 
 _ARCHIVES: Columns[api.Archive] = (
     ("FILE", lambda archive: archive.get("name")),
@@ -210,7 +210,7 @@ def _fetch_pages(
     order: Literal["oldest", "newest"] = "oldest",
     limit: int = api.MAX_ENTRIES,
 ) -> Iterator[api.AuditPage]:
-    """Yield all pages of the entries that match the flags."""
+    """Yield all pages of the audit entries that match the filter flags in `args`."""
     while True:
         request = api.read_audit(
             caller=args.caller or "",
@@ -442,10 +442,11 @@ def _add_checkpoint_flags(verify: arguments.Parser) -> None:
 
 
 def _compare_checkpoint(args: Namespace, file: bytes) -> api.AuditVerdict:
-    """Return the manager's verdict on a checkpoint. Raises the errors of `verify_statement`.
+    """Ask a manager to compare the audit log with the signed checkpoint in `file`.
 
-    A context lacks the authorities from before `backup restore --new-authorities`, so only the
-    manager can check a signature of that time.
+    The signature is first checked locally, which raises the errors of `verify_statement`. The
+    exception is a checkpoint signed before `backup restore --new-authorities`: only the manager
+    still has the old CA certificates to check such a signature.
     """
     connection, request = connect(args), api.verify_against_checkpoint(body=file)
     try:
@@ -494,7 +495,7 @@ def _describe_comparison(verdict: api.AuditVerdict) -> str:
 
 
 def _write_checkpoint(connection: Connection, name: str) -> None:
-    """Write a new signed checkpoint to a new file; - is standard output."""
+    """Fetch a signed checkpoint and write it to the new file `name`, or to stdout for `-`."""
     with waiting_for(_VERIFYING):
         response = connection.send(api.sign_checkpoint(), timeout_s=TIMEOUT_S)
     content = json.dumps(response) + "\n"
@@ -507,7 +508,10 @@ def _write_checkpoint(connection: Connection, name: str) -> None:
 
 @contextmanager
 def new_file(name: str) -> Iterator[TextIO]:
-    """Open a new file of mode 0600: durable at the end of the block, deleted after an error."""
+    """Create a file with mode 0600, and yield it for writing. `-` means standard output.
+
+    The file is synced to disk when the `with` block ends, or deleted if the block raises.
+    """
     if name == "-":
         yield sys.stdout
         return

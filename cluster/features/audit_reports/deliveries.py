@@ -1,8 +1,10 @@
-"""Finds the node, secret and config names for the audit entry of a delivery.
+"""Finds the names for audit entries that record a delivery of secrets or configs to a node.
 
-A delivery's entry identifies them by id. Since store format 3 it also has their names. For earlier
-entries the names are looked up when they are read: in the objects, or after their removal in the
-receipts. Only operators who see every object read the audit, so no name is hidden here.
+Such an entry identifies the node and the delivered objects by id. Since store format 3, it also
+contains their names. For an older entry, each name is looked up in the object's record or, if the
+object was removed, in the receipts.
+
+No name needs to be hidden, because only operators who may see every object can read the audit log.
 """
 
 from collections.abc import Callable
@@ -20,11 +22,14 @@ from strongroom.cluster.store.view import View
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """The versions that an audit entry records as sent to a node. Unknown names are empty."""
+    """The secret and config versions that were sent to a node, according to an audit entry.
+
+    A name that can no longer be found is an empty string.
+    """
 
     node: str
     resources: tuple[str, ...]
-    """`secret/NAME` or `config/NAME` for each of `keys`."""
+    """The delivered objects as `secret/NAME` or `config/NAME`, in the same order as `keys`."""
     keys: tuple[str, ...]
     """The delivered versions, each as `ID/VERSION`."""
 
@@ -41,7 +46,7 @@ class Delivery:
 
 
 class DeliveryNames:
-    """Looks up the names for ids, and caches them for one request."""
+    """Looks up node, secret and config names by id, and caches them for one request."""
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -49,7 +54,7 @@ class DeliveryNames:
         self._resource = cache(_unless_damaged(self._find_resource))
 
     def delivery_of(self, entry: AuditEntry) -> Delivery | None:
-        """Return the delivery that an entry records, or None for any other entry."""
+        """Return what an audit entry says was sent to a node, or None for other kinds of entry."""
         if entry.action != Action.SECRET_ISSUE or not entry.allowed:
             return None
         keys = tuple(entry.detail.split())
@@ -77,7 +82,7 @@ class DeliveryNames:
 def _unless_damaged(find: Callable[[str], str]) -> Callable[[str], str]:
     """Wrap a lookup so that it returns "" for a damaged record.
 
-    The audit log must stay readable, because it is needed for the repair.
+    The audit log must stay readable, because it is needed to repair a damaged store.
     """
 
     def find_or_empty(record_id: str) -> str:

@@ -1,7 +1,8 @@
 """Verifies audit files made with keys that `backup restore --new-authorities` replaced.
 
-Signed checkpoints and audit exports of their time must remain verifiable, but a thief can make new
-ones with the same keys. So they count only for the history that the restored backup had.
+Signed checkpoints and audit exports from before the restore must remain verifiable. But a thief who
+has the old keys can forge such files. So a file made with an old key is accepted only if it covers
+nothing newer than the restored backup.
 Source: docs/design/recovery.md#the-audit-log-after-a-theft.
 """
 
@@ -20,9 +21,10 @@ from strongroom.cluster.store.records.cluster import ClusterRecord, FormerAuthor
 
 
 def verify_former_statement(file: bytes, cluster: ClusterRecord) -> AuditStatement | None:
-    """Return the checkpoint if it was signed under a replaced authority, or else None.
+    """Return the checkpoint in `file` if it was signed under a CA that a restore replaced.
 
-    Raises PermissionDenied for a statement about anything after the restored backup.
+    Returns None otherwise. Raises PermissionDenied if the checkpoint is newer than the restored
+    backup.
     """
     for former in cluster.former_authorities:
         try:
@@ -58,9 +60,10 @@ def _is_of_its_time(statement: AuditStatement, former: FormerAuthorities) -> boo
 def find_forged_export(
     path: Path, formers: Sequence[FormerAuthorities], root_keys: Mapping[str, SecretBytes]
 ) -> str:
-    """Return why an export sealed with a replaced root key is rejected, or "". Blocking.
+    """Return why an audit export file may be forged, or "" if there is no such sign. Blocking.
 
-    `root_keys`: the former root keys, by id.
+    A file is suspect if it is sealed with a root key that a restore replaced, and is unknown to the
+    restored backup. `root_keys` contains the replaced root keys, by id.
     """
     for former in formers:
         keys = [root_keys[key_id] for key_id in former.root_key_ids if key_id in root_keys]
@@ -74,7 +77,10 @@ def find_forged_export(
 
 
 def _read_checkpoint(path: Path, keys: Sequence[SecretBytes]) -> AuditCheckpointRecord | None:
-    """Return an export's final checkpoint, or None if it is damaged or no key opens it."""
+    """Return the checkpoint at the end of an audit export file.
+
+    Returns None if the file is damaged, or if none of `keys` decrypts it.
+    """
     reader = ExportReader(path, keys[0], former=keys[1:])
     with suppress(AuditChainBroken, OSError):
         for _ in reader.read_records():
