@@ -1,6 +1,6 @@
 """`service create --volume`: a service whose files reach a container as a Docker volume.
 
-To the cluster it is an ordinary service. The compose file sets the files' owner and mode.
+The cluster treats the service like any other. The compose file sets the files' owner and mode.
 """
 
 from collections.abc import Iterable
@@ -24,7 +24,10 @@ volumes:
 
 
 def require_sources(connection: Connection, wanted: Iterable[ReferenceDraft]) -> None:
-    """Raise InvalidReference with a `create` command for each missing secret or config."""
+    """Raise InvalidReference if any of the referenced secrets or configs is missing.
+
+    The error message lists the commands that create the missing objects.
+    """
     missing = []
     for reference in wanted:
         kind, source = "config" if reference.config else "secret", reference.source
@@ -40,7 +43,7 @@ def require_sources(connection: Connection, wanted: Iterable[ReferenceDraft]) ->
 
 
 def explain_volume(connection: Connection, name: str) -> None:
-    """Print the lines that a compose file needs, and on which machines the files are."""
+    """Print a compose file snippet that mounts a service's volume, and the service's nodes."""
     tasks = connection.send(api.list_tasks(name))["tasks"]
     nodes = " or ".join(str(task.get("node")) for task in tasks)
     for line in _LINES.format(name=name, nodes=nodes or "its node").splitlines():

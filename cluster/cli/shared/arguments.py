@@ -28,8 +28,8 @@ _ID: Final = r"-?[0-9]{1,18}"
 class _IdleFormatter:
     """A help formatter that does nothing, used until help is actually printed.
 
-    Argparse creates a formatter to check each flag that is added. A real one queries the terminal's
-    size, and in Python 3.14 imports 20 modules for its colours.
+    Argparse creates a formatter to check each flag that is added. A real formatter is slow: it
+    queries the terminal's size, and in Python 3.14 imports 20 modules for colour support.
     """
 
     def __init__(self, prog: str) -> None:
@@ -40,7 +40,7 @@ class _IdleFormatter:
 
 
 class Parser(argparse.ArgumentParser):
-    """An `ArgumentParser` with this command's error lines and without abbreviated flags."""
+    """An `ArgumentParser` that prints one-line errors and does not accept abbreviated flags."""
 
     def __init__(
         self,
@@ -63,34 +63,38 @@ class Parser(argparse.ArgumentParser):
         self._again = False
         self._words: Sequence[str] = ()
         self.asked: str | None = None
-        """The verb on the command line, if known: only its parser gets flags."""
+        """The subcommand that the user typed, if known; other subcommands are not built."""
         self.verbs: dict[str, Parser] = {}
         self._verb_dest = ""
 
     @property
     def actions(self) -> Sequence[argparse.Action]:
-        """The parser's flags and arguments, from a private attribute; use them only for hints."""
+        """The parser's flags and arguments.
+
+        The list comes from a private attribute of argparse, so rely on it only for hints to the
+        user.
+        """
         return getattr(self, "_actions", ())
 
     def format_help(self) -> str:
-        """Return the help, as wide as the terminal."""
+        """Return the help text, wrapped to the terminal's width."""
         from strongroom.cluster.cli.shared.help_pages import arrange_page
 
         return argparse.ArgumentParser.format_help(arrange_page(self))
 
     def format_usage(self) -> str:
-        """Return the usage, as wide as the terminal."""
+        """Return the usage text, wrapped to the terminal's width."""
         self.formatter_class = argparse.RawDescriptionHelpFormatter
         return super().format_usage()
 
     def add_argument(self, *words: str, **how: Any) -> argparse.Action:  # noqa: ANN401  # argparse's options
-        """Add a flag or a positional argument; by default, the latter rejects an empty string."""
+        """Add an argument as argparse does; by default, a positional argument rejects ""."""
         if not words[0].startswith("-"):
             how.setdefault("type", _not_empty)
         return super().add_argument(*words, **how)
 
     def add_subparsers(self, **how: Any) -> Any:  # noqa: ANN401  # argparse's options and class
-        """Add the argument that chooses one of `verbs`."""
+        """Add subcommands as argparse does, and expose their parsers as `self.verbs`."""
         # Without `prog`, argparse would format the usage.
         added = super().add_subparsers(prog=self.prog, **how)
         self.verbs, self._verb_dest = added.choices, added.dest
@@ -101,16 +105,16 @@ class Parser(argparse.ArgumentParser):
         self.add_argument(*flags, action="store_true", **how)
 
     def add_repeatable(self, *flags: str, **how: object) -> None:
-        """Add a flag whose values are collected in a list, which is empty unless it is given."""
+        """Add a flag that may be repeated; its values form a list, which is empty by default."""
         self.add_argument(*flags, action="append", default=[], **how)
 
     def parse_known_args(  # type: ignore[override]  # argparse's overloads say the same
         self, args: Sequence[str] | None = None, namespace: argparse.Namespace | None = None
     ) -> tuple[argparse.Namespace, list[str]]:
-        """Parse arguments before, between and after flags.
+        """Parse a command line in which positional arguments and flags may be mixed.
 
-        Argparse takes an optional argument as absent at the first flag, and the word after the flag
-        as one too many. Then the words are parsed again, flags first.
+        Argparse treats an optional positional argument that follows a flag as surplus. In that
+        case, the command line is parsed again with `parse_known_intermixed_args`.
         """
         self._words = args or ()
         before = None if namespace is None else argparse.Namespace(**vars(namespace))
@@ -121,7 +125,7 @@ class Parser(argparse.ArgumentParser):
         return self.parse_known_intermixed_args(args, before)
 
     def error(self, message: str) -> NoReturn:
-        """Print the message and the help command, and exit with the usage code."""
+        """Print `message` with a pointer to `--help`, and exit with the status for wrong usage."""
         if message.endswith("expected one argument"):
             message += " (write --FLAG=VALUE for a value that starts with -)"
         message = re.sub(r"ignored explicit argument .*", "takes no value", message)
@@ -143,7 +147,7 @@ class Parser(argparse.ArgumentParser):
         return self if verb is None else verb._find_leaf(args)  # noqa: SLF001  # of this class
 
     def refuse_words(self, extra: Sequence[str]) -> NoReturn:
-        """Exit because of words that this command does not take; name what it takes instead."""
+        """Exit with a usage error for the unexpected arguments `extra`, suggesting a correction."""
         from strongroom.cluster.cli.shared.habits import advise_on_habit
         from strongroom.cluster.protocol import suggestions
 
@@ -202,7 +206,10 @@ class _StoreAndMark(argparse.Action):
 
 
 class _Refused(argparse.Action):
-    """Exits with the reason in `const`: for flags that users know from other tools."""
+    """An argparse action that rejects its flag, with the explanation given in `const`.
+
+    It is used for flags that other tools support, but Strongroom does not.
+    """
 
     def __call__(
         self,
@@ -232,18 +239,18 @@ class Verbs:
         description: str | None = None,
         epilog: str | None = None,
     ) -> Parser:
-        """Return the parser of a verb."""
+        """Add a subcommand and return its parser, or a dummy if another subcommand was typed."""
         if self.is_needed(name):
             self._added.add_parser(name, help=help, description=description, epilog=epilog)
             return self._verbs[name]
         return self.add_unused(name)
 
     def is_needed(self, name: str) -> bool:
-        """Return whether the command line may ask for this verb."""
+        """Return False if the user is known to have typed a subcommand other than `name`."""
         return self._asked in {None, name}
 
     def add_unused(self, name: str) -> Parser:
-        """Register a verb without building its parser, so that it can be suggested after a typo."""
+        """Register a subcommand's name for typo suggestions, without building its parser."""
         return self._verbs.setdefault(name, _UNUSED_VERB)
 
 
@@ -362,9 +369,10 @@ def add_connection_or_admin_socket(parser: Parser) -> None:
 def set_api_handler(
     parser: Parser, run: Callable[[argparse.Namespace], int | None], *, admin_socket: bool = False
 ) -> None:
-    """Set a verb's handler function, and add the flags that `connect` reads.
+    """Set a subcommand's handler function, and add the flags for connecting to the API.
 
-    `admin_socket`: root may use the local admin socket instead.
+    If `admin_socket` is true, also add `--admin-socket`, with which root connects to the local
+    manager.
     """
     if admin_socket:
         add_connection_or_admin_socket(parser)
@@ -401,7 +409,7 @@ def add_consent(parser: Parser, change: str) -> None:
 
 
 def add_signing_policy(parser: Parser, *, change: bool) -> None:
-    """Add the flags that set the signing policy of a service or secret, or that `change` it."""
+    """Add `--signed-by`; if `change` is true, also `--signed-by-rm`, `--dry-run` and `--yes`."""
     parser.add_repeatable(
         "--signed-by",
         metavar="TEAM",
@@ -418,7 +426,7 @@ def add_signing_policy(parser: Parser, *, change: bool) -> None:
 
 
 def add_reservation(parser: Parser, subject: str) -> None:
-    """Add the flag that reserves nodes; `subject` names them in the help."""
+    """Add `--reserve`; `subject` describes the affected nodes in the flag's help text."""
     parser.add_repeatable(
         "--reserve",
         metavar="KEY=VALUE",
@@ -428,7 +436,10 @@ def add_reservation(parser: Parser, subject: str) -> None:
 
 
 def add_confinement(parser: Parser, *, change: bool) -> None:
-    """Add the flags that confine a secret to some nodes, or that `change` its confinement."""
+    """Add `--confine`, which limits a secret to certain nodes.
+
+    If `change` is true, also add `--confine-rm`.
+    """
     parser.add_repeatable(
         "--confine",
         metavar="CONSTRAINT",
@@ -453,7 +464,7 @@ class _EachKeyOnce(argparse.Action):
         values: object,
         _option: str | None = None,
     ) -> None:
-        """Add one pair."""
+        """Append a KEY=VALUE pair to the flag's list; fail if the key already has another value."""
         pairs: list[tuple[str, str]] = getattr(namespace, self.dest)
         key, value = cast("tuple[str, str]", values)
         if dict(pairs).get(key, value) != value:
@@ -462,7 +473,7 @@ class _EachKeyOnce(argparse.Action):
 
 
 def add_labels(parser: Parser, *flags: str, help_text: str = "set a label") -> None:
-    """Add a repeatable KEY=VALUE flag; without `flags` it is -l and --label."""
+    """Add a repeatable KEY=VALUE flag, named `-l` and `--label` unless `flags` is given."""
     parser.add_argument(
         *(flags or ("-l", "--label")),
         type=label,
@@ -532,27 +543,27 @@ def describe_absent(owner: str, noun: str, entry: str, present: Iterable[str]) -
 
 
 def warn_of_absent(owner: str, absent: Iterable[str], labels: Mapping[str, str]) -> None:
-    """Warn of labels that were to be removed and are not among `labels`."""
+    """Warn that the labels in `absent` cannot be removed, because `owner` does not have them."""
     for entry in absent:
         warn(describe_absent(owner, "label", entry, map("=".join, labels.items())))
 
 
 def duration(text: str) -> float:
-    """Return the seconds in `30s`, `500ms`, `1h30m`, `7d` or `30`."""
+    """Parse a duration such as `30s`, `500ms`, `1h30m`, `7d` or `30`, and return seconds."""
     from strongroom.cluster.protocol.parsing import duration_s, flag
 
     return flag(duration_s)(text)
 
 
 def count(text: str) -> int:
-    """Return a whole number, zero included."""
+    """Parse a flag's value as a non-negative integer."""
     if re.fullmatch(_NUMBER, text) is None:
         raise argparse.ArgumentTypeError("takes a whole number")
     return int(text)
 
 
 def positive(text: str) -> int:
-    """Return a whole number of at least 1."""
+    """Parse a flag's value as a positive integer."""
     number = count(text)
     if number == 0:
         raise argparse.ArgumentTypeError("takes a whole number of at least 1")
@@ -567,5 +578,5 @@ def user_id(text: str) -> int:
 
 
 def on_terminal() -> bool:
-    """Return whether progress may be drawn: standard error is a terminal."""
+    """Return whether standard error is a terminal, on which progress can be displayed."""
     return sys.stderr.isatty()

@@ -10,7 +10,10 @@ from strongroom.cluster.protocol.errors import ClusterError
 
 
 def ask_for_backup(args: Namespace, connection: Connection, *, is_finished: bool = True) -> None:
-    """Remind the operator that a backup is due; `is_finished` is False after `--detach`."""
+    """Remind the operator to create a backup, because the cluster's keys have changed.
+
+    Pass `is_finished=False` if the change is still in progress, as it is after `--detach`.
+    """
     if args.format == "json" or args.quiet:
         return
     due = "a backup is due now" if is_finished else "a backup is due when this has finished"
@@ -32,7 +35,7 @@ def ask_for_backup(args: Namespace, connection: Connection, *, is_finished: bool
 
 
 def fetch_ready_managers(connection: Connection) -> list[api.Manager]:
-    """Return the managers that are running and unlocked; none if that cannot be learned."""
+    """Fetch the managers that are running and unlocked; return [] if the request fails."""
     with suppress(ClusterError, TimeoutError):
         managers = connection.send(api.list_managers())["managers"]
         return [manager for manager in managers if manager.get("state") == "ready"]

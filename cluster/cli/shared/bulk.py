@@ -1,4 +1,4 @@
-"""What commands on lists of objects share: filters, several names at once, labels and removal.
+"""Helpers for commands that list, filter, label or remove objects.
 
 The manager applies `label=KEY=VALUE` filters on routes that support them. All other filters are
 applied here, so that they also work with managers of 0.1.0.
@@ -49,7 +49,11 @@ def label_filters(filters: Sequence[Filter]) -> list[str]:
 
 
 def matches(filters: Sequence[Filter], name: str | None, labels: Mapping[str, str] | None) -> bool:
-    """Return whether an object has any one of the filters' names, and all their labels."""
+    """Return whether an object passes the `--filter` flags.
+
+    The object must match every label filter and, if there are name filters, at least one name
+    filter.
+    """
     if not filters:
         return True
     names = [value for kind, value in filters if kind == "name"]
@@ -70,9 +74,10 @@ _ENDS_ALL = (errors.Unavailable, errors.Unauthenticated, errors.TooManyRequests)
 
 
 def for_each(names: Sequence[str], act: Callable[[str], object]) -> int:
-    """Call `act` with each name; report what fails and continue. Return the first failure's code.
+    """Call `act` for each name, printing any error and continuing with the next name.
 
-    If there is only one name, its error is raised instead.
+    Returns the exit code of the first failure, or 0. If there is only one name, the error is raised
+    instead of printed.
     """
     if len(names) == 1:
         act(names[0])
@@ -124,7 +129,10 @@ def remove_each(
     request_for: Callable[[str], ApiRequest[Named]],
     after_removal: Callable[[Named], None] = lambda _response: None,
 ) -> int:
-    """Remove secrets or configs, one request each. Several responses are one JSON list."""
+    """Remove the secrets or configs in `args.names`, with one request for each name.
+
+    With `--format json` and several names, the responses are printed as a single list.
+    """
     connection = connect(args)
     removed: list[Named] = []
 
@@ -144,7 +152,10 @@ def remove_each(
 
 
 def usage_cell(usage: Usage) -> str:
-    """Return the services of a secret or config for a table; marks those that no longer get it."""
+    """Return a table cell that lists the services that use a secret or config.
+
+    Services that would need the file only after a rollback are marked "rollback only".
+    """
     former, former_others = usage.get("rollback_only", []), usage.get("rollback_only_others", 0)
     current = [name for name in usage.get("used_by", ()) if name not in former]
     text = names_cell(current, usage.get("used_by_others", 0) - former_others)
@@ -154,7 +165,7 @@ def usage_cell(usage: Usage) -> str:
 
 
 def list_users(usage: Usage) -> list[str]:
-    """Return the services of a secret or config for a terminal, which may shorten the list."""
+    """Return the names of the services that use a secret or config, for display on a terminal."""
     former = usage.get("rollback_only", [])
     names = [
         f"{name} (rollback only)" if name in former else name for name in usage.get("used_by", ())
@@ -163,15 +174,15 @@ def list_users(usage: Usage) -> list[str]:
 
 
 def with_others(names: Sequence[str], others: int | None) -> list[str]:
-    """Return the names, preceded by the count of those that the caller may not see.
+    """Return `names`, preceded by an entry that counts the names hidden from the operator.
 
-    The count comes first so that shortening the list never removes it.
+    The count comes first, so that it remains visible if the list is truncated.
     """
     return [f"{others} of others", *names] if others else list(names)
 
 
 def names_cell(names: Sequence[str] | None, others: int | None) -> str:
-    """Return names for a table, with the number of names hidden from the caller."""
+    """Join `names` for a table cell, adding the count of `others` hidden from the operator."""
     listed = ",".join(names or ())
     if not others:
         return listed

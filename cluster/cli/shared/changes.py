@@ -1,7 +1,7 @@
-"""Names what a command added to an object, removed from it and changed in it.
+"""Prints a summary of the settings that a command added, removed or changed.
 
-A person at a terminal reads this in the result. In a pipe it goes to standard error, because
-programs read standard output; `-q` and JSON leave it out.
+On a terminal, the summary goes to standard output. If standard output is a pipe, which a program
+may be parsing, the summary goes to standard error. `-q` and `--format json` suppress the summary.
 """
 
 from argparse import Namespace
@@ -14,24 +14,30 @@ from strongroom.cluster.client.output import is_for_people, say, warn
 Value: TypeAlias = str | tuple[str, ...]
 """A setting's value. Tuples are compared but never shown, since they may hold a password."""
 Entries: TypeAlias = Mapping[str, Mapping[str, Value]]
-"""An object's entries: for each kind, such as `label`, the value of each name."""
+"""An object's settings by category and name, such as `{"label": {"env": "prod"}}`."""
 
 _FILES: Final = frozenset({"secret", "config"})
-"""The kinds whose changes are called "attached" and "detached", as in the audit log."""
+"""The setting categories whose entries are reported as "attached" or "detached".
+
+The audit log uses the same words. Entries of other categories are "added" or "removed".
+"""
 _BEFORE_VALUE: Final = {"label": "=", "member": ":", "group": ":", "grant": ":"}
 
 
 class Difference(TypedDict):
-    """The entries of one kind that changed in the same way."""
+    """A group of settings of one category that changed alike, such as all added labels."""
 
     change: str
-    """`added` or `attached`, `removed` or `detached`, or `changed`."""
+    """How the entries changed: `added`, `attached`, `removed`, `detached` or `changed`."""
     kind: str
     entries: list[str]
 
 
 def compare(before: Entries, after: Entries) -> list[Difference]:
-    """Return the differences between two states of an object, which have the same kinds."""
+    """Return the differences between an object's settings before and after a change.
+
+    `before` and `after` must have the same top-level keys.
+    """
     return [
         difference
         for kind in before
@@ -55,7 +61,7 @@ def _compare_kind(
 
 
 def _format_entry(kind: str, name: str, *values: Value) -> str:
-    """Return an entry with its value, or with its old and its new one."""
+    """Format a setting for display, such as `env=prod`, or `env=dev -> prod` for two values."""
     texts = [value for value in values if isinstance(value, str)]
     if not any(texts):
         return name
@@ -65,9 +71,10 @@ def _format_entry(kind: str, name: str, *values: Value) -> str:
 
 
 def describe(differences: Sequence[Difference], replaced: Collection[str] = ()) -> list[str]:
-    """Return a line for each difference.
+    """Return a line of text for each difference.
 
-    `replaced` names the kinds whose whole list was replaced by a flag; their removals get a hint.
+    `replaced` names the flags, such as `label`, that replaced a whole list. If entries were removed
+    from such a list, the line also suggests the `-add` form of the flag.
     """
     lines = []
     for difference in differences:
@@ -85,7 +92,7 @@ def is_wanted(args: Namespace) -> bool:
 
 
 def print_changes(args: Namespace, lines: Sequence[str]) -> None:
-    """Print the lines of `describe`. On a terminal they are wrapped, and no name is left out."""
+    """Print a summary of changed settings; on a terminal, long lines are wrapped, never cut."""
     for line in lines if is_wanted(args) else ():
         if is_for_people(args):
             from strongroom.cluster.client.terminal import Span, Tone, write_wrapped

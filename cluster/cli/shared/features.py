@@ -1,7 +1,8 @@
-"""The commands and verbs of features: the only module of the command line that names them.
+"""The registry of the commands and subcommands that optional features add to the command line.
 
-Modules are named by text, below `cluster.features`, so that a command loads only what it runs.
-Each entry is one line, which is deleted together with its feature.
+No other command-line module refers to the features. Their modules are listed as strings, relative
+to `cluster.features`, and are imported only when needed. Each entry takes one line, which is
+deleted when the feature is removed.
 """
 
 from importlib import import_module
@@ -57,18 +58,21 @@ _VERBS: Final[dict[str, tuple[str, list[str]]]] = {
 }
 
 FEATURE_MODULES: Final = {name: f"{_PACKAGE}.{module}" for module, (name, _) in _COMMANDS.items()}
-"""Maps each command of a feature to its module."""
+"""Maps the name of each command that an optional feature provides to the command's module."""
 
 
 def feature_commands(heading: str) -> dict[str, str]:
-    """Return the features' commands under a heading of the help, each with its line."""
+    """Return the optional features' commands that `--help` lists under `heading`.
+
+    The result maps each command's name to its one-line description.
+    """
     return {
         name: _HELP_LINES[module] for module, (name, place) in _COMMANDS.items() if place == heading
     }
 
 
 def add_feature_verbs(command: str, verbs: Verbs) -> None:
-    """Add the verbs that features have for a command of the core."""
+    """Add the subcommands that optional features contribute to the core command `command`."""
     for module, (extended, names) in _VERBS.items():
         if extended != command:
             continue

@@ -1,4 +1,4 @@
-"""Suggests the equivalent Strongroom command when a user types one from Docker or Vault."""
+"""Suggests the equivalent Strongroom command when a user types a Docker or Vault command."""
 
 from typing import Final
 
@@ -98,11 +98,15 @@ _ADVICE: Final[dict[str, tuple[str, ...]]] = {
     f"this command changes a secret's settings; {_WRITE}": ("secret update ...",),
 }
 HABITS: Final = {typed: advice for advice, habits in _ADVICE.items() for typed in habits}
-"""Maps the words after `strongroom` to the advice."""
+"""Maps a command or flag of another tool, such as `kv get`, to advice on what to use instead."""
 
 
 def advise_on_habit(command: str, word: str, following: str = "") -> str:
-    """Return advice to append to the error for an unknown `word` after `command`, or ""."""
+    """Return a hint for an error message if `word` is a command or flag from another tool.
+
+    `command` is the command that precedes `word`, and `following` is the next argument. Returns ""
+    if there is no hint.
+    """
     typed = " ".join([*command.split()[1:], word])
     advice = HABITS.get(f"{typed} {following}") or HABITS.get(typed)
     return f"; {advice}" if advice else ""

@@ -1,7 +1,7 @@
-"""Arranges the help: a first screen for newcomers, and long pages that begin with their examples.
+"""Lays out the help: an introduction for newcomers, and long pages that begin with examples.
 
-Programs may parse the help that they read from a pipe. So only a terminal gets the first screen,
-and only there are lines that were laid out by hand wrapped again.
+Programs may parse the help through a pipe. So the introduction is shown, and hand-formatted text is
+rewrapped, only if the output is a terminal.
 """
 
 # ruff: noqa: SLF001  # argparse has no public way to reorder the flags of a parser
@@ -44,7 +44,10 @@ the ten commands that matter most:
 `strongroom help` lists all commands; `strongroom help COMMAND` explains one.
 `strongroom lab` is a guided tour, and `strongroom setup` installs a cluster.
 """
-"""What `strongroom` and `strongroom --help` show on a terminal. It fits 80 by 24, with a prompt."""
+"""The introduction that `strongroom` and `strongroom --help` show on a terminal.
+
+It fits into 80 columns by 24 lines, together with the shell's prompt.
+"""
 
 EXAMPLES: Final[dict[str, tuple[str, ...]]] = {
     "service create": (
@@ -101,7 +104,7 @@ def arrange_page(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:
 
 
 def _fit_to_terminal(page: argparse.ArgumentParser) -> None:
-    """Wrap the paragraphs and the lists of commands that are too wide. Examples stay whole."""
+    """Wrap a help page's paragraphs and command lists, but not its examples, to the terminal."""
 
     def fill_paragraph(found: re.Match[str]) -> str:
         is_too_wide = max(map(len, found[0].splitlines())) > shutil.get_terminal_size().columns
@@ -135,7 +138,7 @@ def _put_common_flags_first(page: argparse.ArgumentParser, words: set[str]) -> N
 
 
 def _wrap(text: str) -> str:
-    """Wrap paragraphs to the width that argparse uses; leave lines that were laid out by hand."""
+    """Wrap long paragraphs to argparse's help width, leaving hand-formatted lines unchanged."""
     lines = text.splitlines()
     return "\n".join(_fill(line) if len(line) > _LONGEST_LAID_OUT_LINE else line for line in lines)
 

@@ -199,4 +199,7 @@ VIEWS: Final[Mapping[object, Callable[[Any], None]]] = {
     services.inspect_service: _show_service,
     teams.inspect_team: _show_team,
 }
-"""The terminal layout for each `inspect` operation. Others fall back to `print_fields`."""
+"""Maps an `inspect` API operation to the function that prints its response on a terminal.
+
+Responses of unlisted operations are printed by `print_fields`.
+"""

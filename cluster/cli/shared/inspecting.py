@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 def inspect_each(
     args: Namespace, names: Sequence[str], request_for: Callable[[str], ApiRequest[Named]]
 ) -> int:
-    """Print the object of each name. Several objects are one list in JSON."""
+    """Fetch and print each named object; in JSON, several objects are printed as one list."""
     connection = connect(args)
     found: list[Named] = []
     code = for_each(names, lambda name: found.append(connection.send(request_for(name))))
@@ -30,7 +30,7 @@ def inspect_each(
 
 
 def print_inspected(args: Namespace, operation: object, content: Mapping[str, object]) -> None:
-    """Print the response of an `inspect`; on a terminal, in the view of its operation."""
+    """Print an inspected object, using the terminal layout for `operation` where applicable."""
     if output.is_for_people(args):
         from strongroom.cluster.cli.shared.inspect_views import VIEWS
 

@@ -1,4 +1,4 @@
-"""Prints commands that work when they are pasted into a shell, in the order of printing."""
+"""Prints suggested commands that the user can paste into a shell unchanged, from top to bottom."""
 
 import os
 import shlex
@@ -34,7 +34,7 @@ class PrintedCommands:
         self._files: set[str] = set()
 
     def show(self, words: Sequence[str], comment: str = "") -> None:
-        """Print the command with these words after `strongroom`, below a comment."""
+        """Print `comment` as a shell comment, and then `strongroom` with the arguments `words`."""
         if comment and self._for_people:
             from strongroom.cluster.client.terminal import write_wrapped
 
@@ -44,18 +44,25 @@ class PrintedCommands:
         say(f"  {self.format(words)}")
 
     def show_rights(self, rights: Iterable["Right"]) -> None:
-        """Print the command of each right, below its description."""
+        """Print each suspended access right's description and the command that admits the right."""
         for right in rights:
             self.show(right["command"], right["description"])
 
     def format(self, words: Sequence[str]) -> str:
-        """Return a command as a line. A last `--output FILE` gets a name that is not taken."""
+        """Return the shell command line that runs `strongroom` with the arguments `words`.
+
+        If `words` ends with `--output FILE`, and that file name is taken, an unused name is
+        substituted.
+        """
         if list(words[-2:-1]) == ["--output"]:
             words = [*words[:-1], self.reserve_file(words[-1])]
         return shlex.join(("strongroom", *words, *self._flags))
 
     def reserve_file(self, wanted: str) -> str:
-        """Return the name of a file that neither exists nor is written by an earlier command."""
+        """Return an unused file name, based on `wanted`, for a suggested command to write to.
+
+        The file does not exist, and no earlier call has returned the same name.
+        """
         stem, dot, suffix = wanted.rpartition(".")
         name = choose_free_name(
             stem, lambda name: name in self._files or os.path.lexists(name), dot + suffix
