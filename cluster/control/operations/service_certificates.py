@@ -1,9 +1,11 @@
-"""Issues a node the certificates of the services that are placed on it.
+"""Issues certificates for the services that run on a node, at the node's request.
 
-A service's key is made on the node and stays there. Only the public key is taken from the request;
-every name in the certificate comes from the service's record. The serial is audited before the
-certificate is sent. That transaction requires the node, the task and the service to be unchanged,
-so a manager whose view lags behind a removal issues nothing. Source:
+A service's private key is generated on the node and stays there. Only the public key is taken from
+the request; every name in the certificate comes from the service's record.
+
+The certificate's serial number is written to the audit log before the certificate is sent. The
+write fails if the node, the task or the service has changed. So a manager with outdated data cannot
+issue a certificate for a removed task. Source:
 docs/design/adr/0007-ca-and-join-tokens.md#how-a-certificate-is-issued.
 """
 
@@ -33,7 +35,8 @@ from strongroom.cluster.store.view import Stored, View
 PER_LIFE: Final = 20
 """The most certificates that a manager issues for a task within one certificate lifetime.
 
-A task needs two, and one more for each start of its agent. Each adds an audit entry.
+A task normally needs two certificates in that time, plus one whenever its agent starts. The limit
+exists because each certificate adds an entry to the audit log.
 """
 
 
@@ -44,18 +47,19 @@ class ServiceCertificates:
         self._requests = requests
         self._issuer = issuer
         self._issued_at_s: dict[TaskId, tuple[float, ...]] = {}
-        """By task: when the last certificates were issued, at most `PER_LIFE` of them."""
+        """For each task, the times at which its last `PER_LIFE` certificates were issued."""
         self._counted_ttl_s = 0.0
-        """The certificate lifetime that applied while `_issued_at_s` was filled."""
+        """The certificate lifetime at the last rate limit check. A change resets the counts."""
 
     async def issue(
         self, node_id: NodeId, service_id: ServiceId, csr: bytes, agent: AgentFacts | None = None
     ) -> ServiceCertificate:
-        """Return a certificate for the key in `csr` (DER), once its record is committed.
+        """Issue a service certificate for the public key in `csr` (DER), and audit the issuance.
 
-        Raises PermissionDenied with one message for a service that is not placed on the node, has
-        no certificate, is refused by a delivery rule or does not exist; InvalidRequest for a bad
-        request; TooManyRequests; and Unavailable if the record cannot be written.
+        Raises PermissionDenied if the service does not exist, has no task on the node, is not
+        configured to get a certificate, or may not be delivered to the node. All four cases have
+        the same message. Also raises InvalidRequest, TooManyRequests, and Unavailable if the audit
+        entry cannot be written.
         """
         request, agent = issuing.Request.of(csr), agent or AgentFacts(checks_images=False)
         store = self._requests.store
@@ -81,16 +85,17 @@ class ServiceCertificates:
         return ServiceCertificate(service.id, issued.chain, anchors, life_s)
 
     def would_fit(self, node_time_s: float, share: float) -> bool:
-        """Return whether a new certificate would be valid and young enough by a node's clock.
+        """Return whether a certificate issued now would be usable despite a node's clock skew.
 
-        `share` is the fraction of its lifetime that may appear to have passed.
+        At the node's time `node_time_s`, the certificate must already be valid, and at most the
+        fraction `share` of its lifetime may have passed.
         """
         age_s = node_time_s - self._requests.clock.now_s()
         life_s = issuing.get_cluster(self._requests.store.view).service_ttl_s
         return -LEAF_BACKDATE.total_seconds() <= age_s <= share * life_s
 
     def to_renew(self, node_id: NodeId) -> frozenset[ServiceId]:
-        """Return the services on a node that the rotation of the workload authority waits for."""
+        """Return the node's services that must renew their certificates for a CA rotation."""
         return authorities.services_to_renew(self._requests.store.view, node_id)
 
     def certified_on(self, node_id: NodeId) -> frozenset[ServiceId]:
@@ -105,7 +110,10 @@ class ServiceCertificates:
         request: issuing.Request,
         agent: AgentFacts,
     ) -> tuple[issuing.Issued, tuple[bytes, ...]]:
-        """Issue a certificate and audit its serial; return it with the current trust anchors."""
+        """Issue a service certificate, and write its serial number to the audit log.
+
+        Returns the certificate and the CA certificates that services should trust.
+        """
         issued: issuing.Issued | None = None
         anchors: tuple[bytes, ...] = ()
 
@@ -132,7 +140,7 @@ class ServiceCertificates:
     def _check_rate(self, view: View, task: TaskId) -> None:
         """Raise TooManyRequests if the task was issued far more certificates than it needs.
 
-        Only existing tasks are remembered, so their number bounds the memory.
+        The counts of removed tasks are discarded, to limit memory use.
         """
         for gone in [known for known in self._issued_at_s if view.tasks.get(known) is None]:
             del self._issued_at_s[gone]
@@ -150,7 +158,11 @@ class ServiceCertificates:
 def _require_placement(
     view: View, node_id: NodeId, service_id: ServiceId, agent: AgentFacts
 ) -> tuple[ServiceRecord, Iterable[Step]]:
-    """Return the service and the steps that require it, its node and its task to be unchanged."""
+    """Raise PermissionDenied unless the node may get a certificate for the service.
+
+    Returns the service's record, and steps that make the transaction fail if the service, the node
+    or the task has changed.
+    """
     node = view.nodes.get(node_id)
     task = view.tasks.get(task_id(service_id, node_id))
     service = view.services.get(service_id)
@@ -164,9 +176,10 @@ def _require_placement(
 
 
 def _renewal_step(view: View, task: Stored[TaskRecord]) -> Step:
-    """Return the step that requires the task to be unchanged.
+    """Return a step that makes the transaction fail if `task` has changed.
 
-    During a rotation of the workload authority, the step also records that the task has renewed.
+    During a rotation of the workload authority, the step also records that the task has renewed its
+    certificate.
     """
     mark = authorities.step_mark(view, authorities.WORKLOAD)
     if not mark or task.record.renewed_in == mark:

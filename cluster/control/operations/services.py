@@ -1,14 +1,15 @@
-"""Operators' operations on services, their names, and the range of their uids and gids.
+"""Lets operators manage services, service names, and the range of services' uids and gids.
 
-A change that refers to a secret version for the first time also writes the secret's record, so that
-a concurrent removal or rotation conflicts and is decided again.
+When a service starts to use a secret version, the transaction also rewrites the secret's record. A
+concurrent removal or rotation of the secret then causes a conflict and a retry.
 
-Other services trust certificates with a service's name, and units on the nodes start programs by
-it. So a removed service's name stays reserved for its labels, until an operator with access to them
-frees it; for others it is taken. Its uid and gid stay reserved too, because its program may have
-left files on the nodes. A reserved name still counts for the operator who took it, so that no
-operator can take every name. In a store of format 1 a name is free at once: it has no field for the
-labels.
+A service's name is sensitive: other services trust certificates with that name, and systemd units
+on the nodes refer to the name. So the name of a removed service stays reserved. Only operators with
+access to the service's labels can reuse or free the name. The uid and gid stay reserved too,
+because the service may have left files on the nodes.
+
+Reserved names count towards each operator's limit of names (`MAX_NAMES`), so that no operator can
+take every name. Store format 1 cannot record reservations, so there a name is freed immediately.
 """
 
 from collections.abc import Iterable, Sequence
@@ -46,19 +47,21 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 MAX_NAMES: Final = 5_000
-"""The most names that one operator can have, reserved ones included."""
+"""The maximum number of service names per operator, including names reserved after a removal."""
 _CLUSTER = Resource("cluster")
 TASKS_PER_WRITE: Final = 80
 """The most tasks that are removed in the same transaction as their service.
 
-Placement removes the rest later; they get no more secrets meanwhile.
+The placement duty removes the service's other tasks later. Those tasks receive no secrets
+meanwhile.
 """
 
 
 def check_name_free(view: View, principal: Principal, name: str) -> None:
-    """Raise AlreadyExists if a service name is in use or reserved for others.
+    """Raise AlreadyExists if a service name is in use, or reserved for other operators.
 
-    Both cases get the same message. Raises Conflict if the operator has too many names.
+    Both cases get the same message. Raises Conflict if `principal` already has `MAX_NAMES` service
+    names.
     """
     name_entry = view.names.get(name_id(Kind.SERVICE, name))
     reserved = name_entry.record.kept if name_entry is not None else None
@@ -78,7 +81,7 @@ def check_name_free(view: View, principal: Principal, name: str) -> None:
 
 
 def take_name(view: View, principal: Principal, name: str, service_id: ServiceId) -> Step:
-    """Return the step that gives a new service its name; `check_name_free` has checked it."""
+    """Return the write step that registers a new service's name. Call `check_name_free` first."""
     name_entry = view.names.get(name_id(Kind.SERVICE, name))
     counts_for = principal.name if view.format >= FORMAT_2 else ""
     record = NameRecord(id=name_id(Kind.SERVICE, name), owner=service_id, taken_by=counts_for)
@@ -88,9 +91,10 @@ def take_name(view: View, principal: Principal, name: str, service_id: ServiceId
 def reserve_name(
     view: View, principal: Principal, service: ServiceRecord, removed_at: float | None
 ) -> list[Step]:
-    """Return the steps that reserve a removed service's name for its labels.
+    """Return the write steps that reserve the name of a removed service.
 
-    `removed_at`: the time of the removal; None frees the name.
+    Only operators with access to the service's labels can then reuse the name. `removed_at` is the
+    time of the removal. If it is None, the name is freed instead.
     """
     name_entry = view.names.get(name_id(Kind.SERVICE, service.name))
     if name_entry is None:
@@ -114,7 +118,10 @@ class ServiceNames:
     def list(
         self, principal: Principal, *, limit: int | None = None, after: str = ""
     ) -> api.ReservedNameList:
-        """Return the names that are reserved for the caller's labels, or a page of them."""
+        """Return the reserved names of removed services that `principal` may see.
+
+        `limit` and `after` select a page.
+        """
         self._requests.check(principal, Action.SERVICE_LIST, Resource(Kind.SERVICE.value))
         paging = Paging(limit, after)
         paging.check()
@@ -127,7 +134,10 @@ class ServiceNames:
         return {"names": page.entries, **page.continuation()}
 
     async def give_up(self, context: RequestContext, name: str) -> Result[api.NameReleased]:
-        """Free the name of a removed service for all operators. Raises NotFound, Conflict."""
+        """Release a removed service's reserved name, so that any operator can use the name.
+
+        Raises NotFound, Conflict.
+        """
         check_service_name(name)
 
         def resources(view: View) -> list[Resource]:
@@ -167,22 +177,22 @@ def _reserved_name_response(name_entry: Stored[NameRecord]) -> api.ReservedName:
 
 
 class ServiceIds:
-    """The range of uids and gids for services."""
+    """Shows and changes the range from which services get their uids and gids."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
     def show(self, principal: Principal) -> api.ServiceIds:
-        """Return the range; every operator may see it."""
+        """Return the range of uids and gids for services. Every operator may read it."""
         self._requests.check(principal, Action.STATUS_READ, _CLUSTER)
         return _ids_response(user_ids.range_of(self._requests.store.view))
 
     async def change(
         self, context: RequestContext, body: api.ServiceIdsChange
     ) -> Result[api.ServiceIds]:
-        """Change the range for new services; existing ones keep their ids.
+        """Change the range of uids and gids for new services. Existing services keep their ids.
 
-        Raises Conflict until the upgrade is finished.
+        Raises Conflict if the store has not been upgraded to format 2.
         """
         ids = IdRange(body.first, body.last)
 
@@ -206,7 +216,7 @@ def _ids_response(ids: IdRange) -> api.ServiceIds:
 
 
 class Services:
-    """Operators' operations on services."""
+    """Lets operators create, update, roll back, inspect and remove services."""
 
     def __init__(self, requests: Requests, entropy: Entropy) -> None:
         self._requests = requests
@@ -217,7 +227,7 @@ class Services:
     async def create(
         self, context: RequestContext, body: ServiceDraft
     ) -> Result[api.ServiceChanged]:
-        """Store a new service; placement then creates its tasks.
+        """Store a new service. The placement duty creates the service's tasks afterwards.
 
         Raises AlreadyExists, InvalidReference.
         """
@@ -265,10 +275,11 @@ class Services:
         *,
         skip_same: bool = False,
     ) -> Result[api.ServiceChanged]:
-        """Give a service a new spec, keep the previous one, and start a rollout.
+        """Replace a service's spec and start a rollout. The old spec is saved for a rollback.
 
-        `skip_same`: the same spec again changes nothing, and the response says `unchanged`.
-        Raises StaleVersion if `expected_spec_number` is not the current one.
+        If `skip_same` is true and the spec is identical, nothing is written and the response has
+        `unchanged` set. Raises StaleVersion if `expected_spec_number` is given and differs from the
+        number of the service's current spec.
         """
         if body.name not in {"", name}:
             raise errors.InvalidRequest("a service keeps its name; create another one instead")
@@ -304,10 +315,11 @@ class Services:
     async def rollback(
         self, context: RequestContext, name: str, expected_spec_number: int | None = None
     ) -> Result[api.ServiceChanged]:
-        """Swap a service's spec with the previous one.
+        """Roll a service back by swapping its current and previous specs.
 
-        Raises Conflict if there is none, and InvalidReference if it needs a secret that is removed.
-        Raises StaleVersion if `expected_spec_number` is not the current one.
+        Raises Conflict if there is no previous spec, and InvalidReference if the previous spec uses
+        a removed secret. Raises StaleVersion if `expected_spec_number` is given and differs from
+        the number of the current spec.
         """
 
         def resources(view: View) -> list[Resource]:
@@ -345,9 +357,10 @@ class Services:
     async def remove(
         self, context: RequestContext, name: str, *, keep_name: bool = True
     ) -> Result[api.ServiceRemoved]:
-        """Remove a service: its nodes delete its files. Raises ServiceNotFound.
+        """Remove a service, which makes the nodes delete its files. Raises ServiceNotFound.
 
-        `keep_name`: reserve the name for operators with access to its labels.
+        If `keep_name` is true, the name stays reserved for operators with access to the service's
+        labels.
         """
 
         def decide(view: View) -> Decision[api.ServiceRemoved]:
@@ -366,7 +379,10 @@ class Services:
         )
 
     def tasks(self, principal: Principal, name: str) -> list[api.Task]:
-        """Return a service's tasks with the versions desired and mounted (`service ps`)."""
+        """Return a service's tasks, each with its desired and its mounted secret versions.
+
+        `service ps` prints this list.
+        """
         view = self._requests.store.view
         self._requests.check(principal, Action.SERVICE_TASKS, service_resource(view, name))
         if view.service_by_name(name) is None and (
@@ -410,7 +426,10 @@ class Services:
         )
 
     def inspect(self, principal: Principal, name: str) -> api.Service:
-        """Return a service, and why tasks of it have no node. Raises ServiceNotFound."""
+        """Return a service's details, including why any of its tasks cannot be placed on a node.
+
+        Raises ServiceNotFound.
+        """
         view = self._requests.store.view
         self._requests.check(principal, Action.SERVICE_INSPECT, service_resource(view, name))
         service = get_service(view, name).record
@@ -462,16 +481,20 @@ def get_service(view: View, name: str) -> Stored[ServiceRecord]:
 
 
 def service_resource(view: View, name: str) -> Resource:
-    """Return the resource to authorise for a service. It has no labels if the name is unused."""
+    """Return the service `name` as a `Resource` for an access check.
+
+    If there is no such service, the resource has no labels.
+    """
     stored = view.service_by_name(check_service_name(name))
     labels = stored.record.spec.labels if stored is not None else {}
     return Resource(Kind.SERVICE.value, name, labels)
 
 
 def _owner_labels(view: View, service: ServiceRecord) -> list[str]:
-    """Return the keys of a service's labels that grant rights.
+    """Return the keys of the service's labels through which operators get access rights.
 
-    While a team, operator or project is damaged, any label might, so all keys are returned.
+    If a team, operator or project record is damaged, these labels cannot be determined, and all
+    label keys are returned.
     """
     is_unknown = any(table.has_damage for table in (view.teams, view.operators, view.projects))
     return [
@@ -489,8 +512,11 @@ def _change_response(service: ServiceRecord, rollout: RolloutRecord) -> api.Serv
 
 
 def _usable(view: View, principal: Principal, named: ReferenceDraft) -> VersionedRecord | None:
-    """Return the secret or config if the caller may use it; None also if it does not exist, so that
-    the caller cannot tell the two apart."""
+    """Return the secret or config that `named` refers to, if `principal` may use it.
+
+    Returns None both for a forbidden object and for a missing object, so that operators cannot
+    probe which names exist.
+    """
     found = view.config_by_name if named.config else view.secret_by_name
     stored: Stored[VersionedRecord] | None = found(named.source)
     if stored is None or stored.record.name != named.source:
@@ -501,7 +527,7 @@ def _usable(view: View, principal: Principal, named: ReferenceDraft) -> Versione
 def check_reach(
     view: View, principal: Principal, spec: ServiceSpec, *, is_previous: bool = False
 ) -> None:
-    """Raise PermissionDenied if a spec refers to a secret or config outside the caller's labels."""
+    """Raise PermissionDenied if `spec` has a secret or config that `principal` may not use."""
     for reference in spec.references:
         stored = view.source(reference.secret_id)
         if stored is not None and not in_reach(principal, stored.record.labels, Level.USE):
@@ -520,9 +546,10 @@ def check_reach(
 def _reserve_references(
     view: View, before: ServiceSpec | None, after: ServiceSpec
 ) -> Iterable[Step]:
-    """Yield a step that rewrites, unchanged, each secret or config that `after` newly refers to.
+    """Yield a no-op write for each secret or config that `after` uses but `before` did not.
 
-    A concurrent removal or rotation then conflicts with this write.
+    Using another version also counts. The write makes a concurrent removal or rotation of the
+    secret conflict with this transaction.
     """
     before_versions = (
         {(r.secret_id, r.version) for r in before.references} if before is not None else set()

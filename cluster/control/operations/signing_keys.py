@@ -1,8 +1,9 @@
 """Registers, lists and removes the public keys with which operators sign images.
 
-Registering needs no proof of the private key. A signature counts only for the teams of the operator
-who submits it, and they could sign the same image with a key of their own: registering another's
-key gains nothing. A key still has only one owner, so that each signature has one signer.
+An operator need not prove possession of the private key, because registering someone else's key
+gives no advantage. A signature is credited only to the teams of the operator who submits it, and
+that operator could just as well sign the image with their own key. Each key can still be registered
+by only one operator, so that each signature has a single signer.
 """
 
 from typing import Final
@@ -36,7 +37,10 @@ class SigningKeys:
     async def add(
         self, context: RequestContext, body: api.SigningKeyDraft
     ) -> Result[api.SigningKey]:
-        """Register a key for the caller. Raises MalformedSigningKey, AlreadyExists, Conflict."""
+        """Register an image signing key for the requesting operator.
+
+        Raises MalformedSigningKey, AlreadyExists, Conflict.
+        """
         name = operator_name(context.principal)
         unread = Resource(Kind.SIGNING_KEY.value, owner=name)
         self._requests.check(context.principal, Action.SIGNING_KEY_ADD, unread)
@@ -97,7 +101,7 @@ class SigningKeys:
         return await self._requests.run_once(context, Action.SIGNING_KEY_REMOVE, resources, decide)
 
     def list(self, principal: Principal) -> api.SigningKeyList:
-        """Return the caller's registered keys; for admins and auditors, those of all operators."""
+        """Return the signing keys of `principal`. Admins and auditors get all operators' keys."""
         self._requests.check(principal, Action.SIGNING_KEY_LIST, Resource(Kind.SIGNING_KEY.value))
         keys = (stored.record for stored in self._requests.store.view.signing_keys.intact())
         visible = [
@@ -110,7 +114,7 @@ class SigningKeys:
 
 
 def check_room_for_signing_key(view: View, operator: str) -> None:
-    """Raise Conflict if an operator may have no further key."""
+    """Raise Conflict if `operator` already has the maximum number of signing keys."""
     if len(keys_of(view, operator)) >= MAX_KEYS:
         raise Conflict(
             f"{operator} has {MAX_KEYS} signing keys, the most for one operator; remove one with "
@@ -121,7 +125,10 @@ def check_room_for_signing_key(view: View, operator: str) -> None:
 def keys_of(
     view: View, operator: str, *, with_waiting: bool = False
 ) -> list[Stored[SigningKeyRecord]]:
-    """Return the intact registered keys of an operator; `with_waiting`: also suspended ones."""
+    """Return an operator's registered signing keys, skipping damaged records.
+
+    With `with_waiting`, keys that await admission after a restore are included.
+    """
     return [
         stored
         for stored in view.signing_keys.intact()
@@ -131,14 +138,20 @@ def keys_of(
 
 
 def key_removal(view: View, stored: Stored[SigningKeyRecord], now_s: float) -> Step:
-    """Return the step that deletes a key, or only marks it as removed if it has signatures."""
+    """Return the write step that deletes a signing key.
+
+    If stored signatures refer to the key, the key is only marked as removed.
+    """
     if _is_unused(view, stored.record):
         return Remove(stored)
     return Replace(stored, msgspec.structs.replace(stored.record, removed_at=now_s, waiting=False))
 
 
 def _unused_keys(view: View, operator: str, except_id: str) -> list[Remove]:
-    """Return the steps that delete some removed keys whose last signature has left the store."""
+    """Return write steps that purge an operator's removed signing keys, at most `MAX_KEYS`.
+
+    A key is purged only if no stored signature refers to it.
+    """
     removed = (
         stored
         for stored in view.signing_keys.intact()

@@ -1,7 +1,11 @@
-"""Changes, previews and lists the teams that must sign for a service or a secret.
+"""Changes, previews and lists signing policies.
 
-A policy is on a name. It can be set before the object exists, so that the object is never without
-it. It stays when the object is removed, so that creating the object again is no way around it.
+A signing policy lists the teams that must have signed an image before the image may run as a
+certain service or receive a certain secret.
+
+A policy is attached to the name of the service or secret. So it can be set before the object is
+created, and protect the object from the start. It also outlives the object, so that removing and
+recreating the object does not bypass the policy.
 """
 
 from typing import Final
@@ -34,7 +38,10 @@ class SigningPolicies:
     async def update(
         self, context: RequestContext, kind: str, name: str, body: api.SigningPolicyUpdate
     ) -> Result[api.ChangedSigningPolicy]:
-        """Change a policy; one without teams is removed. Raises NotFound, InvalidRequest."""
+        """Add teams to a signing policy, or remove teams from it.
+
+        A policy that is left with no teams is deleted. Raises NotFound, InvalidRequest.
+        """
 
         def decide(view: View) -> Decision[api.ChangedSigningPolicy]:
             after, response = _apply_change(view, kind, name, body)
@@ -54,14 +61,14 @@ class SigningPolicies:
     def preview(
         self, principal: Principal, kind: str, name: str, body: api.SigningPolicyUpdate
     ) -> api.SigningPolicyPreview:
-        """Return the policy as it would be after a change, and the services that it affects."""
+        """Preview a signing policy update: return the new policy and the affected services."""
         self._requests.check(principal, Action.SIGNING_POLICY_UPDATE, _resource(kind, name))
         view = self._requests.store.view
         after, response = _apply_change(view, kind, name, body)
         return {**response, **preview_policy(view, after, set(_newly_designated(view, after)))}
 
     def list(self, principal: Principal) -> api.SigningPolicyList:
-        """Return the policies of the services and secrets that the caller may view, sorted."""
+        """Return the signing policies of the services and secrets that `principal` may see."""
         resource = Resource(Kind.SIGNING_POLICY.value)
         self._requests.check(principal, Action.SIGNING_POLICY_LIST, resource)
         view = self._requests.store.view
@@ -74,14 +81,14 @@ class SigningPolicies:
 
 
 def _resource(kind: str, name: str) -> Resource:
-    """Return the service or secret, for the audit."""
+    """Return the `Resource` that identifies a service or secret in the audit log."""
     return Resource(kind[:16], name[:64])
 
 
 def _apply_change(
     view: View, kind: str, name: str, change: api.SigningPolicyUpdate
 ) -> tuple[SigningPolicyRecord, api.ChangedSigningPolicy]:
-    """Return the policy after a change, and the response."""
+    """Apply `change` to a signing policy, and return the new record and the API response."""
     policy_id = _check_change(kind, name, change)
     stored = view.signing_policies.get(policy_id)
     before = {} if stored is None else stored.record.teams
@@ -111,7 +118,10 @@ def _newly_designated(view: View, after: SigningPolicyRecord) -> list[str]:
 
 
 def _check_change(kind: str, name: str, change: api.SigningPolicyUpdate) -> str:
-    """Return the policy's id. Raises InvalidRequest, InvalidName."""
+    """Validate a change to a signing policy, and return the policy's id.
+
+    Raises InvalidRequest, InvalidName.
+    """
     if kind not in {Kind.SERVICE, Kind.SECRET}:
         raise InvalidRequest("a signing policy is for a `service` or a `secret`")
     (check_service_name if kind == Kind.SERVICE else check_name)(name)

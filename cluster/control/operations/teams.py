@@ -1,7 +1,7 @@
 """Creates, changes, lists and removes teams.
 
-A team says who is in it and what it grants. That is read with every request of its people
-(`cluster.control.callers`), so a change counts from their next request on.
+A team's record lists its members and their access rights. The record is read on every request by a
+member (`cluster.control.callers`), so a change takes effect with the member's next request.
 """
 
 from collections.abc import Mapping
@@ -76,8 +76,9 @@ class Teams:
     ) -> Result[api.UpdatedTeam]:
         """Change a team's members, groups and grants.
 
-        Raises Conflict if a service would retain a secret that none of its operators may use any
-        more, unless `body.keep_services` is set. Also raises NotFound and InvalidRequest.
+        Raises Conflict if the operators of a service would all lose access to a secret that the
+        service uses. `body.keep_services` skips that check. Also raises NotFound and
+        InvalidRequest.
         """
         change = _checked_change(body)
 
@@ -99,7 +100,11 @@ class Teams:
     async def remove(
         self, context: RequestContext, name: str, *, keep_services: bool = False
     ) -> Result[api.RemovedTeam]:
-        """Remove a team, with `keep_services` as in `update`. Raises NotFound, Conflict."""
+        """Remove a team. Raises NotFound.
+
+        Raises Conflict if the operators of a service would all lose access to a secret that the
+        service uses. `keep_services` skips that check.
+        """
 
         def decide(view: View) -> Decision[api.RemovedTeam]:
             stored = _get(view, name)
@@ -124,7 +129,7 @@ class Teams:
         return await self._requests.run_once(context, Action.TEAM_REMOVE, resource, decide)
 
     def list(self, principal: Principal) -> api.TeamList:
-        """Return all teams, or those that a deployer or member is in, by name."""
+        """Return the teams, sorted by name. Deployers and members see only their own teams."""
         self._requests.check(principal, Action.TEAM_LIST, Resource(Kind.TEAM.value))
         view = self._requests.store.view
         teams = view.teams.values() if sees_all(principal) else _get_own_teams(view, principal)
@@ -132,7 +137,11 @@ class Teams:
         return {"teams": [_team_response(stored.record) for stored in by_name]}
 
     def inspect(self, principal: Principal, name: str) -> api.TeamDetails:
-        """Return a team, and `people`: the operators who are in it now, also through a group."""
+        """Return a team's details.
+
+        The `people` field lists all operators in the team, including operators who belong to it
+        through an identity provider's group.
+        """
         view = self._requests.store.view
         own = principal.identity is not None and name in {
             t.record.id for t in _get_own_teams(view, principal)
@@ -163,7 +172,10 @@ def _get(view: View, name: str) -> Stored[TeamRecord]:
 
 
 def _checked_change(body: api.TeamUpdate) -> TeamChange:
-    """Validate a request and return the levels to set. Raises InvalidRequest, InvalidName."""
+    """Validate a team update and return it as a `TeamChange`.
+
+    Raises InvalidRequest, InvalidName.
+    """
     change = TeamChange(_levels(body.members), _levels(body.groups), _levels(body.grants))
     for name in change.members:
         check_name(name)
@@ -182,7 +194,10 @@ def _levels(names: Mapping[str, api.LevelName]) -> Levels:
 
 
 def changed_team(view: View, team: TeamRecord, change: TeamChange) -> TeamRecord:
-    """Return a team after a change. Members and groups that it names stop awaiting admission."""
+    """Return a copy of `team` with `change` applied.
+
+    Members and groups named in `change` no longer await admission after a restore.
+    """
     for name, level in change.members.items():
         if level:
             _check_member(view, team, name)
@@ -226,7 +241,10 @@ def _without(levels: Levels, names: Levels) -> dict[str, Level]:
 
 
 def without_member(view: View, name: str) -> list[Step]:
-    """Return the steps that take a removed operator out of all teams, as the name may be reused."""
+    """Return the write steps that take the removed operator `name` out of all teams.
+
+    Otherwise a new operator with the same name would inherit the memberships.
+    """
     change = TeamChange(members={name: Level.NONE})
     steps: list[Step] = []
     for stored in view.teams.values():

@@ -1,9 +1,9 @@
-"""Finishes an upgrade: gives the store a format that earlier releases cannot read.
+"""Finishes an upgrade by switching the store to a format that earlier releases cannot read.
 
-During an upgrade, managers of two releases serve one cluster and write only what both can read.
-Each manager's liveness record says which store format it reads. Once all read the newest one, an
-operator finishes the upgrade. Only restoring an older backup undoes this.
-Source: docs/how-to/upgrade.md#upgrade-a-cluster.
+During an upgrade, managers of two releases serve one cluster, and write only data that both
+releases can read. Each running manager announces the newest store format that it supports. Once all
+managers support the new format, an operator finishes the upgrade. The only way back is to restore
+an older backup. Source: docs/how-to/upgrade.md#upgrade-a-cluster.
 """
 
 from collections.abc import Mapping
@@ -20,17 +20,23 @@ from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.view import View
 
 ALIVE_PREFIX: Final = "manager/"
-"""Prefix of the engine's campaigns that serve as liveness records; the manager's id follows."""
+"""The name prefix of liveness records, which is followed by a manager's id.
+
+A liveness record is a key in the storage engine that a manager holds for as long as it runs.
+"""
 _STORE = Resource("store")
 
 
 def liveness_value(manager_id: ManagerId) -> str:
-    """Return the value of a manager's liveness record; release 0.1.0 writes its id alone."""
+    """Return the text that a running manager publishes: its id and newest store format.
+
+    Managers of release 0.1.0 publish only their id.
+    """
     return f"{manager_id} {NEWEST_FORMAT}"
 
 
 def campaigning_managers(holders: Mapping[str, str], prefix: str) -> frozenset[ManagerId]:
-    """Return the managers that hold a campaign whose name is `prefix` and their id."""
+    """Return the manager ids from the keys of `holders` that have the form `<prefix><id>`."""
     names = (name for name in holders if name.startswith(prefix))
     return frozenset(ManagerId(name.removeprefix(prefix)) for name in names)
 
@@ -41,9 +47,9 @@ def live_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
 
 
 def outdated_managers(view: View, holders: Mapping[str, str]) -> list[str]:
-    """Return the names of the managers that are not known to read the newest format.
+    """Return the names of the managers that may not support the newest store format.
 
-    Managers that are down or locked are among them: their release is unknown.
+    Managers that are down or locked are included, because their release is unknown.
     """
     records = (stored.record for stored in view.managers.values())
     return sorted(
@@ -55,15 +61,16 @@ def outdated_managers(view: View, holders: Mapping[str, str]) -> list[str]:
 
 
 class Upgrade:
-    """Finishes an upgrade for operators."""
+    """Lets operators finish a cluster upgrade by switching to the newest store format."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
 
     async def finish(self, context: RequestContext) -> api.StoreFormat:
-        """Give the store the newest format; `changed` says whether it had an older one.
+        """Switch the store to the newest format.
 
-        Raises Conflict if a manager may be unable to read it, and StaleVersion if the keyring was
+        The response's `changed` field is false if the store already had that format. Raises
+        Conflict if a manager may not support the format, and StaleVersion if the keyring was
         changed concurrently.
         """
         store = self._requests.store
@@ -83,7 +90,10 @@ class Upgrade:
 
 
 def _parse_newest_format(liveness: str) -> int:
-    """Return the newest store format that a liveness record announces; 0 if there is no record."""
+    """Return the newest store format that a manager supports, from its liveness record.
+
+    Returns 0 if `liveness` is empty.
+    """
     if not liveness:
         return 0
     _, _, number = liveness.partition(" ")
