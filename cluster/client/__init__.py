@@ -1,1 +1,1 @@
-"""The operator's client, shared by the command, the web page and `strongroom dev`."""
+"""The client for the managers' API, used by the command line, the web page and `strongroom dev`."""

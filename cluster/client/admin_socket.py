@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 CALL_TIMEOUT_S: Final = 60.0
 """The request timeout, long enough for `strongroom init` to start an engine and flush disks."""
 STEP_TIMEOUT_S: Final = 600.0
-"""The longest time between two lines of progress: a joining manager copies the whole store."""
+"""The timeout for the next progress line of a streamed response.
+
+It is long because a joining manager copies the whole store in a single step.
+"""
 _JSON: Final = {"content-type": "application/json"}
 
 R = TypeVar("R")
@@ -25,7 +28,7 @@ Line = TypeVar("Line", bound=Mapping[str, object])
 
 
 def send(socket_path: str, request: ApiRequest[R], timeout_s: float = CALL_TIMEOUT_S) -> R:
-    """Send a declared API request to the local manager, and return its typed response."""
+    """Send an API request to the local manager, and return the typed response."""
     body, headers = request.encode_body(), request.headers
     content = call(socket_path, request.method, request.target, body, headers, timeout_s)
     return request.typed_response(content)
@@ -61,14 +64,14 @@ def call(
 
 
 def steps(socket_path: str, request: "ApiRequest[Iterator[Step]]") -> Iterator[str]:
-    """Yield each line of progress as text until the manager reports the end."""
+    """Send a long-running request to the local manager, and yield its progress messages."""
     for step in lines(socket_path, request):
         name, detail = step.get("step", ""), step.get("detail")
         yield f"{name}, {detail}" if detail else name
 
 
 def lines(socket_path: str, request: ApiRequest[Iterator[Line]]) -> Iterator[Line]:
-    """Yield each line of a streamed response until the manager marks its end."""
+    """Send a request to the local manager, and yield each parsed line of the streamed response."""
     with stream(socket_path, request.method, request.target, request.encode_body()) as response:
         for line in response.lines():
             content = request.parse_line(line, "answer")
@@ -115,7 +118,7 @@ def _revealed(body: SecretBytes | None) -> bytes | None:
 
 @contextmanager
 def _socket_advice(socket_path: str) -> Iterator[None]:
-    """Replace the error for an unreachable manager by one with advice for a local socket."""
+    """Add advice about the admin socket if the block fails because no manager is reachable."""
     try:
         yield
     except OutcomeUnknown:

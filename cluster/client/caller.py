@@ -1,7 +1,7 @@
-"""Lets root access a user's files with that user's ids.
+"""Lets root access a user's files with that user's uid and gids.
 
-A symbolic link in their home directory then leads nowhere that they could not write themselves,
-and new files belong to them.
+A symbolic link in the user's home directory then cannot trick root into writing a file that the
+user may not write. Also, new files are owned by the user.
 """
 
 import os
@@ -15,11 +15,11 @@ from typing import Final
 from strongroom.cluster.protocol.errors import Conflict
 
 _IDS_LOCK: Final = RLock()
-"""All threads of a process share its ids."""
+"""Serialises changes of the effective uid and gids, which all threads of a process share."""
 
 
 def find_caller() -> pwd.struct_passwd:
-    """Return the account that called sudo or doas; without them, root."""
+    """Return the account of the user who ran sudo or doas, or root's if neither was used."""
     name = os.environ.get("SUDO_USER") or os.environ.get("DOAS_USER") or "root"
     try:
         return pwd.getpwnam(name)
@@ -47,7 +47,7 @@ def find_home_owner(directory: Path) -> pwd.struct_passwd | None:
 
 @contextmanager
 def acting_as(user: pwd.struct_passwd) -> Iterator[None]:
-    """Access files with a user's rights only. Raises Conflict if an access fails."""
+    """Run the block with the file permissions of `user`; convert an OSError to Conflict."""
     try:
         with using_ids_of(user):
             yield
@@ -60,7 +60,7 @@ def acting_as(user: pwd.struct_passwd) -> Iterator[None]:
 
 @contextmanager
 def using_ids_of(user: pwd.struct_passwd | None) -> Iterator[None]:
-    """Take a user's effective ids and groups for the block; None keeps the present ones."""
+    """Run the block with the effective uid, gid and groups of `user`, unless `user` is None."""
     with _IDS_LOCK:
         if user is None or os.geteuid() != 0:
             yield

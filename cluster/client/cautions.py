@@ -1,4 +1,4 @@
-"""The warnings after a change, for the commands and the web page. Pure.
+"""Builds the warnings that the command line and the web page show after a change; does no I/O.
 
 Each function yields nothing if there is nothing to warn of.
 """
@@ -38,7 +38,7 @@ def of_skipped_hook(response: secrets.SecretRotated) -> Iterator[str]:
 
 
 def of_private_key(name: str, generator: str) -> Iterator[str]:
-    """Name the file mode that a generated private key needs."""
+    """Yield advice on the required file mode if `generator` produces a private key."""
     if generator in {"rsa", "ed25519", "ssh-ed25519"}:
         yield (
             "ssh and PostgreSQL refuse a private key with the default file mode; give it to a "
@@ -47,7 +47,10 @@ def of_private_key(name: str, generator: str) -> Iterator[str]:
 
 
 def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[str]:
-    """Warn if the application will not follow the rotation by itself."""
+    """Yield a warning if an application still depends on the old value of a rotated secret.
+
+    For example, a database reads its password only when the database is created.
+    """
     name = response.get("name")
     undo = f"run `strongroom secret rollback {name}`; see docs/how-to/adopt.md#change-a-credential"
     if response.get("read_once") == read_once.PASSWORD:
@@ -82,7 +85,7 @@ def of_lockouts(response: LockoutWarnings) -> Iterator[str]:
 
 
 def of_rollback(response: secrets.SecretRolledBack) -> Iterator[str]:
-    """Warn if the third party may refuse the earlier version, or a thief may have it."""
+    """Yield warnings if a secret was rolled back to a version that may be invalid or stolen."""
     if response.get("was_revoked"):
         by_hook = f"strongroom secret rotate {response.get('name')} --generate"
         yield describe_revoked(response.get("version"), response.get("repair", by_hook))
@@ -92,7 +95,7 @@ def of_rollback(response: secrets.SecretRolledBack) -> Iterator[str]:
 
 
 def of_unrevoked(removed: secrets.SecretRemoved) -> Iterator[str]:
-    """Warn if the hook of a removed secret has not revoked all its versions."""
+    """Yield a warning if a removed secret has versions that its hook has not revoked."""
     if versions := removed.get("not_revoked"):
         yield (
             f"version {cell(versions)} of secret {removed['name']} was not revoked by its hook: "
@@ -101,7 +104,7 @@ def of_unrevoked(removed: secrets.SecretRemoved) -> Iterator[str]:
 
 
 def is_removed_secret(row: Receipt) -> bool:
-    """Return whether a receipt is of a secret that no longer exists."""
+    """Return whether a receipt refers to a secret that no longer exists."""
     return row.get("version_state") == "removed" and not row.get("config")
 
 
@@ -135,10 +138,10 @@ def of_lost_records(node: NodeExposure | EvictionReport) -> Iterator[str]:
 
 
 def has_wiped(exposure: NodeExposure) -> bool:
-    """Return whether an evicted node has reported that its files are gone.
+    """Return whether an evicted node has reported that it deleted its files.
 
-    The report is recorded only in the receipts of the files that the node still held. For a node
-    without files, the result is therefore False.
+    The result is False for a node that had no files, because a deletion is recorded only in the
+    receipt for each file.
     """
     evicted_at = exposure.get("evicted_at")
     if evicted_at is None or exposure.get("held", 0):
@@ -147,7 +150,7 @@ def has_wiped(exposure: NodeExposure) -> bool:
 
 
 def describe_wipe(exposure: NodeExposure) -> str:
-    """Return what is known of the files on an evicted node."""
+    """Return a sentence that says whether an evicted node has deleted its files."""
     if has_wiped(exposure):
         return "its agent reported that it wiped all files"
     held = exposure.get("held", 0)
