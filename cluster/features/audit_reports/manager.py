@@ -34,19 +34,22 @@ ROUTES: Final = FeatureRoutes(_load, "/v1/audit(/?$|/verification|/checkpoint)")
 
 
 def create_admin_routes(get_parts: Callable[[], ManagerParts]) -> Router:
-    """Return the routes for this manager's export files."""
+    """Return the routes for this manager's audit export files."""
     return archive_routes(lambda: create_archives(get_parts()))
 
 
 def create_archives(parts: ManagerParts) -> "AuditArchives":
-    """Return the reader of this manager's export files."""
+    """Return the reader of this manager's audit export files."""
     from strongroom.cluster.features.audit_reports.operations import AuditArchives
 
     return AuditArchives(parts.cases.requests, parts.audit_exports, parts.cases.manager_id)
 
 
 def archive_routes(archives: Callable[[], "AuditArchives"]) -> Router:
-    """Return the routes for export files; `archives` raises while the manager is locked."""
+    """Return the routes that verify and read audit export files.
+
+    Calling `archives` raises an error while the manager is locked.
+    """
     router = Router()
 
     @router.public(api.verify_archives)

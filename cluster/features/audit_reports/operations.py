@@ -1,21 +1,22 @@
-"""The audit for operators: reads and verifies it, its exported files and its signed checkpoints.
+"""Lets operators read and verify the audit log, its export files and signed checkpoints.
 
-An audit log is worth little if whoever can write the store can also edit it. So its entries are
-stored in *audit records*. Each contains the digest of the previous one, so they form *chains*, and
-they say which other records should exist. Each class here deals with one question:
+Changes to the audit log must be detectable, even if the attacker can write to the store. So audit
+entries are stored in *audit records* that form hash *chains*. The audit records also say which
+data records the store should contain. Each class here deals with one question:
 
-    AuditQuery        What happened, and do the chains and the records still agree?
+    AuditQuery        What happened, and does the store's data still agree with the chains?
     AuditArchives     What happened earlier? A *trim* moves old audit records to export files.
-    AuditStatements   Is this still the history that we saw last time?
+    AuditStatements   Has the history been changed since an operator last looked?
 
-The chains alone cannot decide the last question: they look whole if their newest audit records were
-cut off together with the data that they describe. So an operator stores a *signed checkpoint*, in
-the code a *statement*, outside the cluster. A plain *checkpoint* is something else: the record in
-the store of where the last trim ended.
+The chains alone cannot decide the last question: they still look intact if the whole store is
+rolled back. So an operator saves a *signed checkpoint* outside the cluster. The code calls that a
+*statement*, and uses plain *checkpoint* for the stored record of where the last trim ended.
 
-A read is itself audited before it is served. A verification only reports contradictions; the
-start check and the audit duty act on them. No entry has a field that could hold a secret value.
-`store.audit_export` defines the export files, which only local root reads, and
+Reading the audit log is itself audited first. A verification here only reports contradictions.
+Acting on them is left to the manager's startup check and its background audit duty. No audit entry
+has a field that could hold a secret value.
+
+`store.audit_export` defines the export files, which only root on the manager can read.
 `pki.audit_statement` defines the statement's file and verifies its signature. Source: ADR 0011.
 """
 
@@ -60,46 +61,49 @@ SCAN_RECORDS: Final = 2_000
 AUDIT_INTERVAL_S: Final = 600.0
 """The minimum time between audit entries for the same query by the same caller.
 
-Without it, following the audit log would show little but its own reads.
+Without this limit, `audit tail --follow` would mostly show its own polling requests.
 """
 MAX_REMEMBERED_QUERIES: Final = 256
 READERS: Final = 16
 """The maximum number of concurrent audit reads on one manager."""
 VERIFIERS: Final = 6
-"""The maximum number of running or queued verifications.
+"""The maximum number of running or queued verifications of the audit log.
 
 They run one at a time, and each reads the whole store.
 """
 RESERVED: Final = 2
-"""How many of the `READERS`, and of the `VERIFIERS`, are reserved for admins."""
+"""How many slots for audit reads, and how many for verifications, are reserved for admins."""
 _TERM: Final = re.compile(r"[A-Za-z0-9._:/@\[\]-]{1,200}")
 _END: Final = 2**62
 """A position after every audit record."""
 
 RECORDS_AT_ONCE: Final = 200
 Sign = Callable[[AuditStatement], bytes]
-"""A function that signs a statement with this manager's key and returns the file."""
+"""A function that signs an audit checkpoint as this manager, and returns the file content."""
 
 
 @dataclass(frozen=True, slots=True)
 class AuditFilter:
-    """Which entries are wanted; every field that is set must match."""
+    """The conditions of an audit log search. An entry must match every field that is set."""
 
     since: float | None = None
     """The earliest time to match, in Unix seconds by the writing manager's clock."""
     until: float | None = None
     caller: str = ""
-    """The caller's identity or its last parts, such as `operator/alice`.
+    """The caller's identity to match, in full or as a suffix such as `operator/alice`.
 
-    Deliveries also match `node/NAME`.
+    `node/NAME` also matches deliveries of secrets to that node.
     """
     action: str = ""
-    """An action, or a prefix such as `secret`. Deliveries of configs also match `config`."""
-    resource: str = ""
-    """A resource such as `secret/db`, or a kind such as `secret`.
+    """The action to match, such as `secret.rotate`, or a prefix such as `secret`.
 
-    A delivery matches its service and each delivered secret or config. A comparison matches each
-    compared secret. A service change matches the objects that it attaches or detaches.
+    The prefix `config` also matches deliveries of configs to nodes.
+    """
+    resource: str = ""
+    """The resource to match, such as `secret/db`, or a resource type such as `secret`.
+
+    An audit entry also matches if it records that the resource was delivered to a node, compared
+    with a value, or attached to or detached from a service.
     """
     request_id: str = ""
     refused: bool = False
@@ -111,7 +115,11 @@ class AuditFilter:
                 raise InvalidRequest(f"{name} takes up to 200 letters, digits and . _ : / @ [ ] -")
 
     def matches(self, entry: AuditEntry, delivery: Delivery | None = None) -> bool:
-        """Return whether an entry passes the filter. Pass `delivery` if it records a delivery."""
+        """Return whether an audit entry passes the filter.
+
+        If `entry` records that secrets or configs were sent to a node, `delivery` must describe
+        them.
+        """
         callers, actions, resources = [entry.caller], [entry.action], [entry.resource]
         if delivery is not None:
             callers.append(f"node/{delivery.node}")
@@ -143,13 +151,13 @@ class AuditFilter:
 
 
 class AuditQuery:
-    """Operators' queries on the audit."""
+    """Searches and verifies the audit log on behalf of operators."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
         self._index = AuditIndex(requests.store)
         self._audited_at: dict[tuple[str, str], float] = {}
-        """Caller and query -> when it was last audited, in monotonic time."""
+        """The monotonic time at which each (caller, query) pair was last audited."""
         self._verifying = asyncio.Lock()
         self._readers = FairSlots(READERS, RESERVED)
         self._verifiers = FairSlots(VERIFIERS, RESERVED, each=2)
@@ -163,12 +171,14 @@ class AuditQuery:
         cursor: int | None = None,
         limit: int = MAX_ENTRIES,
     ) -> api.AuditPage:
-        """Return a page of entries in commit order, or newest first with `newest`.
+        """Return a page of audit entries, oldest first unless `newest` is set.
 
-        `cursor`: the position after which the page begins. `next` in the response is the cursor of
-        the next page, or null at the end; an empty page may have a next one. `checkpoint`: where
-        older entries are, or null. Raises PermissionDenied and the store's errors: a read that
-        cannot be audited is refused.
+        The page begins after the position `cursor`. In the response, `next` is the cursor for the
+        next page, or null at the end. Even an empty page may have a next page. `checkpoint` names
+        the export file with older entries, or is null.
+
+        Raises PermissionDenied. Also raises the store's errors, because the read is refused unless
+        it can be audited.
         """
         busy = "too many requests read the audit on this manager; try again later"
         with self._readers.occupy(principal, busy):
@@ -198,17 +208,18 @@ class AuditQuery:
         return _page_response(entries, at if len(places) == SCAN_RECORDS else None, up_to)
 
     async def verify(self, principal: Principal) -> api.AuditVerdict:
-        """Return whether all chains are whole since the last trim, and all records agree with them.
+        """Check that the audit chains are intact, and that the store's records agree with them.
 
-        Raises PermissionDenied, and Unavailable if the engine cannot be read.
+        Audit records that were moved to export files are not checked. Raises PermissionDenied, and
+        Unavailable if the storage engine cannot be read.
         """
         return verdict(await self.chain_summary(principal, "verify"))
 
     async def chain_summary(self, principal: Principal, detail: str) -> ChainSummary:
-        """Return a summary of the chains, with every record that contradicts them.
+        """Return a summary of the audit chains, listing every record that contradicts them.
 
-        The read is audited first, with `detail`. Raises PermissionDenied, and Unavailable if the
-        engine cannot be read.
+        First writes an audit entry with the text `detail`. Raises PermissionDenied, and Unavailable
+        if the storage engine cannot be read.
         """
         busy = "too many requests verify the audit on this manager; try again later"
         with self._verifiers.occupy(principal, busy):
@@ -222,7 +233,10 @@ class AuditQuery:
                 return chains
 
     async def _summarize_between_trims(self) -> ChainSummary:
-        """Summarize the audit chains, and retry if a concurrent trim made them look damaged."""
+        """Verify and summarize the audit chains.
+
+        Retries if the chains look damaged and old audit records were archived in the meantime.
+        """
         store = self._requests.store
         while True:
             await store.barrier()
@@ -241,7 +255,10 @@ class AuditQuery:
         return list(self._index.oldest_first(cursor or 0, SCAN_RECORDS))
 
     async def _audit_read(self, principal: Principal, detail: str) -> None:
-        """Check the caller's right to read, and audit the read unless it repeats a recent one."""
+        """Check that `principal` may read the audit log, and write an audit entry for the read.
+
+        No entry is written if the same caller made the same query recently.
+        """
         self._requests.check(principal, Action.AUDIT_READ, RESOURCE)
         now_s = self._requests.clock.monotonic_s()
         key = (principal.name, detail)
@@ -283,7 +300,10 @@ def _matching_entries(
 def _entry_response(
     record: AuditRecord, entry: AuditEntry, delivery: Delivery | None, position: int | None = None
 ) -> api.AuditLogEntry:
-    """Return an entry for a response; `position` is None for an exported one."""
+    """Convert an audit entry to the API's format.
+
+    `position` is None if the entry comes from an export file.
+    """
     response: api.AuditLogEntry = {
         "position": position,
         "at": iso_time(entry.at),
@@ -303,7 +323,7 @@ def _entry_response(
 
 
 def verdict(chains: ChainSummary) -> api.AuditVerdict:
-    """Return the result of a verification for a response."""
+    """Convert the result of verifying the audit chains to the API's format."""
     return {
         "whole": not chains.wrong,
         "revision": chains.revision,
@@ -319,7 +339,7 @@ def verdict(chains: ChainSummary) -> api.AuditVerdict:
 
 
 def _checkpoint_response(checkpoint: AuditCheckpointRecord | None) -> api.AuditCheckpoint | None:
-    """Describe the last trim for a response: its time, and the export file that it wrote."""
+    """Return when and to which file old audit records were last exported, in the API's format."""
     if checkpoint is None:
         return None
     return {
@@ -341,14 +361,14 @@ def _matches_start(text: str, wanted: str, separator: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class AuditArchives:
-    """The export files in one manager's data directory."""
+    """Verifies and reads the audit export files in one manager's data directory."""
 
     requests: Requests
     directory: Path
     manager_id: ManagerId
 
     async def verify(self) -> api.ArchiveList:
-        """Verify every export file and return the results, for root on this machine."""
+        """Verify every audit export file. The request is audited as coming from local root."""
         await self._audit_read("verify archives")
         checkpoint = checkpoint_of(self.requests.store)
         judged = await asyncio.to_thread(
@@ -371,10 +391,11 @@ class AuditArchives:
         }
 
     async def entries(self, name: str) -> AsyncIterator[api.AuditLogEntry]:
-        """Yield every entry in an export file, chain by chain, for root on this machine.
+        """Yield every entry in the audit export file `name`, one audit chain after another.
 
-        Raises InvalidRequest if there is no such file. Raises AuditChainBroken at the first damaged
-        audit record. The entries yielded until then are verified.
+        The request is audited as coming from local root. Raises InvalidRequest if there is no such
+        file. Raises AuditChainBroken at the first damaged audit record. Only verified entries are
+        yielded.
         """
         path = audit_export.archive_path(self.directory, name)
         await self._audit_read(f"export {name}")
@@ -391,7 +412,7 @@ class AuditArchives:
                     yield _entry_response(record, entry, names.delivery_of(entry))
 
     async def _find_forgery(self, name: str) -> str:
-        """Return why an export sealed with a replaced root key cannot be trusted, or ""."""
+        """Return why the export file `name` may be forged with an old root key, or "" if not."""
         store = self.requests.store
         keys = {former.record.id: former.record.key for former in store.view.root_keys.values()}
         formers = store.cluster.former_authorities
@@ -437,10 +458,10 @@ class AuditStatements:
     sign: Sign
 
     async def make(self, principal: Principal) -> bytes:
-        """Return a signed checkpoint of all chains that covers every write acknowledged so far.
+        """Return a signed audit checkpoint that covers every write acknowledged so far.
 
-        Every chain is verified first, and a broken one is not signed. Raises PermissionDenied,
-        AuditChainBroken, and Unavailable if the engine cannot be read.
+        All audit chains are verified first. Raises AuditChainBroken if that fails,
+        PermissionDenied, and Unavailable if the storage engine cannot be read.
         """
         chains = await self.audit.chain_summary(principal, "checkpoint")
         if chains.wrong:
@@ -451,11 +472,11 @@ class AuditStatements:
         return self.sign(self._create_statement(chains))
 
     async def compare(self, principal: Principal, file: bytes) -> api.AuditVerdict:
-        """Verify the audit log, and compare it with a signed checkpoint.
+        """Verify the audit log, and compare it with the signed checkpoint in `file`.
 
-        The store must still have every audit record that the checkpoint covers, unless a trim has
-        removed it. Raises the errors of `make` and `verify_statement`, and InvalidRequest for
-        another cluster's checkpoint.
+        The store must still have every audit record that the checkpoint covers, except records that
+        were moved to export files. Raises the errors of `make` and `verify_statement`, and
+        InvalidRequest for another cluster's checkpoint.
         """
         chains = await self.audit.chain_summary(principal, "verify against a checkpoint")
         cluster = self.store.cluster
@@ -505,7 +526,7 @@ class AuditStatements:
         )
 
     def _list_signs_of_rollback(self, statement: AuditStatement, chains: ChainSummary) -> list[str]:
-        """Return every sign that the store is older than the statement."""
+        """Return every sign that the store is older than the signed checkpoint `statement`."""
         present = self.store.incarnation
         number = 0 if chains.checkpoint is None else chains.checkpoint.number
         signs = []
@@ -521,7 +542,7 @@ class AuditStatements:
         return signs
 
     async def _explain_lost_records(self, head: StatedHead, chains: ChainSummary) -> str | None:
-        """Return how a stored chain contradicts the signed checkpoint, or None if it agrees."""
+        """Describe how an audit chain contradicts a signed checkpoint; None if the two agree."""
         heads = () if chains.checkpoint is None else chains.checkpoint.heads
         trimmed_head = next((trimmed for trimmed in heads if trimmed.stream == head.chain), None)
         last = chains.heads[head.chain].sequence if head.chain in chains.heads else 0
@@ -555,9 +576,10 @@ class AuditStatements:
 
 
 def _is_forgotten(head: StatedHead, statement: AuditStatement, chains: ChainSummary) -> bool:
-    """Return whether a chain may have been deleted since the statement.
+    """Return whether an audit chain may have been archived since `statement` was signed.
 
-    Only a trim deletes a chain, so there must have been one since.
+    That requires that the chain is gone from the store, and that old audit records were exported
+    after the signing. Nothing else deletes a chain.
     """
     if chains.checkpoint is None or head.chain in chains.heads:
         return False

@@ -1,6 +1,6 @@
-"""`/v1/audit`: reads and verifies the audit and signs checkpoints of it.
+"""The `/v1/audit` routes, which read and verify the audit log, and sign checkpoints.
 
-The admin socket serves this manager's export files.
+Audit export files are served only on the admin socket, by other routes.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 def checkpoint_routes(edge: Edge, statements: Callable[[], operations.AuditStatements]) -> Router:
-    """Return the routes of signed checkpoints.
+    """Return the routes that create and verify signed audit checkpoints.
 
     `statements` raises Locked until the manager has a certificate to sign with.
     """
@@ -36,7 +36,7 @@ def checkpoint_routes(edge: Edge, statements: Callable[[], operations.AuditState
 
 
 def routes(edge: Edge, audit: operations.AuditQuery) -> Router:
-    """Return the routes of the audit."""
+    """Return the routes that read and verify the audit log."""
     router = Router(edge)
 
     @router.read(api.read_audit)
@@ -66,7 +66,7 @@ def routes(edge: Edge, audit: operations.AuditQuery) -> Router:
 
 
 def _parse_time(text: str) -> float | None:
-    """Return an ISO 8601 time as Unix seconds; UTC if it has no zone."""
+    """Convert an ISO 8601 time to Unix seconds. A time without a zone is taken as UTC."""
     if not text:
         return None
     try:

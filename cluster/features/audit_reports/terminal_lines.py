@@ -1,4 +1,4 @@
-"""Audit entries for a terminal."""
+"""Prints audit entries in a readable form for a terminal."""
 
 from strongroom.cluster.client import readable
 from strongroom.cluster.client.output import cell
@@ -13,7 +13,7 @@ def print_legend() -> None:
 
 
 def print_entry(entry: AuditLogEntry) -> None:
-    """Print an entry's time, caller, action and resource, and mark it if it was refused."""
+    """Print an audit entry's time, caller, action and resource. Refused requests are marked."""
     times = entry.get("count", 1)
     write_wrapped(
         Span("" if entry.get("allowed") is True else "REFUSED", Tone.BAD),

@@ -1,4 +1,4 @@
-"""`strongroom backup export`: the values in a backup, for another cluster or program.
+"""`strongroom backup export`: extracts secrets from a backup, for another cluster or program.
 
-Backups are verified and restored without it. It needs no other feature.
+This feature is not needed to verify or restore backups, and needs no other feature.
 """

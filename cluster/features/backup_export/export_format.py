@@ -1,12 +1,13 @@
 """The format that `backup export` writes and `secret import` reads.
 
-A stream is a sequence of batches, each one line of JSON. The last batch says that it is the last,
-so a stream that was cut off is recognised:
+An export to a pipe is a sequence of batches. Each batch is one line of JSON. The last batch is
+marked, so that a truncated export is detected:
 
     {"strongroom_export":1,"batch":1,"last":true,"secrets":[{"name":…,"labels":{…},"value":BASE64}]}
 
-A directory has one file for each secret, with the secret's name and exact value. Its file `INDEX`
-has the same batches without values. Source: docs/reference/formats.md#exported-secrets.
+An export to a directory has one file for each secret, named after the secret and containing its
+exact value. An index file (`INDEX`) contains the JSON batches without the values.
+Source: docs/reference/formats.md#exported-secrets.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,21 +21,24 @@ from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 MAGIC: Final = b'{"strongroom_export":'
 INDEX: Final = ".strongroom-export"
-"""The index file's name. It cannot collide: secret names start with a letter or digit."""
+"""The name of the index file in an export directory.
+
+It cannot collide with a secret's file, because secret names start with a letter or digit.
+"""
 BATCH_SECRETS: Final = 1000
 BATCH_BYTES: Final = 4 * 1024 * 1024
-"""The maximum size of one line of the stream."""
+"""The maximum size of one JSON line in the output of `backup export`."""
 _FRAME_BYTES: Final = 128
-"""An upper bound on the size of a line without its secrets."""
+"""An upper bound on the size of an export's JSON line, excluding its list of secrets."""
 
 
 class ExportedSecret(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One secret of a batch."""
+    """One secret in the output of `backup export`."""
 
     name: str
     labels: dict[str, str] = msgspec.field(default_factory=dict)
     value: bytes = b""
-    """The secret's value. It is empty in a directory's index file."""
+    """The secret's value. It is empty in the index file of an export to a directory."""
     confined_to: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
@@ -49,7 +53,10 @@ class _Batch(msgspec.Struct, frozen=True):
 
 
 def encode_batches(secrets: Iterable[ExportedSecret]) -> Iterator[bytes]:
-    """Yield the lines of a stream. The last one comes only after `secrets` has ended."""
+    """Yield `secrets` as JSON lines in the format of `backup export`.
+
+    The line that marks the export as complete is yielded only after `secrets` is exhausted.
+    """
     numbers = count(1)
     batch: list[ExportedSecret] = []
     size = _FRAME_BYTES
@@ -68,9 +75,10 @@ def _encode_line(batch: _Batch) -> bytes:
 
 
 def decode_batches(lines: Iterable[bytes]) -> Iterator[tuple[int, ExportedSecret]]:
-    """Yield each secret of a stream with the number of its batch.
+    """Parse the JSON lines of `backup export`, and yield (batch number, secret) pairs.
 
-    Raises InvalidRequest, at the end at the latest, unless the lines are exactly one whole export.
+    Raises InvalidRequest unless `lines` is exactly one complete export. The error may come after
+    some secrets have been yielded.
     """
     is_complete = False
     for number, line in enumerate(filter(bytes.strip, lines), 1):

@@ -1,7 +1,8 @@
 """Reads the current values of secrets from a backup, for `strongroom backup export`.
 
-Needs no manager, and gives nothing that the backup's key did not open already. The whole backup is
-verified before the first value is returned; values are then opened one at a time.
+No manager is needed. This grants no new access, because anyone with the backup's key can already
+decrypt the values. The whole backup is verified first, and the values are then decrypted one at a
+time.
 """
 
 from collections.abc import Collection, Iterator
@@ -27,7 +28,7 @@ class ChosenSecret(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SecretExport:
-    """The chosen secrets of a verified backup."""
+    """A verified backup, and the secrets that are to be exported from it."""
 
     backup: OpenBackup
     chosen: dict[bytes, ChosenSecret]
@@ -35,9 +36,9 @@ class SecretExport:
 
     @classmethod
     def choose(cls, backup: OpenBackup, names: Collection[str]) -> Self:
-        """Verify the backup and find the secrets with these names, or all if there are none.
+        """Verify `backup`, and select the secrets in `names`, or all if `names` is empty.
 
-        Case does not matter. Raises NotFound, and the errors of `Verification.run`.
+        Names are case-insensitive. Raises NotFound, and the errors of `Verification.run`.
         """
         for _ in Verification(backup).run():
             pass

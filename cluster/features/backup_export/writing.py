@@ -1,7 +1,8 @@
-"""`strongroom backup export`: writes the values in a backup to a pipe or to a directory on a tmpfs.
+"""`strongroom backup export`: writes a backup's secret values to a pipe or a tmpfs directory.
 
-Works offline, with a key that opens the backup anyway. Values never go to a terminal or a disk: the
-destination is checked before the key is read. `export_format` defines what is written.
+The command works offline, and needs only a key that decrypts the backup. Values are never written
+to a terminal or a disk, and the destination is checked before the key is read. The `export_format`
+module defines the output.
 """
 
 import os
@@ -30,7 +31,10 @@ _FILE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 
 
 def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -> int:
-    """Export the chosen secrets of a backup; `read_key` returns the key that a flag names."""
+    """Run `backup export`, and return its exit code.
+
+    `read_key` returns the unlock key or recovery key that decrypts the backup.
+    """
     to_pipe = args.output == "-"
     if args.raw and not (to_pipe and len(args.secret) == 1):
         wrong = "--raw writes one value to a pipe; name one --secret, and leave out --output"
@@ -69,7 +73,10 @@ def export_secrets(args: Namespace, read_key: Callable[[], OpeningKey | None]) -
 
 
 def _require_pipe() -> None:
-    """Raise InvalidRequest unless standard output is a pipe, or a socket as ssh and ksh use."""
+    """Raise InvalidRequest unless standard output is a pipe or a socket.
+
+    Sockets are accepted because ssh and ksh use them in place of pipes.
+    """
     try:
         mode = os.fstat(sys.stdout.fileno()).st_mode
     except (OSError, ValueError, AttributeError):  # it is closed
@@ -89,9 +96,10 @@ def _write_pipe(chunks: Iterable[bytes]) -> None:
 
 @contextmanager
 def _private_directory(path: Path) -> Iterator[int]:
-    """Open a new or empty directory on a tmpfs with mode 0700. An error leaves nothing in it.
+    """Yield a file descriptor for `path`, which must be a new or empty directory on a tmpfs.
 
-    The checks apply to the descriptor, so that nobody can swap the directory afterwards.
+    The directory gets mode 0700, and is emptied if the `with` block raises. The checks use the file
+    descriptor, so that nobody can swap the directory after them.
     """
     is_new = not os.path.lexists(path)
     if not is_tmpfs(path.parent if is_new else path):
@@ -132,7 +140,7 @@ def _not_on_tmpfs(path: Path) -> InvalidRequest:
 
 
 def _write_files(directory: int, secrets: Iterable[export_format.ExportedSecret]) -> None:
-    """Write a file for each secret, and the index.
+    """Write one file for each secret, and an index file, into `directory`.
 
     The index is created first and filled last, so that `secret import` refuses the directory of an
     export that was killed.

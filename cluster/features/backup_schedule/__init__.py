@@ -1,1 +1,4 @@
-"""Backups that a manager creates by the setting `backup_every`. It needs no other feature."""
+"""Scheduled backups, which a manager creates at the interval set by `backup_every`.
+
+This feature needs no other feature.
+"""

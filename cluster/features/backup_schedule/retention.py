@@ -1,10 +1,10 @@
 """Decides which of a manager's scheduled backups are deleted.
 
-`backup_keep` counts backups that are a whole period apart. Others were written early, after a
-rotation of keys. If they counted, a few rotations would delete every backup from before them, which
-is the one that is needed after a theft.
+Only the regular, periodic backups count towards the limit `backup_keep`. The extra backups that
+follow a key rotation do not count. Otherwise, a few key rotations would delete all older backups,
+and recovering from a theft needs such an older backup.
 
-A backup that an increment in the same directory continues is never deleted.
+A backup is never deleted while an increment in the same directory depends on it.
 """
 
 from collections.abc import Iterable
@@ -17,18 +17,24 @@ from strongroom.cluster.protocol.errors import ClusterError
 
 
 class StoredBackup(NamedTuple):
-    """A backup in the directory."""
+    """A backup file in the directory for scheduled backups."""
 
     at: float
     path: Path
     keys: str
-    """The digest of the cluster's keys at that time; empty if release 0.2.0 wrote the file."""
+    """The digest of the cluster's cryptographic keys when the backup was made.
+
+    It is empty if release 0.2.0 wrote the backup.
+    """
 
 
 def select_expired(
     newest: StoredBackup, others: Iterable[StoredBackup], keep: int, every_s: float
 ) -> list[StoredBackup]:
-    """Return the backups to delete: those older than the newest `keep` regular backups."""
+    """Return the backups to delete, so that the newest `keep` periodic backups remain.
+
+    Extra backups made after a key change do not count towards `keep`.
+    """
     expired = []
     counted, last = 1, newest
     for backup in sorted(others, reverse=True):

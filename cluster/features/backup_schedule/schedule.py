@@ -1,11 +1,12 @@
-"""Creates backups by schedule, on each manager whose configuration has one.
+"""Creates periodic backups, on each manager that has a backup schedule configured.
 
-A backup gets its name only after it was verified as before a restore, with the root key that the
-manager has anyway. Then the oldest ones are deleted (`retention`), and a command may store the new
-one elsewhere. After a change of keys or authorities (`due`) the next backup is written at once.
+Each backup is written to a temporary file, verified with the manager's root key, and only then
+renamed. Next, the oldest backups are deleted (module `retention`), and an optional command copies
+the new backup elsewhere. When the cluster's keys or CAs change (module `due`), an extra backup is
+made at once.
 
-The manager's record has the time of the last good backup and the reason of a failure, so that every
-manager reports them, and a restarted one continues the schedule. Source: docs/how-to/backup.md.
+The time of the last good backup and the last error are saved in the store. So every manager can
+report them, and the schedule survives a restart. Source: docs/how-to/backup.md.
 """
 
 import asyncio
@@ -46,9 +47,9 @@ log = structlog.get_logger(__name__)
 
 POLL_S: Final = 30.0
 DEBOUNCE_S: Final = 1.0
-"""The delay after a key change, so that one backup covers several quick changes."""
+"""How long to delay a backup after the cluster's keys change, in case more changes follow."""
 RETRY_S: Final = 600.0
-"""The time between two attempts after a failure."""
+"""How long to wait before retrying a failed backup."""
 LEFT_BYTES: Final = 64 * 1024 * 1024
 """The space to leave free if backups share a disk with the store.
 
@@ -73,7 +74,7 @@ class Schedule:
 
     @classmethod
     def of(cls, config: Config) -> "Schedule | None":
-        """Return the schedule in a manager's configuration, None without one."""
+        """Return the backup schedule in `config`, or None if no schedule is configured."""
         if config.backup_every is None or config.backup_directory is None:
             return None
         return cls(
@@ -93,12 +94,12 @@ class ScheduledBackups:
     """The principal as which this manager acts."""
     manager_id: ManagerId
     _tried_s: float | None = field(default=None, init=False)
-    """When the last attempt began, on the monotonic clock."""
+    """When the last backup attempt began, on the monotonic clock."""
     _has_failed: bool = field(default=False, init=False)
     _unsent: retention.StoredBackup | None = field(default=None, init=False)
     """The last backup, for as long as `backup_command` has not stored it successfully."""
     _keys: str = field(default="", init=False)
-    """The digest of the keys in the last good backup."""
+    """The digest of the cluster's cryptographic keys at the last successful backup."""
     _without_quorum: tuple[int, retention.StoredBackup] | None = field(default=None, init=False)
     """The revision and file of the last backup, if it was made without a quorum."""
 
@@ -115,7 +116,10 @@ class ScheduledBackups:
         await ReconcileLoop(self.requests.store.view, changes_of(*_KEY_KINDS), reconcile).run()
 
     async def load_keys(self, schedule: Schedule) -> None:
-        """Read the last backup's key digest, to detect key changes while the manager was down."""
+        """Load the digest of the cluster's cryptographic keys from the newest backup.
+
+        The digest reveals whether the keys changed while this manager was down.
+        """
         self._keys = due.digest_keys(self.requests.store)
         with suppress(OSError):  # the next attempt reports it
             newest = await asyncio.to_thread(max, self._list_own(schedule, ""), default=None)
@@ -123,7 +127,7 @@ class ScheduledBackups:
                 self._keys = newest.keys
 
     def is_due(self, schedule: Schedule) -> bool:
-        """Return whether a backup is due, and no attempt has failed just now."""
+        """Return whether to make a backup now. After a failure, this is False for `RETRY_S`."""
         now_s = self.requests.clock.monotonic_s()
         has_just_tried = self._tried_s is not None and now_s - self._tried_s < RETRY_S
         if has_just_tried and self._has_failed:
@@ -136,7 +140,7 @@ class ScheduledBackups:
         )
 
     async def attempt(self, schedule: Schedule) -> None:
-        """Create a backup, or send the last one again, and record the result."""
+        """Create a backup, or retry a failed `backup_command`, and record the result."""
         self._tried_s = self.requests.clock.monotonic_s()
         before, error = self._status(), ""
         good_at = 0.0 if before is None else before.good_at
@@ -163,14 +167,18 @@ class ScheduledBackups:
         return None if stored is None else stored.record.backup
 
     def _is_recent(self, at: float, schedule: Schedule) -> bool:
-        """Return whether a backup from time `at` is less than one period old.
+        """Return whether a backup from time `at` is less than `schedule.every_s` old.
 
         A time in the future must be wrong, and does not count as recent.
         """
         return 0 <= self.requests.clock.now_s() - at < schedule.every_s
 
     async def _back_up(self, schedule: Schedule) -> float:
-        """Create and send a backup, or resend the last one, and return the backup's time."""
+        """Create a backup, pass it to `backup_command`, and return the backup's timestamp.
+
+        If `backup_command` failed for the previous backup and that backup is still current, it is
+        reused.
+        """
         store, made = self.requests.store, self._unsent
         if (
             made is None
@@ -190,9 +198,10 @@ class ScheduledBackups:
         return made.at
 
     async def _create_and_delete_old(self, schedule: Schedule) -> retention.StoredBackup:
-        """Create a backup, and delete the expired ones.
+        """Create a backup, and delete expired backups.
 
-        Without a quorum, it writes only one backup for each revision, and deletes nothing.
+        While the cluster has no quorum, at most one backup is written for each revision of the
+        store, and nothing is deleted.
         """
         view = self.requests.store.view
         require_format(view, FORMAT_2, "a schedule of backups")
@@ -210,7 +219,7 @@ class ScheduledBackups:
         return Unavailable(f"the store accepts no writes; {made.path.name} has this manager's data")
 
     async def _create(self, schedule: Schedule) -> tuple[retention.StoredBackup, Head]:
-        """Write a new backup, verify it, and give it its name."""
+        """Write a backup to a temporary file, verify it, and rename it to its final name."""
         await asyncio.to_thread(self._delete_incomplete, schedule)
         path = await asyncio.to_thread(self._choose_path, schedule)
         parts = await self.backups.create(self.own, Action.BACKUP_SCHEDULED)
@@ -234,8 +243,8 @@ class ScheduledBackups:
     def _choose_path(self, schedule: Schedule) -> Path:
         """Return an unused path for a new backup.
 
-        Names have a resolution of one second. An existing file is never replaced, because an
-        increment may depend on it.
+        File names contain the time in whole seconds. An existing file is never replaced, because
+        an increment may depend on it.
         """
         now = self.requests.clock.now()
         times = ((now + timedelta(seconds=later)).strftime(_TIME) for later in count())
@@ -243,7 +252,7 @@ class ScheduledBackups:
         return next(path for path in paths if not path.exists())
 
     def _delete_old(self, schedule: Schedule, newest: retention.StoredBackup) -> None:
-        """Delete the oldest backups of this manager, unless increments continue them."""
+        """Delete this manager's expired backups, except backups that an increment depends on."""
         others = [made for made in self._list_own(schedule, "") if made.path != newest.path]
         expired = retention.select_expired(newest, others, schedule.keep, schedule.every_s)
         bases = retention.load_bases(schedule.directory) if expired else set()
@@ -260,7 +269,10 @@ class ScheduledBackups:
             made.path.unlink(missing_ok=True)
 
     def _list_own(self, schedule: Schedule, suffix: str) -> Iterator[retention.StoredBackup]:
-        """Yield this manager's files in the directory, which other clusters may use too."""
+        """Yield this manager's backup files whose names end in `.backup` plus `suffix`.
+
+        Other managers and clusters may share the backup directory. Their files are skipped.
+        """
         name = re.compile(rf"strongroom-{re.escape(schedule.manager)}-{_DIGITS}\.backup{suffix}")
         for path in schedule.directory.iterdir():
             if name.fullmatch(path.name) is None:
@@ -283,9 +295,10 @@ _COMMAND: Final = "backup_command"
 
 
 async def send(command: Sequence[str], path: Path, limit_s: float = LIMIT_S) -> None:
-    """Run a command with a backup as its standard input.
+    """Run `command` with the backup file `path` as its standard input.
 
-    Raises HookFailed unless it exits with 0 in time; the log then has the end of its output.
+    Unless the command exits with 0 within `limit_s`, log the end of its output and raise
+    HookFailed.
     """
     program = find_program(command[0])
     arguments = [part.replace("{name}", path.name) for part in command[1:]]
@@ -299,7 +312,7 @@ async def send(command: Sequence[str], path: Path, limit_s: float = LIMIT_S) -> 
 
 
 def find_program(name: str) -> Path:
-    """Return the file of a program. Raises HookFailed if other users could replace it."""
+    """Return a program's path. Raises HookFailed if other users could replace the program."""
     found = shutil.which(name, path=launch.PATH)
     if found is None:
         raise HookFailed(f"there is no program {name}; name its path in {_COMMAND}")

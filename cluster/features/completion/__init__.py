@@ -1,4 +1,4 @@
 """`strongroom completion`: the completion scripts for shells.
 
-It needs no other feature.
+This feature needs no other feature.
 """

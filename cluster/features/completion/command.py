@@ -1,6 +1,6 @@
-"""`strongroom completion`: prints the shell's completion for both programs.
+"""`strongroom completion`: prints shell completion for `strongroom` and `strongroom-agent`.
 
-The scripts are data files of the package, written by `make docs` from the parsers.
+The scripts are package data files, which `make docs` generates from the argument parsers.
 """
 
 import sys

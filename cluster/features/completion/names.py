@@ -1,7 +1,7 @@
-"""Prints the names of objects or contexts that fit at the end of a command line.
+"""Prints the object or context names that can complete a command line, for tab completion.
 
-The shell ends this process at any moment, and discards its errors. So it writes no file, and leaves
-the renewal of a certificate to the next command.
+The shell may kill this process at any moment, and discards its error output. So the process writes
+no files, and does not renew the operator's certificate.
 """
 
 import re
@@ -42,7 +42,10 @@ class _ReadOnlyConnection(Connection):
 
 
 def print_names(words: Sequence[str]) -> None:
-    """Print the names that complete the last of the words after `strongroom`, one on each line."""
+    """Print the names that can complete the last of `words`, one per line.
+
+    `words` is the command line so far, without the leading `strongroom`.
+    """
     if (wanted := find_wanted(words)) is None:
         return
     files = ContextFiles(read_settings())
@@ -56,7 +59,10 @@ def print_names(words: Sequence[str]) -> None:
 
 
 def find_wanted(words: Sequence[str]) -> Wanted | None:
-    """Return which names can complete the last word, or None if it takes no existing name."""
+    """Return which type of name can complete the last of the command line's `words`.
+
+    Returns None if the command does not expect the name of an existing object there.
+    """
     *typed, prefix = _EQUALS.sub(r"\1", "\0".join(words)).split("\0")
     if prefix.startswith("--") and "=" in prefix:
         *typed, prefix = [*typed, *prefix.split("=", 1)]
@@ -96,7 +102,7 @@ def _split_flags(words: Iterable[str]) -> Iterator[str]:
 
 
 def _build_parser(noun: str, verb: str) -> Parser:
-    """Return the parser of a verb; for an unknown one, a parser without arguments."""
+    """Return the parser for `strongroom NOUN VERB`, or an empty parser for an unknown command."""
     parser = Parser()
     parser.asked = verb
     if noun in _KINDS:
