@@ -3,9 +3,9 @@
 The files are read by the process that becomes the program, after it has dropped its privileges. So
 no privileged process has a variable such as LD_PRELOAD, and a file's owner and mode still apply.
 
-A variable cannot be wiped, so the program is ended when a lease wipes a file. That also covers a
-lease that was added after the start, which a refusal of leased secrets would miss.
-`agent.mounts.generations` describes the directory. Standard library only.
+An environment variable cannot be wiped, so the program is terminated when a file's lease expires.
+Refusing to start with leased secrets would not be enough, because a lease can be added later.
+`agent.mounts.generations` describes the layout of a service's files. Standard library only.
 """
 
 import os
@@ -22,14 +22,20 @@ from strongroom.agent.programs.mount_watch import REPLACED
 _CURRENT: Final = "..data"
 _INCOMPLETE: Final = "..incomplete"
 _VARIABLE_PAGES: Final = 32
-"""The kernel's limit for `NAME=VALUE` and its closing NUL: MAX_ARG_STRLEN in execve(2)."""
+"""The maximum size of one environment variable, in pages (MAX_ARG_STRLEN in execve(2)).
+
+The size includes `NAME=` and the terminating NUL.
+"""
 _GRACE_S: Final = 5.0
 
 
 def run_with_variables(
     launch: Launch, overridden: Collection[str], run: Callable[[Launch], int]
 ) -> int:
-    """Run a program with its files as variables, except the `overridden`; return its exit code."""
+    """Run a program with its secret files as environment variables; return its exit code.
+
+    The variables named in `overridden` are not set from files.
+    """
     with closing(WipeWatch(launch.mount_path)) as watch:
         code = run(
             launch._replace(
@@ -41,7 +47,7 @@ def run_with_variables(
 
 
 class WipeWatch:
-    """Ends a program when a lease of its service ends, or the node wipes all of its files."""
+    """Terminates a program when its service's files are wiped, as when a lease expires."""
 
     period_s = 0.5
 
@@ -72,31 +78,36 @@ class WipeWatch:
         self.is_idle = is_subscribed and not self.has_terminated_program
 
     def note_signal(self, number: int) -> None:
-        """Do nothing: no signal extends a lease."""
+        """Do nothing, because this watch does not depend on the signals that `exec` receives."""
 
     def close(self) -> None:
-        """Close the descriptors."""
+        """Close the watch's file descriptors."""
         self._events.close()
         os.close(self._parent)
 
 
 def variable_name(target: str) -> str:
-    """Return a file's variable: `http_proxy` stays, and `db-password` becomes `DB_PASSWORD`."""
+    """Return the name of the environment variable for the file named `target`.
+
+    A name with hyphens or dots is converted: `db-password` becomes `DB_PASSWORD`. Any other name,
+    such as `http_proxy`, is unchanged.
+    """
     name = target.replace("-", "_").replace(".", "_")
     return name if name == target else name.upper()
 
 
 def _has_all_files(directory: Path, parent: int | None = None) -> bool:
-    """Return whether a service has its files, and none is left out because its lease has ended."""
+    """Return whether `directory` has all of a service's files, with none lost to lease expiry."""
     current = directory / _CURRENT
     is_published = os.access(current, os.F_OK, dir_fd=parent, follow_symlinks=False)
     return is_published and not os.access(current / _INCOMPLETE, os.F_OK, dir_fd=parent)
 
 
 def read_variables(directory: Path, overridden: Collection[str] = ()) -> dict[bytes, bytes]:
-    """Return a variable for each file of one generation, except the `overridden` variables.
+    """Read a consistent set of a service's files, and return them as environment variables.
 
-    Raises ValueError, which names a file and never its content.
+    The variables named in `overridden` are skipped. Raises ValueError if a file cannot become a
+    variable. The error message never includes the file's content.
     """
     while True:
         generation = (directory / _CURRENT).resolve()
@@ -116,7 +127,7 @@ def read_variables(directory: Path, overridden: Collection[str] = ()) -> dict[by
 
 
 def _list_targets(generation: Path, overridden: Collection[str]) -> Mapping[str, Path]:
-    """Return the files by their variables."""
+    """Map environment variable names to the files in the directory `generation`."""
     targets: dict[str, Path] = {}
     for path in sorted(generation.iterdir()):
         name = variable_name(path.name)

@@ -1,7 +1,8 @@
-"""Compares desired services with mounted ones and plans the changes, in order (pure).
+"""Plans the steps that turn a node's mounted services into its assigned services.
 
-Checks names and targets again although the managers do so too: they become paths here. Must not do
-any IO. Source: docs/design/internals.md#what-the-agent-accepts.
+The managers have validated service names and file names, but this module validates them again
+because they become paths on the node. This module must not do any IO. Source:
+docs/design/internals.md#what-the-agent-accepts.
 """
 
 import hashlib
@@ -20,7 +21,7 @@ _HIGHEST_ID = 2**32 - 2
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Wipe a service's files and unmount."""
+    """A planned action: wipe a service's files and unmount its tmpfs."""
 
     service: wire.ServiceAssignment
 
@@ -31,7 +32,10 @@ class Publish:
 
     service: wire.ServiceAssignment
     changed: bool
-    """Whether the files differ. If not, only the manifest does, and the service is not notified."""
+    """Whether the new files differ from the mounted files.
+
+    If False, only the service's manifest is updated, and the service is not notified.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +50,7 @@ Action = Remove | Publish | Mount
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Actions in order, and the refused services by id, with the reason."""
+    """The ordered actions that update the mounts, and the reason for each refused service."""
 
     actions: tuple[Action, ...]
     refused: Mapping[str, str]
@@ -58,7 +62,7 @@ def version_key(file: wire.FileSpec) -> wire.VersionKey:
 
 
 def describe_versions(service: wire.ServiceAssignment) -> dict[str, str]:
-    """Return a version string for each target, which changes whenever its content does."""
+    """Map each file name of `service` to a string that changes with the file's content."""
     versions = {file.target: f"{file.secret_id}:{file.version}" for file in service.files}
     # A template can insert any other file.
     of_all = hashlib.sha256(repr(sorted(versions.items())).encode()).hexdigest()
@@ -66,7 +70,7 @@ def describe_versions(service: wire.ServiceAssignment) -> dict[str, str]:
 
 
 def share_inserts(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-    """Return an equal assignment whose templates share their equal inserts, to save memory."""
+    """Return `service` with equal template placeholders sharing one object, to save memory."""
     if not any(file.template for file in service.files):
         return service
     shared: dict[wire.Inserted, wire.Inserted] = {}
@@ -87,11 +91,13 @@ def plan(
     *,
     share_uid: bool,
 ) -> Plan:
-    """Return the actions that turn `mounted` (by service id) into `desired`.
+    """Return the actions that turn the `mounted` services (keyed by id) into `desired`.
 
-    Removals come first: they free names and uids, and must happen even if a later step fails. A
-    refused service keeps its current files. `share_uid`: services may have the same uid, as on
-    given volumes, where files belong to the agent and the volume's group.
+    Removals come first, because they free names and uids and must happen even if a later action
+    fails. A service whose new assignment is refused keeps its current files.
+
+    `share_uid` allows several services to have the same uid. This suits given volumes, whose files
+    are owned by the agent and the volume's group.
     """
     wanted = {service.service_id: service for service in desired}
     refused = {i: fault for i, service in wanted.items() if (fault := find_fault(service))}
@@ -133,7 +139,10 @@ def _find_clashes(
     *,
     share_uid: bool,
 ) -> dict[str, str]:
-    """Return the services, of those not refused yet, whose name or uid is taken, with a reason."""
+    """Return an error message, by service id, for each service whose name or uid is taken.
+
+    Services that are already in `refused` are skipped.
+    """
     unchanged = [mounted[i] for i in refused if i in mounted]
     names = {service.name for service in unchanged}
     uids = {service.uid for service in unchanged}
@@ -183,10 +192,10 @@ def _list_actions(
 
 
 def _owner(service: wire.ServiceAssignment) -> tuple[str, int, int, bool]:
-    """Return the properties of a service whose change requires a new mount.
+    """Return a service's name, uid, gid, and whether it has an image signing policy.
 
-    A signing policy is among them: the files then belong to the agent, and running programs lose
-    them.
+    A change of any of these requires a new mount. With a signing policy, the agent owns the files,
+    and programs that are already running must lose access.
     """
     return (service.name, service.uid, service.gid, service.signing is not None)
 

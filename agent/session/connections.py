@@ -1,8 +1,8 @@
-"""Tracks a session's current connection and its successor, and when to reconnect (pure).
+"""Tracks the agent's current connection to a manager, and decides when to reconnect.
 
-The successor is the connection that is opened with a renewed certificate, or in search of a manager
-that serves. `agent.session.session` handles the messages and has the theory of operation. Must not
-read a clock, draw randomness or do any IO.
+A second connection, the *successor*, is opened to replace the current connection after a
+certificate renewal, or to look for a working manager. `agent.session.session` handles the messages
+and explains the design. This module must not read a clock, generate random numbers or do any IO.
 """
 
 from collections.abc import Callable
@@ -39,22 +39,28 @@ class Connection:
     manager_id: str = ""
     session_id: str = ""
     suite: str = ""
-    """The cipher suite of sealed values; like the session id, it is bound into each of them."""
+    """The cipher suite that encrypts the secret values sent on this connection.
+
+    The suite and the session id are authenticated together with each value.
+    """
     received: wire.RevisionPair | None = None
     """The revision that the next Delta must build on; None before the first Snapshot."""
     resyncs: int = 0
     is_cut_off: bool = False
     """Whether the manager has reported that it has no majority."""
     has_other_time: bool = False
-    """Whether the dates of the manager's certificates do not fit this node's clock."""
+    """Whether certificate dates show that the manager's clock differs from this node's."""
     on_change_results: bool = False
     """Whether the manager accepts OnChangeResult."""
     capabilities: tuple[str, ...] = ()
     """The capabilities that the manager announced in its Welcome."""
     held_parts: tuple[wire.Held, ...] = ()
-    """The held versions that did not fit into the Hello. They are sent after the Welcome."""
+    """The rest of the list of this node's secret versions, if too long for the Hello message.
+
+    These messages are sent after the manager's Welcome.
+    """
     parts: list[tuple[wire.ServiceAssignment, ...]] = field(default_factory=list)
-    """The services in each ManifestPart since the last manifest."""
+    """The services from each ManifestPart message, buffered until the manifest is complete."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,14 +75,18 @@ class HelloFacts:
     size_bytes: int = 0
     assignments_bytes: int = 0
     staged_bytes: int = 0
-    """The agent's memory for values that are not in a mount yet; 0: no limit."""
+    """The memory limit for received values not yet written to a mount, or 0 for no limit."""
     checks_images: bool = False
     """Whether the agent can enforce signing policies."""
 
     def hello(
         self, held: wire.Held, highest: wire.RevisionPair | None, held_parts: int
     ) -> wire.Hello:
-        """Return the message that opens a session; `held_parts` messages may continue `held`."""
+        """Return the Hello message that opens a session.
+
+        `held` lists secret versions that this node has. `held_parts` is the number of further
+        messages needed for the rest of that list.
+        """
         enforced = (wire.SIGNED_IMAGES,) if self.checks_images else ()
         return wire.Hello(
             formats=(wire.FORMAT,),
@@ -107,17 +117,17 @@ class HelloFacts:
 
 @dataclass(slots=True)
 class Renewal:
-    """The state of replacing the current connection, as after a certificate renewal."""
+    """The progress of replacing the connection to a manager, such as for a new certificate."""
 
     asked_until_s: float | None = None
     successor_at_s: float | None = None
     successor: int | None = None
     has_certificate: bool = False
-    """Whether a new certificate requires a new connection, even if the current one works."""
+    """Whether a renewed certificate has arrived, so even a working connection is replaced."""
 
     @property
     def is_under_way(self) -> bool:
-        """Whether a renewal is in progress."""
+        """Whether a certificate request or a replacement connection is pending."""
         return (self.asked_until_s, self.successor_at_s, self.successor) != (None, None, None)
 
 
@@ -140,11 +150,11 @@ class Backoff:
         return _FIRST_S + self._draw() * (limit_s - _FIRST_S)
 
     def reset(self) -> None:
-        """Start again without delay, after a manager delivered assignments."""
+        """Reset the reconnection delay to zero, because a manager has delivered assignments."""
         self._failures, self._evicted = 0, False
 
     def evict(self) -> None:
-        """Use the long delay from now on: the node was removed."""
+        """Use `EVICTED_RETRY_S` as the reconnection delay, because the node was removed."""
         self._evicted = True
 
 
@@ -155,7 +165,7 @@ _Todo = list[effects.Effect]
 
 
 class SessionConnections:
-    """The connections of one session."""
+    """Tracks the agent's current connection to a manager, and any replacement being opened."""
 
     def __init__(self, lease: Lease, draw: Callable[[], float]) -> None:
         self._lease = lease
@@ -182,7 +192,10 @@ class SessionConnections:
         return list(self._connections.values())
 
     def opened(self, number: int, now_s: float) -> Connection:
-        """Add and return a new connection, as the current one or as its successor."""
+        """Register and return a newly opened connection.
+
+        If another connection is already in use, the new connection becomes its future replacement.
+        """
         self._connections[number] = Connection(number, Phase.OPENING, now_s + RESPONSE_TIMEOUT_S)
         if self._number is None:
             self._number = number
@@ -199,7 +212,7 @@ class SessionConnections:
         return self._forget(number, "connection lost", now_s)
 
     def leave(self, connection: Connection, reason: str, now_s: float) -> _Todo:
-        """Close a connection, and connect to another manager if it was the last."""
+        """Return the effects that close `connection`, and reconnect if no connection remains."""
         return [
             effects.Close(connection.number, reason),
             *self._forget(connection.number, reason, now_s),
@@ -225,7 +238,7 @@ class SessionConnections:
             renewal.successor_at_s = None
 
     def tick_renewal(self, now_s: float) -> _Todo:
-        """Drop a certificate request that got no response in time; open the successor when due."""
+        """Abandon a timed-out certificate request, or open a replacement connection when due."""
         renewal = self.renewal
         if renewal.asked_until_s is not None and now_s >= renewal.asked_until_s:
             self.renewal = Renewal()  # the loop sends a new request

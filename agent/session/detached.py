@@ -1,11 +1,11 @@
-"""Decides which of a service's earlier files may stay under a newer assignment (pure).
+"""Decides which of a service's old files may remain after a new assignment arrives.
 
-Earlier files outlast their assignment in two ways: for a minute after an update, and for as long as
-an update fails. Neither may delay what an operator has taken away. A secret is *detached* if the
-newer assignment neither has it, nor has another file under its name; the latter is a replacement.
-Configs are not confidential, so they go only with a successful update.
+Old files normally remain for a minute after an update, and for as long as an update keeps failing.
+But a secret that an operator has removed from the service must disappear at once. Such a secret is
+*detached*: the new assignment contains neither the secret nor a replacement with the same file
+name. Configs are not confidential, so they are removed only by a successful update.
 
-Source: docs/design/mounts.md#erasing.
+This module does no IO. Source: docs/design/mounts.md#erasing.
 """
 
 from collections.abc import Sequence
@@ -17,23 +17,26 @@ from msgspec.structs import replace
 from strongroom.cluster.protocol import wire
 
 _USUAL_LEASE_S: Final = 60.0
-"""The assumed length of the node's lease, used only to compare two leases."""
+"""The duration assumed, when comparing leases, for a file that sets no lease duration."""
 _Leased = TypeVar("_Leased", wire.FileSpec, wire.Inserted)
 
 
 def list_targets(service: wire.ServiceAssignment) -> set[str]:
-    """Return the names of all files of a service, with those of its certificate."""
+    """Return the names of all of a service's files, including its certificate files."""
     certificate = wire.CERTIFICATE_TARGETS if service.certificate else ()
     return {*certificate, *(file.target for file in service.files)}
 
 
 def as_assigned(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-    """Return a service with the files that it should have, also if a manager withholds them."""
+    """Return `service` with all its assigned files, even if the manager is withholding them."""
     return service if service.withheld is None else replace(service, files=service.withheld)
 
 
 def loses_files(earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment) -> bool:
-    """Return whether a file is detached, swapped or renamed, and not only rotated."""
+    """Return whether `newer` removes or renames a file of `earlier`, or changes its secret.
+
+    A new version of the same secret does not count.
+    """
     references = {(file.secret_id, file.target) for file in newer.files}
     return earlier.certificate > newer.certificate or any(
         (file.secret_id, file.target) not in references for file in earlier.files
@@ -41,7 +44,7 @@ def loses_files(earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment) 
 
 
 def find_other_secrets(earlier: wire.ServiceAssignment, secret_ids: AbstractSet[str]) -> set[str]:
-    """Return the targets of the files that contain any other secret than these."""
+    """Return the names of the files in `earlier` that contain a secret not in `secret_ids`."""
     gone = {file.secret_id for file in earlier.files if not file.config} - secret_ids
     return {
         file.target
@@ -53,7 +56,11 @@ def find_other_secrets(earlier: wire.ServiceAssignment, secret_ids: AbstractSet[
 def select_remaining(
     earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment
 ) -> wire.ServiceAssignment:
-    """Return `earlier` without the files that contain a detached secret, with the new leases."""
+    """Return `earlier` without the files containing a secret that `newer` has removed.
+
+    A file that `newer` replaces under the same name remains. The leases of the remaining files are
+    updated from `newer`.
+    """
     if newer.fault and newer.uid < 0 and newer.withheld is None:
         return earlier  # a manager's placeholder that does not say what is assigned
     newer = as_assigned(newer)
@@ -80,9 +87,10 @@ def select_remaining(
 
 
 def _choose_lease(file: wire.FileSpec, assigned: Sequence[wire.FileSpec]) -> wire.FileSpec:
-    """Return the file with the shortest lease among a swapped or renamed file and its successors.
+    """Return the file whose lease should apply to `file`, which was renamed or replaced.
 
-    That lease applies to the old file.
+    The candidates are `file` itself and the `assigned` files with the same secret or the same name.
+    The candidate with the shortest lease is returned.
     """
     related = [f for f in assigned if f.secret_id == file.secret_id or f.target == file.target]
     leased = (candidate for candidate in (file, *related) if candidate.wipe_on_lease_loss)

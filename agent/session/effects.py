@@ -1,7 +1,7 @@
-"""The effects that the session core requests from the agent's loop: one frozen type each.
+"""The actions (*effects*) that the session's state machine asks the main loop to perform.
 
-`agent.main` carries out all effects of one event, in order, before it passes on the next event.
-Several rules of `agent.session.session` depend on that.
+Each effect is a frozen dataclass. `agent.main` performs all effects of one event, in order, before
+it handles the next event. The guarantees of `agent.session.session` depend on this order.
 """
 
 from collections.abc import Mapping
@@ -28,9 +28,9 @@ class Apply:
     revision: wire.RevisionPair
     services: tuple[wire.ServiceAssignment, ...]
     values: Mapping[wire.VersionKey, SealedValue]
-    """Sealed values that are not in a mount yet. The core drops them once they are."""
+    """Encrypted secret values to write. The session discards each value once it is mounted."""
     request_ids: tuple[str, ...] = ()
-    """The requests that caused this change, for the log."""
+    """The ids of the API requests that caused this change, for logging."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,28 +51,31 @@ class ReportUse:
 
 @dataclass(frozen=True, slots=True)
 class WipeLapsed:
-    """Reduce each service to these files, because leases have ended, and drop older generations."""
+    """Wipe the files whose lease has expired, and the services' superseded files.
+
+    `services` lists each affected service with only the files that may remain.
+    """
 
     services: tuple[wire.ServiceAssignment, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class WipeAll:
-    """Wipe and unmount everything."""
+    """Wipe the files of all services, and unmount them."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class SaveHighest:
-    """Save the highest accepted revision to disk, before any part of it is applied."""
+    """Save the highest accepted revision to disk, before its assignments are applied."""
 
     revision: wire.RevisionPair
 
 
 @dataclass(frozen=True, slots=True)
 class SaveLease:
-    """Save the current lease grant (CLOCK_BOOTTIME seconds) for the agent's next process."""
+    """Save the node's lease (in CLOCK_BOOTTIME seconds), so that it survives an agent restart."""
 
     granted: Grant
 
@@ -87,7 +90,7 @@ class StoreManagers:
 
 @dataclass(frozen=True, slots=True)
 class StoreCertificate:
-    """Check the node's renewed certificate and save it with the key of its request."""
+    """Verify the node's renewed certificate, and save it with the matching private key."""
 
     certificate: wire.Certificate
 
@@ -109,12 +112,15 @@ class RenewSoon:
 
 @dataclass(frozen=True, slots=True)
 class OpenSuccessor:
-    """Open a second connection with the newest certificate, while the current one stays open."""
+    """Open a second connection to a manager, using the node's newest certificate.
+
+    The current connection stays open.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """Close a connection; the core has already forgotten it."""
+    """Close a connection that the session's state machine no longer tracks."""
 
     connection_id: int
     reason: str
@@ -122,7 +128,7 @@ class Close:
 
 @dataclass(frozen=True, slots=True)
 class Reconnect:
-    """The last connection is gone: open one to another manager after `delay_s`."""
+    """Connect to another manager after `delay_s`, because no connection is left."""
 
     delay_s: float
     reason: str

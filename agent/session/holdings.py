@@ -1,12 +1,18 @@
-"""The node's manifest, its staged values, and the highest revision it accepted (pure).
+"""Tracks a node's assignments, the secret values it has received, and its highest revision.
 
-Ensures that a node never returns to an older revision. Values stay sealed here: `stage` adds them,
-`work` passes them on, and `record_results` drops them once they are in a mount. Must not open a
-value or do any IO. `agent.session.session` has the theory of operation. Source: ADR 0006.
+This module ensures that a node never returns to an older revision. A received value is *staged*: it
+waits in memory, still encrypted, until it is written to a mount. `stage` adds values, `work` hands
+them to the main loop, and `record_results` discards the mounted values.
 
-A *suspended* service keeps its files and reports its failure, but needs no values and is not tried.
-A service is suspended if a manager sent a placeholder for it; after a failure that lasts until its
-assignment changes or space is freed; and while values of it that were dropped are not requested.
+A *suspended* service keeps its files and reports an error. The agent neither updates the service
+nor requests values for it. A service is suspended in three cases:
+
+- A manager sent an error instead of the service's files.
+- An update failed, and cannot succeed until the assignment changes or space is freed.
+- The service's values were discarded to save memory, and have not been requested again.
+
+This module must not decrypt a value or do any IO. `agent.session.session` explains the design.
+Source: ADR 0006.
 """
 
 import math
@@ -31,20 +37,23 @@ from strongroom.cluster.protocol import wire
 from strongroom.cluster.protocol.ids import Incarnation, is_id
 
 Covers = Callable[[wire.FileSpec], bool]
-"""Whether a file may exist now, according to its lease."""
+"""A predicate that is true if a file has no lease, or if its lease has not expired."""
 
 
 class Verdict(Enum):
-    """How a revision compares with the highest one accepted."""
+    """How a received revision compares with the highest revision that the node has accepted."""
 
     CURRENT = auto()
     OLDER = auto()
     FOREIGN = auto()
-    """From a lower incarnation, or from one with the same counter and another id."""
+    """The revision belongs to a different history of the store than the node has accepted.
+
+    Its incarnation has a lower counter than the node's, or the same counter but a different id.
+    """
 
 
 class AssignmentState:
-    """Tracks the node's desired services, mounted versions and staged values."""
+    """Tracks a node's assigned services, mounted versions, and values waiting to be mounted."""
 
     def __init__(
         self,
@@ -53,29 +62,39 @@ class AssignmentState:
         staged_bytes: int = 0,
         size_bytes: int = 0,
     ) -> None:
-        """`staged_bytes` limits the staged values, `size_bytes` a service's; 0: no limit."""
+        """Start with the services that are already `mounted`.
+
+        `staged_bytes` limits the total size of the values waiting to be mounted. `size_bytes`
+        limits the size of one service's files. For both, 0 means no limit.
+        """
         self.highest = highest
-        """The highest revision that was ever accepted."""
+        """The highest store revision that this node has ever accepted from a manager."""
         self.desired: Mapping[str, wire.ServiceAssignment] = {s.service_id: s for s in mounted}
         self._mounted = {i: version_keys((s,)) for i, s in self.desired.items()}
         self._in_place = dict(self.desired)
-        """Each service's last successful assignment, minus files detached since, by its id."""
+        """The last successfully applied assignment of each service, by service id.
+
+        Secrets that have since been removed from the service are omitted.
+        """
         self._outdated: tuple[wire.ServiceAssignment, ...] = ()
-        """The mounted assignments that have a lease and differ from the desired ones."""
+        """The mounted assignments that have leased files and still await an update."""
         self.unreadable: frozenset[wire.VersionKey] = frozenset()
-        """The versions that a manager must send again although they are mounted."""
+        """The secret versions that a manager must resend, because their files cannot be read."""
         self._leased = _with_leases(self.desired.values())
         self._staged = StagedValues(staged_bytes)
         self._service_bytes = min(filter(None, (staged_bytes, size_bytes)), default=math.inf)
         self._failed: dict[str, tuple[wire.ServiceAssignment, str]] = {}
-        """By service id: the assignment whose failure lasts, and the reason."""
+        """The assignment and error message of each persistently failing service, by its id."""
         self._retries: dict[str, int] = {}
-        """By service id: how often its dropped values were requested again."""
+        """For each service id, how often values discarded to save memory were requested again."""
         self._request_ids: tuple[str, ...] = ()
-        """The requests that caused changes which are not in place yet."""
+        """The ids of the API requests whose changes have not reached the mounts yet."""
 
     def judge(self, revision: wire.RevisionPair) -> Verdict:
-        """Compare `revision` with the highest; an equal one is CURRENT, with the same manifest."""
+        """Compare `revision` with the highest revision that this node has accepted.
+
+        An equal revision counts as CURRENT, because it has the same assignments.
+        """
         if self.highest is None:
             return Verdict.CURRENT
         new, seen = _incarnation(revision), _incarnation(self.highest)
@@ -94,16 +113,19 @@ class AssignmentState:
                 self._staged.want_again(self._staged.dropped.keys() & mounted)
 
     def compact(self, service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-        """Return an equal assignment that shares objects with known ones, to save memory."""
+        """Return an assignment equal to `service`, reusing existing objects to save memory."""
         known = self.desired.get(service.service_id)
         return known if known is not None and known == service else share_inserts(service)
 
     def discard(self, keys: Iterable[wire.VersionKey]) -> None:
-        """Drop staged values, for example those that do not open, so that they are sent again."""
+        """Discard the buffered values of the versions `keys`, so that a manager resends them.
+
+        This is used, for example, for values that could not be decrypted.
+        """
         self._staged.discard(keys)
 
     def held(self) -> tuple[wire.VersionKey, ...]:
-        """Return the versions that the manager need not send: they are mounted or staged."""
+        """Return the secret versions that the node already has, in a mount or in memory."""
         mounted = set[wire.VersionKey]().union(*self._mounted.values())
         keys = (mounted - self.unreadable).union(self._staged.values)
         return tuple(sorted(keys, key=lambda key: (key.secret_id, key.version)))
@@ -114,7 +136,7 @@ class AssignmentState:
         return {file.secret_id: file.name for file in files if not file.config}
 
     def inventory(self) -> list[wire.HeldFile]:
-        """Return the mounted files, and those whose lease has ended."""
+        """Return the node's mounted files, plus the files wiped because their lease expired."""
         services = filter(None, map(self._find_with_lapsed, sorted(self._in_place)))
         return [file for service in services for file in list_files(service)]
 
@@ -123,7 +145,7 @@ class AssignmentState:
         return {i: files for i in self._in_place if (files := self._list_lapsed(i))}
 
     def adopt_lapsed(self, lapsed: LapsedFiles) -> None:
-        """Add the files whose lease ended before this process started."""
+        """Record the files that were wiped on lease expiry before the agent restarted."""
         for service_id in lapsed.keys() & self._in_place.keys():
             service = self._in_place[service_id]
             targets = {file.target for file in service.files}
@@ -133,7 +155,7 @@ class AssignmentState:
     def with_retained(
         self, services: Mapping[str, wire.ServiceAssignment]
     ) -> dict[str, wire.ServiceAssignment]:
-        """Return a manifest's services with the mounted files that it says to retain."""
+        """Return `services`, adding the mounted files that the manager told the node to retain."""
         merged = {
             i: with_retained_files(service, self._find_with_lapsed(i))
             if service.retained
@@ -153,9 +175,10 @@ class AssignmentState:
         desired: Mapping[str, wire.ServiceAssignment],
         request_ids: Iterable[str] = (),
     ) -> bool:
-        """Make a manifest the current one; return whether it changed `highest`.
+        """Make `desired` the node's assignments; return whether the highest revision changed.
 
-        Call it after `judge`. Malformed and surplus request ids are left out.
+        Check `revision` with `judge` first. Request ids that are malformed, or that exceed the
+        limit `wire.REQUEST_IDS`, are ignored.
         """
         raised = revision != self.highest
         self.highest = revision
@@ -189,10 +212,12 @@ class AssignmentState:
         *,
         complete: bool,
     ) -> None:
-        """Record what is mounted now; drop the values of those files and of suspended services.
+        """Record the results of updating the mounts, and discard values no longer needed.
 
-        `lasting`: the services whose failure lasts. `complete`: no file was left out because its
-        lease has ended. Only then are all requests done.
+        A buffered value is discarded if it is mounted now, or if only suspended services use it.
+        `lasting` holds the ids of the services whose failure a retry cannot fix. `complete` means
+        that no file was omitted because of an expired lease. Only then do the API requests behind
+        the update count as finished.
         """
         if complete and not any(result.error for result in results):
             self._request_ids = ()
@@ -209,22 +234,22 @@ class AssignmentState:
         self._staged.set_aside(version_keys(self.desired.values()) - version_keys(active) - mounted)
 
     def may_heal(self, service_id: str) -> bool:
-        """Return whether a failed service is worth another attempt without any change."""
+        """Return whether a failed service may succeed on a retry with the same assignment."""
         service = self.desired.get(service_id)
         if service is None or not self._find_suspension(service):
             return True
         return not service.fault and self._awaits_dropped(service)
 
     def resume(self, service_ids: Iterable[str]) -> None:
-        """End the suspension of failed services, for which there is space now."""
+        """Allow failed services to be retried, for example because space has been freed."""
         failed = (self._failed.pop(i)[0] for i in service_ids if i in self._failed)
         self._staged.want_again(version_keys(failed))
 
     def resume_changed(self, services: Mapping[str, wire.ServiceAssignment]) -> None:
-        """End the suspension of the services that are new or different in a manifest.
+        """Allow retries of the `services` whose assignment is new or has changed.
 
-        Values that were dropped after a failure, also of another service, then count as missing:
-        the manager may think that they are staged.
+        These services may need values that the agent discarded when any service failed. Such values
+        are marked as missing, because the manager may assume that the node still has them.
         """
         if failed := version_keys(service for service, _ in self._failed.values()):
             changed = (s for i, s in services.items() if s != self.desired.get(i))
@@ -233,7 +258,7 @@ class AssignmentState:
         self.resume([s.service_id for s in known if not s.fault and not self._find_failure(s)])
 
     def resume_dropped(self) -> None:
-        """Resume the services whose values were dropped, as many as fit into memory at once."""
+        """Request again the values discarded to save memory, for as many services as will fit."""
         waiting = [s for s in self.desired.values() if not s.fault and self._awaits_dropped(s)]
         sizes = {service.service_id: self._unmounted_bytes(service) for service in waiting}
         left = self._staged.limit_bytes or math.inf
@@ -253,7 +278,10 @@ class AssignmentState:
         )
 
     def lapse(self, covers: Covers) -> tuple[wire.ServiceAssignment, ...]:
-        """Drop the files whose lease has ended; return their services with the remaining files."""
+        """Forget the files whose lease has expired, and return the affected services.
+
+        Each returned service lists only its remaining files.
+        """
         lapsed = [s for s in self._leased if not all(map(covers, s.files))]
         remaining = under_lease(lapsed, covers)
         for before, service in zip(lapsed, remaining, strict=True):
@@ -274,7 +302,7 @@ class AssignmentState:
         return min(leases, default=math.inf)
 
     def clear(self) -> None:
-        """Drop everything except the highest revision."""
+        """Forget all assignments and buffered values, but keep the highest accepted revision."""
         self.desired, self._mounted, self._request_ids = {}, {}, ()
         self._leased, self._failed, self._retries, self._in_place = (), {}, {}, {}
         self._drop_values(keep=frozenset())
@@ -315,7 +343,11 @@ class AssignmentState:
         self._staged.keep_only(keep)
 
     def _with_known_files(self, service: wire.ServiceAssignment) -> wire.ServiceAssignment | None:
-        """Return a placeholder with the files that the service had, so that their leases apply."""
+        """Add a service's existing files to an assignment that the manager sent without files.
+
+        Managers send such assignments for a service with a fault, and for a task that has moved.
+        Adding the files keeps their leases in force. Return None if the mount must be removed.
+        """
         if service.spec_number == wire.FORMER_TASK:
             return with_former_task_files(service, self._find_mounted(service.service_id))
         known = self.desired.get(service.service_id)
@@ -324,7 +356,7 @@ class AssignmentState:
         return msgspec.structs.replace(service, files=select_remaining(known, service).files)
 
     def _find_suspension(self, service: wire.ServiceAssignment) -> str:
-        """Return why a service is suspended; empty if it is not."""
+        """Return why the agent does not try to update `service`, or "" if it does try."""
         if reason := service.fault or self._find_failure(service):
             return reason
         if not self._has_dropped(service):
@@ -345,7 +377,7 @@ class AssignmentState:
         return bool(dropped) and any(version_key(file) in dropped for file in service.files)
 
     def _awaits_dropped(self, service: wire.ServiceAssignment) -> bool:
-        """Return whether a service is suspended only until its dropped values arrive again."""
+        """Return whether `service` only waits for values that were discarded to save memory."""
         return (
             self._has_dropped(service)
             and not self._find_failure(service)
@@ -357,7 +389,7 @@ class AssignmentState:
 
 
 def _with_leases(services: Iterable[wire.ServiceAssignment]) -> tuple[wire.ServiceAssignment, ...]:
-    """Return the services that have a file that ends with a lease."""
+    """Return the services that have at least one file with a lease."""
     return tuple(service for service in services if any(map(has_lease, service.files)))
 
 
@@ -369,7 +401,7 @@ def version_keys(services: Iterable[wire.ServiceAssignment]) -> frozenset[wire.V
 def under_lease(
     services: Iterable[wire.ServiceAssignment], covers: Covers
 ) -> tuple[wire.ServiceAssignment, ...]:
-    """Return `services` with only the files that may exist now."""
+    """Return copies of `services` without the files whose lease has expired."""
     return tuple(msgspec.structs.replace(s, files=tuple(filter(covers, s.files))) for s in services)
 
 

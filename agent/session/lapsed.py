@@ -1,9 +1,10 @@
-"""Remembers which versions the node had in files whose lease has ended; never their values.
+"""Remembers which secret versions were wiped on lease expiry, but never their values.
 
-A restore usually takes longer than a lease. If the node did not report these versions, the restored
-store would send the backup's older value unannounced. A lapsed file that a manager says to retain
-stays in its assignment with a lease of zero: it is never mounted, and its service stays incomplete.
-Source: docs/design/internals.md#after-a-restore.
+Restoring a backup usually takes longer than a lease. If the node did not report the wiped versions,
+the restored cluster would silently deliver the backup's older values. A manager may tell the node
+to retain such a wiped (*lapsed*) file. The file then stays in the service's assignment with a lease
+of zero, so it is never mounted and the service stays incomplete. Source:
+docs/design/internals.md#after-a-restore.
 """
 
 from collections.abc import Iterable, Iterator
@@ -25,19 +26,22 @@ Source = TypeVar("Source", FileSpec, Inserted)
 
 
 def has_lease(file: FileSpec) -> bool:
-    """Return whether a file has a lease, either its own or that of an inserted secret."""
+    """Return whether `file` has a lease, or is a template that includes a leased secret."""
     return file.wipe_on_lease_loss or any(
         insert.wipe_on_lease_loss for insert in file.template or ()
     )
 
 
 def as_lapsed(source: Source) -> Source:
-    """Return a copy of a file or insert with a lease of zero, so that it is never mounted."""
+    """Return a copy of a file or template placeholder with a lease of zero seconds.
+
+    Such a lease has always expired, so the file is never mounted.
+    """
     return msgspec.structs.replace(source, wipe_on_lease_loss=True, lease_s=0.0)
 
 
 def with_lapsed_inserts(files: Iterable[FileSpec]) -> Iterator[FileSpec]:
-    """Yield the files, marking each template's inserts as lapsed if their source file is."""
+    """Yield `files`, giving a zero lease to template placeholders for expired secret files."""
     files = tuple(files)
     lapsed = {(file.secret_id, file.version) for file in files if file.lease_s == 0}
     for file in files:
@@ -49,14 +53,14 @@ def with_lapsed_inserts(files: Iterable[FileSpec]) -> Iterator[FileSpec]:
 
 
 class LapsedList:
-    """Saves the list of files whose lease has ended, for the agent's next process."""
+    """Stores the list of files whose lease has expired, so that it survives an agent restart."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._saved: LapsedFiles = {}
 
     def load(self) -> LapsedFiles:
-        """Return what an earlier process saved."""
+        """Return the saved files whose lease has expired, by service id."""
         try:
             self._saved = msgspec.json.decode(durable.read(self._path) or b"{}", type=LapsedFiles)
         except UNDECODABLE:
@@ -64,7 +68,10 @@ class LapsedList:
         return self._saved
 
     def save(self, files: LapsedFiles) -> None:
-        """Save the list if it has changed. A failure must not stop wipes or deliveries."""
+        """Write `files` to disk, unless they are unchanged since the last save.
+
+        A failure is only logged, because it must not stop the wiping or delivery of files.
+        """
         if files == self._saved:
             return
         try:

@@ -1,18 +1,18 @@
-"""Leases: how long files may stay without confirmation by a manager, and the stored grant.
+"""Tracks and stores the lease: how long files may stay without a manager's confirmation.
 
 An evicted node wipes its files when a manager tells it to. But a node that is cut off never hears
 that. For secrets where this matters, a service can ask for a *lease*: the agent keeps requesting a
 confirmation, and removes the file by itself if none comes. A file with `wipe_on_lease_loss` may
 stay until
 
-    the sending of the newest request that was granted + the file's lease
+    the time when the newest granted request was sent + the duration of the file's lease
 
 For example, with a lease of 60 s: a request is sent at second 100, and granted at 103. Unless a
-later one is granted, the file is removed at 160.
+later request is granted, the file is removed at 160.
 
-A file without its own lease uses the node's, which comes with each grant. The time counts from
-sending, on CLOCK_BOOTTIME, so a slow network, a suspended machine or a changed date cannot extend
-it. `Lease` must not read a clock or do any I/O. Source:
+If a file sets no duration, the duration in the manager's response applies. A lease starts when the
+request is sent, and is measured on CLOCK_BOOTTIME. So a slow network, a suspended machine or a
+changed date cannot extend the lease. `Lease` must not read a clock or do any I/O. Source:
 docs/design/adr/0006-session-protocol.md#how-a-lease-is-counted.
 """
 
@@ -28,9 +28,12 @@ from strongroom.cluster.protocol.wire import FileSpec, Inserted
 
 _REQUESTS_PER_LEASE: Final = 3
 _SEARCH_S: Final = 16.0
-"""The time needed to find a manager, even if the first one hangs until the response timeout."""
+"""The time allowed for finding a working manager, including one attempt that times out."""
 _OPEN_REQUESTS: Final = 64
-"""The most requests that are remembered. A connection may stay open through a long outage."""
+"""The maximum number of pending lease requests that the agent remembers.
+
+Without a limit, requests would pile up on a connection that stays open during a long outage.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,15 +53,15 @@ class Lease:
     def __init__(self, granted: Grant | None) -> None:
         self._granted = granted
         self._asked: dict[int, tuple[int, float]] = {}
-        """The pending requests by number, each with its connection and the time of sending."""
+        """The (connection id, time sent) of each pending lease request, by sequence number."""
         self._number = 0
         self._newest_s: dict[int, float] = {}
-        """When the last request was sent on each connection."""
+        """When the last lease request was sent on each connection, by connection id."""
 
     def covers(self, file: FileSpec, now_s: float) -> bool:
-        """Return whether a file may exist at `now_s`.
+        """Return whether `file` has no lease, or a lease that is still valid at `now_s`.
 
-        A rendered template contains other secrets, so it ends with the first of their leases too.
+        A rendered template also expires as soon as the lease of any secret in it expires.
         """
         sources: tuple[FileSpec | Inserted, ...] = (file, *(file.template or ()))
         return all(self._lasts(source, now_s) for source in sources if source.wipe_on_lease_loss)
@@ -70,13 +73,16 @@ class Lease:
         return now_s < self._granted.sent_s + lease_s
 
     def left_s(self, now_s: float) -> float | None:
-        """Return the time left of the node's lease: negative after its end, None without one."""
+        """Return the seconds until the node's lease expires, or None if it has no lease.
+
+        The result is negative after the lease has expired.
+        """
         if self._granted is None:
             return None
         return self._granted.sent_s + self._granted.lease_s - now_s
 
     def ask(self, connection_id: int, now_s: float) -> int:
-        """Record a request sent over `connection_id` now, and return its number."""
+        """Record a lease request sent on `connection_id`, and return its sequence number."""
         self._number += 1
         self._asked[self._number] = (connection_id, now_s)
         self._asked.pop(self._number - _OPEN_REQUESTS, None)
@@ -84,10 +90,10 @@ class Lease:
         return self._number
 
     def grant(self, connection_id: int, number: int, lease_s: float) -> Grant | None:
-        """Accept a manager's response; return the grant if it is newer than the current one.
+        """Record a manager's response to lease request `number`, and return the new lease.
 
-        Ignores the number of a request that was never sent, was granted before, or was sent over
-        another connection.
+        Return None if a later request has already been granted. Also return None if this request
+        was never sent, was granted before, or was sent on another connection.
         """
         asked_on, sent_s = self._asked.get(number, (None, 0.0))
         if asked_on != connection_id:
@@ -100,15 +106,16 @@ class Lease:
         return self._granted
 
     def is_due(self, connection_id: int, lease_s: float, now_s: float) -> bool:
-        """Return whether a connection's next request is due: one every third of a lease."""
+        """Return whether a third of `lease_s` has passed since the connection's last request."""
         newest_s = self._newest_s.get(connection_id)
         return newest_s is None or now_s >= newest_s + lease_s / _REQUESTS_PER_LEASE
 
     def is_response_overdue(self, connection_id: int, lease_s: float, now_s: float) -> bool:
-        """Return whether a request has been pending so long that other managers are tried.
+        """Return whether a lease request has waited so long that another manager is needed.
 
-        That is so when the last third of the lease remains, or `_SEARCH_S` if that is more and
-        fits.
+        Normally this is the case when only a third of the lease remains. If a third is shorter than
+        `_SEARCH_S`, the request is overdue when `_SEARCH_S` remains, provided that more than
+        `_SEARCH_S` remained when the request was sent.
         """
         oldest = min(
             (sent for on, sent in self._asked.values() if on == connection_id), default=now_s
@@ -118,7 +125,7 @@ class Lease:
         return now_s - oldest >= (spare_s if 0 < spare_s < period_s else period_s)
 
     def forget(self, connection_id: int) -> None:
-        """Drop the requests sent over a connection that is gone."""
+        """Forget the pending lease requests of a connection that has closed."""
         self._asked = {n: a for n, a in self._asked.items() if a[0] != connection_id}
         self._newest_s.pop(connection_id, None)
 
@@ -130,9 +137,9 @@ class _Stored(msgspec.Struct, frozen=True):
 
 
 class LeaseFile:
-    """The current grant on disk, for the agent's next process.
+    """Stores the node's current lease on disk, so that it survives an agent restart.
 
-    Valid within one boot only, because CLOCK_BOOTTIME starts again at 0.
+    The stored lease is invalid after a reboot, because CLOCK_BOOTTIME starts again at 0.
     """
 
     def __init__(self, path: Path, boot_id: str) -> None:
@@ -140,12 +147,12 @@ class LeaseFile:
         self._boot_id = boot_id
 
     def save(self, granted: Grant) -> None:
-        """Save a grant; it is durable on return."""
+        """Write the lease `granted` to the file, and flush it to disk."""
         stored = _Stored(self._boot_id, granted.sent_s, granted.lease_s)
         durable.replace(self._path, msgspec.json.encode(stored))
 
     def load(self) -> Grant | None:
-        """Return the grant that an earlier process saved in this boot, or None."""
+        """Return the saved lease, or None if no lease was saved since the machine booted."""
         content = durable.read(self._path)
         try:
             stored = msgspec.json.decode(content or b"", type=_Stored)

@@ -1,7 +1,8 @@
-"""Repeats the writes of the agent's state that have failed, usually because a disk is full.
+"""Retries failed writes of the agent's state, for example after the disk was full.
 
-The agent serves from memory, so it needs its disk only for its next process. If it ended instead,
-no program could start, and no file would be delivered or withdrawn.
+The agent works from memory, and needs the saved state only after a restart. So it keeps running
+when a write fails. If the agent exited, no program could start, and no file would be delivered or
+withdrawn.
 """
 
 from collections.abc import Callable
@@ -31,18 +32,18 @@ class PendingWrites:
         self._retry_at_s = 0.0
 
     def __contains__(self, part: str) -> bool:
-        """Return whether the last write of a part has failed."""
+        """Return whether the last write of the named `part` of the agent's state failed."""
         return part in self._pending
 
     @property
     def failure(self) -> str:
-        """Why the state is not saved, and what to do; empty if it is saved."""
+        """An error message with advice if the agent's state could not be saved, or else ""."""
         return next((pending.failure for pending in self._pending.values()), "")
 
     def attempt(self, part: str, directory: Path, write: Callable[[], object]) -> bool:
-        """Call `write` and return whether it succeeded.
+        """Call `write` to save the named `part` of the agent's state; return True on success.
 
-        A failed write is retried until it succeeds, or until the next attempt for that part
+        A failed write is retried until it succeeds, or until a newer write of the same `part`
         replaces it.
         """
         try:

@@ -1,9 +1,10 @@
-"""Lists the mounted files for a restored manager, and keeps those that it says to retain (pure).
+"""Selects the mounted files that a node keeps after a restore, or after a task has moved.
 
-The manager decides, in `cluster.dispatcher.lost_files`. The agent remembers nothing about it: the
-mounts are listed again in every session. Source: docs/design/internals.md#after-a-restore.
+After a restore, the agent lists its mounted files, and the manager decides which files the node
+retains (`cluster.dispatcher.lost_files`). The agent does not store this decision, but lists its
+files again in every session. For tasks that have moved, see `dispatcher.former_tasks`.
 
-Also selects the files that stay of a service whose task has moved (`dispatcher.former_tasks`).
+This module does no IO. Source: docs/design/internals.md#after-a-restore.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,7 +19,7 @@ Leased = TypeVar("Leased", wire.FileSpec, wire.Inserted)
 
 
 def list_files(service: wire.ServiceAssignment) -> list[wire.HeldFile]:
-    """Return a mounted service's files for an Inventory, those of one secret together."""
+    """Return a mounted service's files for an Inventory message, sorted by secret."""
     return sorted(
         wire.HeldFile(
             service.service_id,
@@ -37,7 +38,10 @@ def list_files(service: wire.ServiceAssignment) -> list[wire.HeldFile]:
 def with_retained_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
-    """Return an assignment with the mounted files that it retains; None if nothing remains."""
+    """Return `assigned` plus the `mounted` files of the secrets in `assigned.retained`.
+
+    Return None if the assignment exists only to retain files, but the service is not mounted.
+    """
     if assigned.spec_number == wire.FORMER_TASK:
         return assigned  # see `with_former_task_files`
     service: wire.ServiceAssignment | None = assigned
@@ -63,7 +67,10 @@ def with_retained_files(
 def with_former_task_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
-    """Return a `FORMER_TASK` placeholder with the files that stay; None if the mount must go."""
+    """Return `assigned` plus the `mounted` files that may stay after the task has moved away.
+
+    Return None if the whole mount must be removed.
+    """
     if mounted is None or mounted.account != assigned.account:
         return None
     if assigned.signing is not None and mounted.signing is None:
@@ -94,7 +101,7 @@ def _with_lease(
 
 
 def _with_present_inserts(files: Sequence[wire.FileSpec]) -> Iterable[wire.FileSpec]:
-    """Yield the files, with templates that insert the versions which the service has."""
+    """Yield `files`, with template placeholders changed to the secret versions in `files`."""
     for file in files:
         if file.template:
             inserts = tuple(_find_present(insert, files) for insert in file.template)

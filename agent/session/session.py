@@ -1,23 +1,23 @@
-"""The agent's side of the session with a manager, as a state machine (pure).
+"""The agent's side of the session with a manager, as a state machine that does no I/O.
 
-A node must follow the cluster within a second, over connections that break, and with managers that
-may be behind, cut off or restored from a backup. Whatever arrives in whichever order, it must never
+A node must apply changes within a second, although connections break and managers may be out of
+date, cut off or restored from a backup. In whatever order messages arrive, the node must never
 go back to an older state, which could bring back a withdrawn secret. To make that testable, this
 module only decides: each `on_` method takes an event and the time, and returns the *effects* that
 `agent.main` carries out.
 
-The usual course is short. The agent sends Hello, and gets Welcome. The manager then sends the
+In a normal session, the agent sends Hello, and gets Welcome. The manager then sends the
 Values that the node lacks, and a *manifest*, which says which files each service gets. The first
-manifest is a Snapshot of everything, and each later one a Delta with the changes. For each, the
-agent writes the files (the effect Apply) and sends an Ack. Begin with `on_message`, `_stage` and
-`_accept`.
+manifest is a Snapshot of everything, and each later manifest is a Delta with the changes. For each
+manifest, the agent writes the files (the effect Apply) and sends an Ack. Start reading at
+`on_message`, `_stage` and `_accept`.
 
 Theory of operation
 -------------------
 A *connection* is one WebSocket to one manager, identified by a number. There is one current
-connection. While the certificate is renewed, or the manager has no majority, grants no lease or has
-a different clock, there is also a successor, which becomes current when its first Snapshot is
-accepted. The phases of a connection:
+connection. The agent opens a second connection, the *successor*, after a certificate renewal, and
+when the manager has no majority, grants no lease or has a different clock. The successor becomes
+current when its first Snapshot is accepted. The phases of a connection:
 
     OPENING    --Welcome-->   SYNCING    --Snapshot-->   STREAMING   --Resync sent-->   SYNCING
 
@@ -38,22 +38,22 @@ the agent reports it and keeps its files. A lower number means that the manager 
 connects to another one. So no order of messages can return a node to an older revision.
 
 Values arrive before the manifest that needs them, and are *staged*: they wait here, still
-encrypted. They are passed on with Apply, and are dropped when they are in a mount or do not open. A
-new manifest drops all staged values that it does not need. If values are missing, the agent sends
-Resync with the versions it has; if they are still missing in the response, it closes the
-connection. A large manifest arrives in parts, which are collected in the connection; nothing of it
-is accepted unless all have arrived. Services that do not fit are suspended
+encrypted. They are passed on with Apply, and are dropped when they are in a mount or cannot be
+decrypted. A new manifest drops all staged values that it does not need. If values are missing, the
+agent sends Resync with the versions it has. If the response still lacks values, the agent closes
+the connection. A large manifest arrives in parts, and is accepted only when all parts have arrived.
+Services that exceed the node's memory or tmpfs limits are suspended
 (`agent.session.holdings`), and their values do not count as missing.
 
-After a restore. A manager may request the list of mounted files in OPENING, and name files in its
-manifests that stay as they are (`agent.session.retained`).
+After a restore. A manager may request the list of mounted files in OPENING, and tell the node in
+its manifests to keep some of these files unchanged (`agent.session.retained`).
 
-Leases. A file with `wipe_on_lease_loss` may exist only while managers keep confirming the node:
-during a lease, its own or the node's (`agent.session.lease`). When the lease ends, the file has
+Leases. A file with `wipe_on_lease_loss` may exist only as long as managers keep renewing the
+node's lease before it expires (`agent.session.lease`). When the lease ends, the file has
 *lapsed*: it is wiped, and left out of every Apply until a manager grants a new lease. Then it is
 restored from staged values, or requested by Resync. The shortest lease determines how often the
-agent sends a LeaseRequest. `SaveLease` keeps the grant for the agent's next process; without it,
-all leases count as ended.
+agent sends a LeaseRequest. `SaveLease` stores the lease on disk. If a restarted agent finds no
+stored lease, all leases count as expired.
 
 The loop carries out all effects of one event, in order, before the next event, and calls
 `on_applied` while it handles Apply. This module must not read a clock, draw randomness or do any
@@ -75,12 +75,13 @@ from strongroom.cluster.protocol.message_parts import split_ack, split_held, spl
 from strongroom.cluster.protocol.wire import RevisionPair, ServiceAssignment, ServiceResult
 
 RETRY_FAILED_S: Final = 15.0
-"""How long after a service has failed it is applied again, without any change."""
+"""The delay before the agent retries a failed update of a service's files."""
 RENEWAL_RETRY_S: Final = 30.0
 OLDER_MANAGER_LEASE_S: Final = 18.0
-"""The longest lease assumed when timing the lease requests to an older manager.
+"""A cap on the lease duration used to schedule lease requests to an older manager.
 
-Such a manager does not report a lost majority, so only an overdue response shows it.
+A manager of an older release does not report that it has lost its majority. The agent notices the
+loss only when a lease request gets no response, so requests must be frequent.
 """
 _INCOMPLETE: Final = "a manifest is incomplete"
 
@@ -90,7 +91,10 @@ _Table = Mapping[type, Callable[["Session", Connection, Any, float], _Todo]]
 
 
 class Session:
-    """The state machine. Times are CLOCK_BOOTTIME seconds; `draw` returns jitter in [0, 1]."""
+    """The state machine of an agent's session with a manager.
+
+    Times are CLOCK_BOOTTIME seconds. `draw` returns a random number in [0, 1], used for jitter.
+    """
 
     def __init__(
         self,
@@ -117,7 +121,7 @@ class Session:
 
     @property
     def highest(self) -> RevisionPair | None:
-        """The highest revision that was ever accepted."""
+        """The highest store revision that this node has ever accepted from a manager."""
         return self._holdings.highest
 
     @property
@@ -148,13 +152,16 @@ class Session:
         return connection is not None and connection.on_change_results
 
     def manager_supports(self, capability: str) -> bool:
-        """Return whether the Welcome of the current connection lists a capability."""
+        """Return whether the connected manager announced `capability` in its Welcome message."""
         connection = self._connections.current
         return connection is not None and capability in connection.capabilities
 
     @property
     def assigned(self) -> Mapping[str, ServiceAssignment]:
-        """The node's services by id; before the first manifest, those of the adopted mounts."""
+        """The services assigned to this node, by service id.
+
+        Until the first manifest arrives, these are the services found mounted at startup.
+        """
         return self._holdings.desired
 
     @property
@@ -163,11 +170,14 @@ class Session:
         return self._connections.renewal.is_under_way
 
     def may_serve(self, file: wire.FileSpec, now_s: float) -> bool:
-        """Return whether a service may get this file now: not after the end of its lease."""
+        """Return whether a service may read `file`, which it may not after the lease expires."""
         return self._lease.covers(file, now_s)
 
     def lease_left_s(self, now_s: float) -> float | None:
-        """Return the time left of the node's lease: negative after its end, None without one."""
+        """Return the seconds until the node's lease expires, or None if it has no lease.
+
+        The result is negative after the lease has expired.
+        """
         return self._lease.left_s(now_s)
 
     @property
@@ -176,14 +186,14 @@ class Session:
         return len(self._wiped)
 
     def list_left_out(self) -> LapsedFiles:
-        """Return the assigned files that an Apply leaves out, because their lease has ended."""
+        """Return the assigned files that are not mounted because their lease has expired."""
         return {
             i: tuple(file for file in self.assigned[i].files if (i, file.target) in self._wiped)
             for i in self.assigned.keys() & {service_id for service_id, _ in self._wiped}
         }
 
     def list_lapsed(self) -> LapsedFiles:
-        """Return the lapsed files that the agent's next process must still report."""
+        """Return the files wiped on lease expiry, which must be remembered across a restart."""
         return self._holdings.lapsed()
 
     # --- events ---------------------------------------------------------------------------------
@@ -205,7 +215,10 @@ class Session:
         return self._evict("evicted") + self._connections.closed(None, now_s)
 
     def on_trusted(self, highest: RevisionPair | None) -> None:
-        """Continue from the stored highest revision, which a trust token may have lowered."""
+        """Reset the highest accepted revision to `highest`, after the node used a trust token.
+
+        This may lower the revision.
+        """
         self._holdings.highest = highest
         self._connections.backoff.reset()
 
@@ -224,9 +237,10 @@ class Session:
         return handler(self, connection, message, now_s)
 
     def on_tick(self, now_s: float) -> _Todo:
-        """Handle everything that is due.
+        """Handle the expired leases, timeouts and retries that are due at `now_s`.
 
-        The loop calls it at least every second, and before any other event after a pause.
+        The main loop calls this method at least every second. After the process was suspended, the
+        loop calls it before any other event.
         """
         todo = self._wipe_lapsed(now_s)
         for connection in self._connections.all():
@@ -250,11 +264,12 @@ class Session:
         lasting: Collection[str] = (),
         unreadable: frozenset[wire.VersionKey] = frozenset(),
     ) -> _Todo:
-        """Acknowledge an Apply, and drop the staged values that are in mounts or did not open.
+        """Record the `results` of updating the mounts, and return effects that send the ack.
 
-        `dropped`: the ids of the removed services. `lasting`: those of the services whose failure
-        lasts until they change, or until `on_space_freed`. `unreadable`: mounted versions that a
-        manager must send again.
+        Buffered values are discarded if they are mounted now, or could not be decrypted
+        (`unopened`). `dropped` holds the ids of the removed services. `lasting` holds the ids of
+        the services that will keep failing until their assignment changes or space is freed.
+        `unreadable` holds the mounted secret versions that a manager must send again.
         """
         is_first_attempt = not self._holdings.unreadable
         self._holdings.unreadable = unreadable
@@ -274,11 +289,11 @@ class Session:
         return [effects.Send(connection.number, ack) for ack in acks]
 
     def on_wiped(self, services: Iterable[ServiceAssignment]) -> None:
-        """Learn which files these services still have after the end of a lease."""
+        """Record which files `services` still have after their expired files were wiped."""
         self._holdings.note_mounted(services)
 
     def on_space_freed(self, service_ids: Collection[str], now_s: float) -> _Todo:
-        """Try services again that failed for lack of space."""
+        """Retry the services whose update failed for lack of space."""
         self._holdings.resume(service_ids)
         return self._apply_again(now_s)
 
@@ -291,12 +306,18 @@ class Session:
         return [effects.Send(connection.number, wire.SigningRequest(csr))]
 
     def on_other_time(self) -> None:
-        """Look for another manager, because this one's clock differs. It serves meanwhile."""
+        """Look for another manager, because the current manager's clock differs from the node's.
+
+        The current connection stays in use during the search.
+        """
         if (connection := self._connections.current) is not None:
             connection.has_other_time = True
 
     def on_node_change(self, now_s: float) -> _Todo:
-        """Apply the manifest again, after a first certificate or a uid lookup has arrived."""
+        """Apply the assignments again, after something that a service waited for has arrived.
+
+        This is either the service's first certificate or the result of a uid lookup.
+        """
         return self._apply_again(now_s)
 
     # --- messages -------------------------------------------------------------------------------
@@ -339,10 +360,10 @@ class Session:
         return [] if message.is_lost else [self._ask_lease(connection, now_s)]
 
     def _stage(self, connection: Connection, message: wire.Values, now_s: float) -> _Todo:
-        """Keep values, still encrypted, until a manifest says which files they belong in.
+        """Buffer encrypted secret values until a manifest says which files they belong in.
 
-        There is no effect yet. The manager is making progress, so the wait for its manifest starts
-        anew.
+        The returned list of effects is empty. The timeout for the manifest is restarted, because
+        the manager is making progress.
         """
         connection.waits_until_s = now_s + connections.RESPONSE_TIMEOUT_S
         self._holdings.stage(staged(message, connection.suite, connection.session_id))
@@ -360,7 +381,7 @@ class Session:
     def _take_services(
         self, connection: Connection, last: Iterable[ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
-        """Return the services of a manifest by id: those in the collected parts, and `last`."""
+        """Join the buffered parts of a manifest with its `last` part; return services by id."""
         parts, connection.parts = [*connection.parts, tuple(map(self._holdings.compact, last))], []
         services = {service.service_id: service for part in parts for service in part}
         return self._holdings.with_retained(services)
@@ -389,7 +410,7 @@ class Session:
         return self._accept(connection, message, desired, now_s)
 
     def _skip_delta(self, connection: Connection, _message: wire.Delta, _now_s: float) -> _Todo:
-        """Ignore a Delta that arrives before the awaited Snapshot, which includes it."""
+        """Ignore a Delta while waiting for a Snapshot, which will contain the same changes."""
         connection.parts = []
         return []
 
@@ -461,9 +482,9 @@ class Session:
         desired: Mapping[str, ServiceAssignment],
         now_s: float,
     ) -> _Todo:
-        """Apply a manifest, unless its revision is outdated or values for it are missing.
+        """Apply a manifest, unless its revision is outdated or secret values are missing.
 
-        `desired`: all services that the node has with it, also if the manifest is a Delta.
+        `desired` is the complete new set of the node's services, even if `manifest` is a Delta.
         """
         revision = manifest.revision
         verdict = self._holdings.judge(revision)
@@ -484,7 +505,7 @@ class Session:
         return [*todo, *self._connections.promote(connection), self._apply(revision, now_s)]
 
     def _decline(self, connection: Connection, verdict: Verdict, now_s: float) -> _Todo:
-        """Refuse a manifest that is older than `highest`, or from another history of the store."""
+        """Refuse a manifest that is outdated, or that comes from another history of the store."""
         if verdict is Verdict.FOREIGN:
             error = StoreRolledBack(
                 "a manager serves another incarnation of the store; the files stay: check the"
@@ -514,7 +535,7 @@ class Session:
         return [self._apply(connection.received, now_s)]
 
     def _resync(self, connection: Connection, now_s: float) -> _Todo:
-        """Request a Snapshot and the missing values; disconnect if that has failed before."""
+        """Request a Snapshot and the missing values, or disconnect if the last Resync failed."""
         if connection.resyncs:
             return self._connections.leave(connection, "values are missing", now_s)
         connection.phase, connection.resyncs = connections.Phase.SYNCING, 1
