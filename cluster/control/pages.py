@@ -1,8 +1,8 @@
 """Pagination of lists, sorted by name.
 
-Pages limit the size of a response. A list is never cut silently: a response is the whole list, a
-page that says where the next one begins, or an error. Filters apply first, so a page counts and
-names only what its reader may see.
+Pages limit the size of a response. A list is never truncated silently: the client gets the whole
+list, a page with a cursor for the next page, or an error. Filters are applied before pagination, so
+a page reveals nothing about entries that the client may not see.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -28,7 +28,7 @@ WHOLE_BYTES: Final = 7 * 1024 * 1024
 Clients read at most 8 MiB (`cluster.protocol.https_client.RESPONSE_LIMIT`).
 """
 PAGE_BYTES: Final = 4 * 1024 * 1024
-"""The size limit of a page, which may end it before it has the requested number of entries.
+"""The size limit of a page. A page that reaches it has fewer entries than requested.
 
 One secret with many versions and services can take 100 KB.
 """
@@ -45,15 +45,18 @@ E = TypeVar("E", bound=Entry)
 
 @dataclass(frozen=True, slots=True)
 class Paging:
-    """The requested part of a list."""
+    """The pagination parameters of a list request."""
 
     limit: int | None = None
-    """The most entries of a page; None: the whole list."""
+    """The maximum number of entries on the page, or None to request the whole list."""
     after: str = ""
-    """The last name of the page before."""
+    """The pagination cursor: the name of the last entry on the previous page."""
 
     def check(self) -> None:
-        """Raise InvalidRequest if `limit` is out of range, or `after` is invalid or lacks it."""
+        """Raise InvalidRequest if the pagination parameters are invalid.
+
+        `limit` must be in range. `after` must be a valid name, and can be used only with `limit`.
+        """
         if self.limit is not None and not 1 <= self.limit <= MAX_LIMIT:
             raise InvalidRequest(f"`limit` takes 1 to {MAX_LIMIT:,}")
         if self.after and self.limit is None:
@@ -72,10 +75,10 @@ class Page(Generic[E]):
     entries: list[E]
     paged: bool = False
     next: str | None = None
-    """The last name on this page, if more follow."""
+    """The cursor for the next page (the last entry's name), or None if no entries follow."""
 
     def continuation(self) -> declaration.Page:
-        """Return the field `next` of a response; only a page has it."""
+        """Return the response's cursor field `next` as a dict, or {} for an unpaginated list."""
         return {"next": self.next} if self.paged else {}
 
 
@@ -89,9 +92,9 @@ def page_of(
 ) -> Page[E]:
     """Return a page of the records for which `seen` is true, sorted by name.
 
-    `shown` turns a record into an entry. `scopes` are sets of labels; a record that matches none of
-    these sets is skipped without being read. Raises InvalidRequest for an invalid page and for a
-    whole list that is too long.
+    `shown` converts a record to a list entry. `scopes` are sets of labels; a record that matches
+    none of these sets is skipped without being read. Raises InvalidRequest if `paging` is invalid,
+    or if an unpaginated list would be too long.
     """
     paging.check()
     found = (
@@ -103,7 +106,10 @@ def page_of(
 def page_through(
     found: Iterator[Stored[R]], paging: Paging, shown: Callable[[Stored[R]], E]
 ) -> Page[E]:
-    """Return a page of `found`, which is sorted by name and begins after `paging.after`."""
+    """Return a page with the first records of `found`, each converted by `shown`.
+
+    `found` must be sorted by name, and must already start after the cursor `paging.after`.
+    """
     if paging.limit is None:
         return Page(_whole(list(islice(found, WHOLE_ENTRIES + 1)), shown))
     entries: list[E] = []

@@ -1,4 +1,4 @@
-"""Decides who may do what: one table, and everything else is denied. Pure.
+"""The access policy: a table of who may do what. Anything not in the table is denied. Pure.
 
 If each route checked rights in its own way, nobody could say what a role may do. So every operation
 calls `authorize` with a principal (who), an action (what) and a resource (on which object), and the
@@ -6,11 +6,12 @@ class `Action` has one row for each action:
 
     SECRET_INSPECT = "secret.inspect", ADMIN, AUDITOR, VIEW
 
-Admins and auditors may inspect any secret. Deployers and members may inspect one if its labels give
-them at least the level `view` (`level_on`); such an object is *in their reach*.
+Admins and auditors may inspect any secret. Deployers and members may inspect a secret if its labels
+give them at least the level `view` (`level_on`); such an object is *in their reach*.
 
 The decision is returned as an audit entry, which `requests` stores in the action's transaction.
-Certificates are checked before, in `callers`. Source: docs/how-to/certificates.md#identities.
+Certificates are checked earlier, in the module `callers`.
+Source: docs/how-to/certificates.md#identities.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -30,7 +31,7 @@ LOCAL_ROOT_NAME: Final = "local-root"
 
 
 class Role(StrEnum):
-    """A principal's role, from its record."""
+    """The role of an operator, node or other client, which determines what it may do."""
 
     ADMIN = "admin"
     DEPLOYER = "deployer"
@@ -46,39 +47,39 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """A caller with the rights that its record gives it now."""
+    """The client that makes a request, together with the client's current access rights."""
 
     identity: SpiffeId | None
-    """None for local root and for callers without a certificate."""
+    """The identity from the client's certificate. None for local root and anonymous clients."""
     name: str
-    """Its name in the audit: the SPIFFE id, `local-root`, or `anonymous@address`."""
+    """The client's name in the audit log: a SPIFFE id, `local-root`, or `anonymous@address`."""
     role: Role
     labels: Mapping[str, str] = field(default_factory=dict)
-    """A deployer's scope: objects with all of these labels are in reach."""
+    """The labels that limit a deployer, who controls the objects that have all of these labels."""
     grants: Mapping[tuple[str, str], Level] = field(default_factory=dict)
-    """The level that the teams of a deployer or member grant, for each label (key, value)."""
+    """The access level that the operator's teams grant for each label (key, value)."""
     caller: Caller | None = field(default=None, compare=False, repr=False)
-    """An operator's certificate; a long-running request uses it to check their rights again."""
+    """The operator's certificate details, for rechecking access during a long-running request."""
 
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """The object of an action.
+    """The object on which an action is performed, as the access policy sees it.
 
-    An object that does not exist has no labels, so a deployer cannot tell "not yours" from "not
-    there".
+    A nonexistent object is represented without labels. So a deployer gets the same denial for a
+    missing object as for another team's object.
     """
 
     kind: str
     name: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
     owner: str = ""
-    """Id of the node, manager or operator that owns it, if only the owner may act on it."""
+    """The id of the node, manager or operator that owns the object, for owner-only actions."""
     is_outcome: bool = False
-    """Whether `labels` are those that the object would have after the action.
+    """True if `labels` are the object's labels after the action, instead of its current labels.
 
-    The caller is then already authorised for the present object, so a denial may reveal that it
-    exists.
+    Access to the current object has then been checked already, so the message of a denial may
+    reveal that the object exists.
     """
 
     def __str__(self) -> str:
@@ -115,11 +116,11 @@ def check_hook_right(principal: Principal, secret: SecretRecord, now: datetime) 
 
 @dataclass(frozen=True, slots=True)
 class Allowed:
-    """One group of callers that an action is allowed for; all its conditions have to be met."""
+    """A rule that permits an action to clients who meet all of the rule's conditions."""
 
     roles: Collection[Role]
     level: Level | None = None
-    """The access level that the caller needs for the object's labels."""
+    """The minimum access level that the client must have on the object, or None for no minimum."""
     only_own: bool = False
     """Whether the caller must be the object's owner."""
 
@@ -140,18 +141,18 @@ SAME_MANAGER: Final = Allowed({Role.MANAGER}, only_own=True)
 JOINING_MANAGER: Final = Allowed({Role.JOINING_MANAGER}, only_own=True)
 MANAGER: Final = Allowed({Role.MANAGER})
 ROOT: Final = Allowed({Role.LOCAL_ROOT})
-"""Allows root on a manager's machine, in case no operator can connect or is admitted."""
+"""Allows root on a manager's machine, as a fallback for when no operator has access."""
 ANONYMOUS: Final = Allowed({Role.ANONYMOUS})
 """Allows callers without a certificate; the operation checks their token, password or old key."""
 
 
 class Action(StrEnum):
-    """The policy table: each action's name in the audit, and who may do it."""
+    """The access policy as a table: each action, its audit log name, and who may perform it."""
 
     allowed_for: tuple[Allowed, ...]
 
     def __new__(cls, name: str, *allowed_for: Allowed) -> Self:
-        """Create an action from its row."""
+        """Create an enum member from its audit log name and the rules that permit the action."""
         action = str.__new__(cls, name)
         action._value_ = name
         action.allowed_for = allowed_for
@@ -162,7 +163,7 @@ class Action(StrEnum):
     SECRET_INSPECT = "secret.inspect", ADMIN, AUDITOR, VIEW
     SECRET_ROTATE = "secret.rotate", ADMIN, CONTROL, ROOT
     SECRET_COMPARE = "secret.compare", ADMIN, FILTERED
-    """To check whether a value equals the one that the caller imported earlier."""
+    """To check whether a given value equals a secret value that the same operator imported."""
     SECRET_REMOVE = "secret.remove", ADMIN, CONTROL
     SECRET_LABEL = "secret.label", ADMIN, CONTROL
     SECRET_UPDATE = "secret.update", ADMIN, CONTROL
@@ -174,9 +175,10 @@ class Action(StrEnum):
     SECRET_ACCESS = "secret.access", ADMIN, AUDITOR, CONTROL
     """To list the operators and teams who can get or change a secret."""
     SECRET_EXPOSE = "secret.mark-exposed", ADMIN, ROOT
-    """To mark the versions that an evicted node had as exposed.
+    """To mark an evicted node's secret versions as exposed.
 
-    Root needs this action and `SECRET_ROTATE` for an eviction; no other route offers them to root.
+    Root on a manager is allowed this action and `SECRET_ROTATE` so that root can evict a node.
+    Eviction is the only route through which root can use the two actions.
     """
     SECRET_ISSUE = "secret.issue", SAME_NODE
     CONFIG_CREATE = "config.create", ADMIN, CONTROL
@@ -199,7 +201,7 @@ class Action(StrEnum):
     """To read a service's output. Auditors may not, because a program may print secrets."""
     SERVICE_CERTIFICATE = "service.certificate", SAME_NODE
     SERVICE_ACCOUNT = "service.account", ADMIN
-    """To run a service as an existing account of its nodes."""
+    """To run a service under a user account that already exists on the nodes."""
     SERVICE_IDS = "service.ids", ADMIN
     """To change which uids and gids services may have."""
     ROLLOUT_LIST = "rollout.list", ADMIN, AUDITOR, FILTERED
@@ -216,11 +218,11 @@ class Action(StrEnum):
     NODE_UPDATE = "node.update", ADMIN
     NODE_REMOVE = "node.remove", ADMIN, ROOT
     NODE_ADMIT = "node.admit", ADMIN, ROOT
-    """To admit a node of the backup after a restore."""
+    """To let a node connect again after the cluster was restored from a backup."""
     NODE_TRUST = "node.trust", ADMIN, ROOT
-    """To create a trust token, whose holder can become the node."""
+    """To create a trust token, with which a machine can take on an existing node's identity."""
     NODE_REKEY = "node.rekey", ANONYMOUS
-    """To spend a trust token."""
+    """To redeem a trust token, which gives an existing node a certificate for a new key."""
     NODE_JOIN = "node.join", ANONYMOUS
     NODE_RETURN = "node.return", ANONYMOUS
     NODE_RENEW = "node.renew", SAME_NODE
@@ -234,7 +236,7 @@ class Action(StrEnum):
     OPERATOR_ENROL = "operator.enrol", ANONYMOUS
     OPERATOR_RENEW = "operator.renew", SAME_OPERATOR, ROOT
     OPERATOR_LOGIN = "operator.login", ANONYMOUS
-    """To get a certificate for an ID token, or for a password at the directory."""
+    """To get an operator certificate by presenting an ID token or an LDAP password."""
     OPERATOR_CHECK = "operator.check", MANAGER
     """To update an operator's groups, or end their access, according to the LDAP directory."""
     OPERATOR_ADMIT = "operator.admit", ADMIN, ROOT
@@ -243,7 +245,7 @@ class Action(StrEnum):
     """To approve the tokens, nodes and other leftovers that a removed operator created."""
     RIGHT_LIST = "waiting-right.list", ADMIN, AUDITOR, ROOT
     RIGHT_ADMIT = "waiting-right.admit", ADMIN, ROOT
-    """To put a right in force that a restore or a recovery has suspended."""
+    """To reinstate an access right that a restore or a recovery has suspended."""
     RIGHT_DISCARD = "waiting-right.discard", ADMIN, ROOT
     SIGN_ON_READ = "sign-on.read", ADMIN, AUDITOR, ROOT
     SIGN_ON_SET = "sign-on.set", ADMIN
@@ -252,7 +254,8 @@ class Action(StrEnum):
     SIGN_ON_REMOVE = "sign-on.remove", ADMIN, ROOT
     """To disconnect the identity provider.
 
-    Root may do so too, because a compromised provider would admit removed people again.
+    Root on a manager may do this too. Removing operators would not be enough against a compromised
+    provider, which could let the same people in again.
     """
     TEAM_CREATE = "team.create", ADMIN
     TEAM_LIST = "team.list", ADMIN, AUDITOR, FILTERED
@@ -267,7 +270,7 @@ class Action(StrEnum):
     SIGNING_KEY_LIST = "signing-key.list", ADMIN, AUDITOR, FILTERED
     SIGNING_KEY_REMOVE = "signing-key.remove", ADMIN, OWNER
     IMAGE_SIGN = "image.sign", OWNER
-    """To submit a signature of one's own."""
+    """To submit an image signature made with the operator's own signing key."""
     IMAGE_LIST = "image.list", ADMIN, AUDITOR, FILTERED
     IMAGE_WITHDRAW = "image.withdraw", ADMIN, OWNER
     SIGNING_POLICY_LIST = "signing-policy.list", ADMIN, AUDITOR, FILTERED
@@ -275,11 +278,11 @@ class Action(StrEnum):
     MANAGER_LIST = "manager.list", ADMIN, AUDITOR, ROOT
     MANAGER_JOIN = "manager.join", ANONYMOUS
     MANAGER_ACTIVATE = "manager.activate", SAME_MANAGER, JOINING_MANAGER
-    """To make a joining manager active. An active one may repeat it after a lost response."""
+    """To activate a joining manager. Active managers are allowed too, so that retries succeed."""
     MANAGER_RENEW = "manager.renew", SAME_MANAGER
     MANAGER_REMOVE = "manager.remove", ADMIN, ROOT
     MANAGER_GONE = "manager.gone", MANAGER
-    """To record that a removed manager's engine member is removed."""
+    """To record that a manager has been removed from etcd, which completes its removal."""
     STATUS_READ = "status.read", ADMIN, AUDITOR, FILTERED, ROOT
     METRICS_READ = "metrics.read", ADMIN, AUDITOR
     KEY_ROTATE = "key.rotate", ADMIN, ROOT
@@ -301,9 +304,9 @@ class Action(StrEnum):
     STORE_MIGRATE = "store.migrate", ROOT
     UPGRADE_FINISH = "upgrade.finish", ADMIN
     BACKUP_CREATE = "backup.create", ADMIN, BACKUP, ROOT
-    """To create a backup. It is encrypted, so the role `backup` learns no name and no value."""
+    """To create a backup. Backups are encrypted, so this reveals no secret names or values."""
     BACKUP_SCHEDULED = "backup.scheduled", MANAGER
-    """To create a backup by schedule, and record its result."""
+    """To create a scheduled backup, and record its result."""
     BACKUP_RESTORE = "backup.restore", ROOT
     RECOVERY_KEY_CREATE = "recovery-key.create", ADMIN
     RECOVERY_KEY_LIST = "recovery-key.list", ADMIN, AUDITOR
@@ -324,15 +327,19 @@ _CREATES: Final = frozenset({Action.SECRET_CREATE, Action.CONFIG_CREATE, Action.
 _OF_SIGNERS: Final = frozenset(
     {Action.SIGNING_KEY_ADD, Action.SIGNING_KEY_REMOVE, Action.IMAGE_SIGN, Action.IMAGE_WITHDRAW}
 )
-"""The actions on one's own keys and signatures; used only to choose the message of a denial."""
+"""The actions on an operator's own signing keys and image signatures.
+
+This set is used only to choose the error message when such an action is denied.
+"""
 
 
 def authorize(
     principal: Principal, action: Action, resource: Resource, now: datetime, detail: str = ""
 ) -> AuditEntry:
-    """Return the audit entry of an allowed action, to be committed in the action's transaction.
+    """Check that `principal` may perform `action` on `resource`, and return the audit entry.
 
-    Raises PermissionDenied for every action that the table does not allow.
+    The entry should be committed in the same transaction as the action. Raises PermissionDenied
+    unless a rule in `Action` allows the action.
     """
     if not _is_allowed(principal, action, resource):
         if resource.is_outcome:
@@ -352,10 +359,11 @@ def refusal(
 
 
 def level_on(principal: Principal, labels: Mapping[str, str]) -> Level:
-    """Return what an operator may do with objects that have these labels.
+    """Return the operator's access level on an object that has `labels`.
 
-    A deployer controls what carries all of their own labels. Otherwise each grant of a team gives a
-    level for one label, and the highest counts.
+    A deployer has full control of an object that has all of the deployer's labels. Otherwise,
+    deployers and members get the highest level that their teams grant for any of the object's
+    labels.
     """
     match principal.role:
         case Role.ADMIN:
@@ -374,7 +382,7 @@ def level_on(principal: Principal, labels: Mapping[str, str]) -> Level:
 
 
 def in_reach(principal: Principal, labels: Mapping[str, str], level: Level = Level.VIEW) -> bool:
-    """Return whether an operator has at least this level on an object with these labels."""
+    """Return whether an operator has at least `level` access to an object with `labels`."""
     return level_on(principal, labels) >= level
 
 
@@ -384,7 +392,10 @@ def sees_all(principal: Principal) -> bool:
 
 
 def scopes_of(principal: Principal) -> Sequence[Mapping[str, str]]:
-    """Return an operator's scopes: sets of labels, of which a visible object must match one."""
+    """Return the label sets that determine which objects an operator can see.
+
+    An object is visible only if it has all labels of at least one set.
+    """
     if sees_all(principal):
         return ({},)
     own = [principal.labels] if principal.role is Role.DEPLOYER else []
@@ -415,7 +426,7 @@ def _has_labels(labels: Mapping[str, str], required: Mapping[str, str]) -> bool:
 
 
 def _explain_denial(principal: Principal, action: Action) -> str:
-    """Return the message of a denial; nodes and managers get no details."""
+    """Return the error message for a denied action. Nodes and managers get a generic message."""
     is_for_role = any(principal.role in allowed.roles for allowed in action.allowed_for)
     match principal.role:
         case Role.DEPLOYER | Role.MEMBER if action in _OF_SIGNERS:
@@ -457,7 +468,10 @@ def _explain_denial(principal: Principal, action: Action) -> str:
 
 
 def _advise_on_role(principal: Principal, action: Action) -> str:
-    """Return the end of a denial, which says who may do the action; "" if no operator may."""
+    """Return advice on who may perform `action`, to append to a "permission denied" message.
+
+    Returns "" if neither an admin nor root may perform the action.
+    """
     if ADMIN not in action.allowed_for:
         return "; run the command as root on a manager" if ROOT in action.allowed_for else ""
     if principal.role is Role.LOCAL_ROOT:

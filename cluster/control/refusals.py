@@ -1,8 +1,9 @@
-"""Collects refused requests for the audit log and merges them, so that no caller fills the store.
+"""Batches refused requests for the audit log, so that a flood of them cannot fill the store.
 
-Equal ones (caller, action, kind of resource) within a window become one entry with a count. The
-table has a fixed size, and each minute a fixed number of entries; refusals beyond these limits are
-counted in one summary entry per window. Source: ADR 0011.
+Refusals are collected for a time window (`WINDOW`). Refusals with the same client, action and
+resource type are merged into one entry with a count. There are limits on the entries in memory and
+on the entries written per minute. Refusals beyond these limits are counted in one summary entry per
+window. Source: ADR 0011.
 """
 
 import asyncio
@@ -26,17 +27,20 @@ log = structlog.get_logger(__name__)
 
 WINDOW = timedelta(seconds=10)
 TABLE_SIZE = 256
-"""The most distinct refusals that are held in memory; further ones are only counted."""
+"""The most distinct refused requests to buffer for the audit log. Any more are only counted."""
 ENTRIES_PER_MINUTE = 60
 LAST_FLUSH_S = 2.0
-"""How long a stopping manager tries to commit its last refusals."""
+"""The timeout for writing buffered refusals to the audit log when a manager shuts down."""
 SUMMARY_CALLER = "many"
 SUMMARY_ACTION = "refusals.summary"
 _Key = tuple[str, str, str, str]
 
 
 def _get_extra_key(entry: AuditEntry) -> str:
-    """Return the extra key that separates refusals with the same caller, action and kind."""
+    """Return an extra grouping key for a refused request's audit entry, or "".
+
+    Entries with different keys are not merged, even if client, action and resource type are equal.
+    """
     if entry.action == Action.IMAGE_SIGN.value:
         # The detail begins with one of a few codes. A damaged file must not hide the use of
         # another's key.
@@ -49,7 +53,7 @@ def _get_extra_key(entry: AuditEntry) -> str:
 
 
 class Refusals:
-    """Collects refusals in memory and commits them once per window."""
+    """Buffers refused requests in memory, and periodically writes them to the audit log."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -59,7 +63,7 @@ class Refusals:
         self._written_this_minute = 0
 
     def note(self, entry: AuditEntry) -> None:
-        """Count a refusal. Memory is bounded by `TABLE_SIZE`."""
+        """Buffer a refused request's audit entry. At most `TABLE_SIZE` entries are buffered."""
         key = (entry.caller, entry.action, entry.resource.partition("/")[0], _get_extra_key(entry))
         counted = self._table.get(key)
         if counted is not None:
@@ -70,7 +74,7 @@ class Refusals:
             self._overflow += entry.count
 
     def take(self) -> tuple[AuditEntry, ...]:
-        """Return the entries of the current window and begin a new one."""
+        """Return the buffered audit entries, merged and rate-limited, and empty the buffer."""
         entries = list(self._table.values())
         over, self._overflow = self._overflow, 0
         self._table.clear()
@@ -83,11 +87,14 @@ class Refusals:
         return tuple(entries)
 
     def waiting(self) -> int:
-        """Return how many refusals are not committed yet."""
+        """Return how many refused requests have not been written to the audit log yet."""
         return self._overflow + sum(entry.count for entry in self._table.values())
 
     async def flush(self, store: SealedStore) -> None:
-        """Commit the collected refusals, or keep them while the store is unavailable."""
+        """Write the buffered refusals to the audit log.
+
+        If the store is unavailable, the refusals stay in the buffer.
+        """
         entries = self.take()
         if not entries:
             return
@@ -102,7 +109,7 @@ class Refusals:
             raise
 
     async def run(self, store: SealedStore) -> None:
-        """Flush once per window until cancelled, then once more."""
+        """Call `flush` at intervals of `WINDOW`, and a final time when cancelled."""
         try:
             while True:
                 await asyncio.sleep(WINDOW.total_seconds())

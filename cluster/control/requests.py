@@ -4,10 +4,10 @@ A client that gets no response cannot know whether its write happened, so it sen
 again, perhaps to another manager. Each request therefore has an id. The change, its audit entry and
 the response are committed in one transaction, and a repeated request gets that stored response.
 
-An operation supplies only a function `decide`, which turns the manager's view of the store into
-steps and a response. If a record in those steps changes before the commit, the transaction fails
-and the request is decided again. Begin with `Requests.run_once` and `_Attempt.write`. Source:
-docs/design/internals.md#store.
+An operation supplies only a function `decide`, which reads the manager's view of the store, and
+returns the records to write (as *steps*) and a response. If one of those records changes before the
+commit, the transaction fails and `decide` is called again. Begin with `Requests.run_once` and
+`_Attempt.write`. Source: docs/design/internals.md#store.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -44,23 +44,26 @@ from strongroom.cluster.store.view import Stored, View
 
 R = TypeVar("R", bound=Record)
 Response_co = TypeVar("Response_co", bound=Mapping[str, object], covariant=True)
-"""A response as `cluster.protocol.api` declares it; it never holds a secret value."""
+"""A response type from `cluster.protocol.api`. Responses never contain a secret value."""
 
 REQUEST_TTL: Final = timedelta(minutes=10)
-"""How long a response is stored. A client without a response retries for only a minute."""
+"""How long a response is stored for retries. Clients stop retrying after one minute."""
 
 
 @dataclass(frozen=True, slots=True)
 class RequestContext:
-    """The caller of a request, its id and its digest."""
+    """Identifies a request by its sender, its request id, and a digest of its content."""
 
     principal: Principal
     request_id: str
-    """26 random characters that the client chooses, and sends again when it retries."""
+    """The idempotency key: 26 random characters that the client chooses and reuses in retries."""
     digest: str
-    """A hash of method, path and body. It is keyed with the index key, so it reveals no value."""
+    """A hash of the request's method, path and body.
+
+    The hash is keyed (with the store's index key), so it reveals nothing about secrets in the body.
+    """
     previewed: list[Step] | None = field(default=None, repr=False)
-    """For a dry run, the list that receives the steps instead of a commit; otherwise None."""
+    """In a dry run, the list that collects the uncommitted write steps. Otherwise None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,11 +74,16 @@ class Decision(Generic[Response_co]):
     response: Response_co
     status: int = 200
     shown_once: Mapping[str, object] = field(default_factory=dict)
-    """Response fields that are never stored, such as a token. A repeated request gets null."""
+    """Response fields that are never stored, such as a token. They are null in a retry's response.
+    """
     detail: str = ""
     """Extra text for the audit entry, if action and resource do not say what was done."""
     further_details: Sequence[str] = ()
-    """The `detail` of one more audit entry for each resource after the first, if wanted."""
+    """Texts for additional audit entries, if the request affects several resources.
+
+    `detail` describes the first resource, and these texts describe the following resources in
+    order.
+    """
     keyring: Keyring | None = None
     """A new keyring for the store, which is committed together with the steps."""
 
@@ -95,7 +103,10 @@ InternalDecision: TypeAlias = Decision[Mapping[str, object]]
 """A decision whose response is not sent to any client."""
 Decide: TypeAlias = Callable[[View], Decision[Response_co]]
 Resources: TypeAlias = Callable[[View], Sequence[Resource]]
-"""A function that finds the objects that an action affects. The audit names the first."""
+"""A function that returns the objects that an action affects.
+
+The audit entry names the first object.
+"""
 
 
 class Requests:
@@ -107,9 +118,10 @@ class Requests:
         self.refusals = refusals
 
     def check(self, principal: Principal, action: Action, resource: Resource) -> AuditEntry:
-        """Authorise an action, and return its entry for the audit; a refusal is audited here.
+        """Check that `principal` may perform `action`, and return an uncommitted audit entry.
 
-        Most reads discard the entry, so they are audited only if refused. Raises PermissionDenied.
+        A denial is added to the audit log and raises PermissionDenied. Most read operations discard
+        the returned entry, so they are logged only when denied.
         """
         try:
             return authorize(principal, action, resource, self.clock.now())
@@ -120,7 +132,7 @@ class Requests:
     def note_refusal(
         self, principal: Principal, action: Action, resource: Resource, detail: str = ""
     ) -> None:
-        """Add a refusal to the audit."""
+        """Queue an audit log entry for a refused request."""
         self.refusals.note(refusal(principal, action, resource, self.clock.now(), detail))
 
     async def read_audited(
@@ -149,9 +161,10 @@ class Requests:
         return found[0]
 
     def get_stored_response(self, context: RequestContext) -> Result[Any] | None:
-        """Return the response to an earlier attempt of a request, if this manager's view has one.
+        """Return the stored response if this request is known to be a retry, or else None.
 
-        Saves expensive work before `run_once`, which checks by itself. Raises RequestIdReused.
+        Use this to skip expensive preparation before `run_once`, which detects retries anyway.
+        Raises RequestIdReused.
         """
         stored = self.store.view.requests.get(context.request_id)
         if stored is None:
@@ -190,11 +203,12 @@ class Requests:
         return cast("Result[Response_co]", attempt.result(revision))
 
     async def _commit(self, write: Callable[[View], Write | None]) -> int:
-        """Commit a write. Before refusing it, make sure that this manager's view is current.
+        """Commit the transaction that `write` builds, retrying if stale data made `write` raise.
 
-        The engine detects a write that was decided from an outdated view, but a refusal never
-        reaches the engine. So after a refusal this waits for a barrier, and decides again if there
-        were newer writes. A manager that is cut off raises NoQuorum here, so the client tries
+        The storage engine rejects a transaction that was built from an outdated view. But an error
+        such as NotFound is raised before the engine is involved. So after such an error, this
+        method brings the view up to date, and calls `write` again if the view has changed. A
+        manager that cannot reach a majority raises NoQuorum at that point, so the client tries
         another manager.
         """
         try:
@@ -214,11 +228,11 @@ class Requests:
         *,
         explained: bool = False,
     ) -> Response_co:
-        """Carry out a request that has no request id, such as a join or a renewal.
+        """Carry out a request that has no request id, such as a join or a certificate renewal.
 
-        `decide` itself must recognise a retry, by the caller's key or token. A decision without
-        steps writes nothing. If `explained` is set, the audit records the reason for a refusal.
-        Raises the errors of `decide` and the store.
+        `decide` itself must recognise a retry, by the client's public key or token. If `decide`
+        returns no steps, nothing is written. If `explained` is true, the audit entry of a refusal
+        includes the reason. Errors of `decide` and the store are propagated.
         """
         responses: list[Response_co] = []
 
@@ -244,7 +258,7 @@ def reason_of(error: errors.PermissionDenied) -> str:
 
 
 class _Attempt:
-    """Builds the transaction for one request, and remembers the response to send after it."""
+    """Builds the transaction for one request, and holds the response until after the commit."""
 
     def __init__(
         self,
@@ -316,7 +330,10 @@ class _Attempt:
         return Write(steps=(*steps, *guards, Create(record)), audit=audit, keyring=decision.keyring)
 
     def result(self, revision: int) -> Result[dict[str, object]]:
-        """Return the response after the commit at `revision`, or the one of an earlier attempt."""
+        """Return the response to the request that was committed at `revision`.
+
+        For a retry, this returns the stored response of the first attempt.
+        """
         if self._result is None:
             raise errors.InvariantViolation("a request was committed without a decision")
         number = revision if self._replayed_at is None else self._replayed_at
@@ -344,10 +361,11 @@ def _replay(context: RequestContext, record: RequestRecord) -> Result[dict[str, 
 
 
 def _require_operator_unchanged(principal: Principal, view: View) -> list[Require]:
-    """Return the conditions that the operator's record and their teams are unchanged.
+    """Return steps that make a transaction fail if the operator or their teams have changed.
 
-    They keep a manager with an old view from writing for an operator who was removed or has lost a
-    right. Raises Unauthenticated if the view already shows other rights than `principal` has.
+    Without these steps, a manager with an outdated view could write for an operator who was removed
+    or has lost a right. Raises Unauthenticated if the operator's rights in `view` already differ
+    from the rights in `principal`.
     """
     identity = principal.identity
     if identity is None or identity.kind is not IdentityKind.OPERATOR:

@@ -1,4 +1,7 @@
-"""Admits or discards the rights that `control.rules.rights.waiting_rights` has suspended."""
+"""Lets an admin reinstate or discard access rights that a restore or recovery suspended.
+
+`control.rules.rights.waiting_rights` suspends the rights.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
@@ -28,17 +31,17 @@ _KIND: Final = "waiting-right"
 
 
 class _Choice(NamedTuple):
-    """An admin's decision about one right."""
+    """An admin's decision to reinstate or discard one suspended access right."""
 
     name: str
-    """The right's id without its kind."""
+    """The suspended right's id without the type prefix, such as `ann` for `operator/ann`."""
     admits: bool
     by: str
     now_s: float
 
 
 class WaitingRights:
-    """Operations on the rights that wait for admission."""
+    """Lists, reinstates and discards access rights that a restore or recovery suspended."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
@@ -51,7 +54,7 @@ class WaitingRights:
     async def decide(
         self, context: RequestContext, right_id: str, *, admits: bool
     ) -> Result[api.DecidedRight]:
-        """Admit or discard a suspended right.
+        """Reinstate a suspended access right if `admits` is true, and otherwise discard it.
 
         Raises NotFound, and Conflict if another right has to be admitted first.
         """
@@ -159,7 +162,11 @@ def _decide_signatures(view: View, choice: _Choice) -> list[Step]:
 
 
 def _require_operator(view: View, name: str) -> Require:
-    """Return the condition that an operator exists, so that no later namesake gets the right."""
+    """Return a step that makes the transaction fail if the operator `name` has changed.
+
+    Raises Conflict if there is no such operator. This prevents a reinstated right from passing to a
+    future operator with the same name.
+    """
     stored = view.operators.get(name)
     if stored is None or stored.record.removed_at is not None:
         raise Conflict(
