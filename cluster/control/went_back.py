@@ -1,7 +1,7 @@
-"""Suspends a node that has seen writes which the store has lost, before it is sent any files.
+"""Suspends a node that knows of writes which the store has lost.
 
-`rules.exposure.lost_writes` finds the evidence, and `rules.recovery.nodes_ahead` has the records.
-Source: ADR 0034.
+The check runs before the node is sent any files. `rules.exposure.lost_writes` detects the lost
+writes, and `rules.recovery.nodes_ahead` stores a report about the node. Source: ADR 0034.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,10 @@ Find = Callable[[View, NodeRecord, float], Loss | None]
 
 
 async def suspend_if_ahead(store: SealedStore, node_id: str, find: Find, now_s: float) -> bool:
-    """Make a node wait for admission if `find` detects lost writes; return whether it did."""
+    """Suspend a node if `find` detects that the node knows of writes which the store has lost.
+
+    A suspended node waits until an operator admits it. Returns whether the node was suspended.
+    """
     loss: Loss | None = None
 
     def decide(view: View) -> Write | None:

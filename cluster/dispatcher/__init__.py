@@ -1,15 +1,16 @@
-"""The manager's side of delivery: gets each node the files of its tasks, and nothing else.
+"""The manager's side of delivery: sends each node the files of its tasks, and nothing else.
 
-Operators change only records in the store. Each agent keeps a connection to one manager, its
-*session*, and that manager turns the records into messages for it. A change passes through:
+An operator's command only changes records in the store. Each agent keeps a connection, its
+*session*, to one manager. That manager turns the records into messages for the agent. A change
+passes through these modules:
 
     presence        sees the change, and wakes the sessions of the nodes in `affected_nodes`
-    sessions        runs one session, and takes the next three steps in a safe order; begin here
+    sessions        runs one session, and calls the next three modules in a safe order; begin here
     assignments     works out which versions the node must have, for each of its services
     receipts        records that the node may have these versions, before any of them is sent
     manifests       encrypts the values for the node, and builds the list of its files
 
-The agent writes the files and sends an acknowledgement (*ack*), which completes the receipts.
+The agent writes the files and sends an acknowledgement (*ack*), which is noted in the receipts.
 `issue` takes the same steps for one value that a node requests outside its session.
 
 The other modules can wait for a second reading:

@@ -1,8 +1,8 @@
 """Delays the acknowledgements (acks) of a group of nodes, so that one write stores them all.
 
 Receipts that were issued together share one record. Each write of an ack replaces that record, and
-every manager must then load it again. Agents respond one by one, so the first acks wait for the
-last, but not longer than `WAIT_S`.
+every manager must then load the record again. The agents' acks arrive at different times, so early
+acks are delayed until the whole group has responded, for at most `WAIT_S` seconds.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.ids import NodeId
 
 WAIT_S: Final = 0.1
 FEWEST: Final = 8
-"""The smallest group of nodes whose acks wait for each other."""
+"""The minimum number of nodes for which acks are collected and then stored in one write."""
 
 
 @dataclass(slots=True, eq=False)
@@ -31,13 +31,16 @@ class AckGroups:
         self._groups: dict[NodeId, _Group] = {}
 
     def expect(self, nodes: Collection[NodeId]) -> None:
-        """Group the nodes that got their receipts in one write, if there are enough of them."""
+        """Form a group of `nodes`, so that their next acks are stored in one write.
+
+        The nodes' receipts were written together. No group is formed for fewer than `FEWEST` nodes.
+        """
         new = {node_id for node_id in nodes if node_id not in self._groups}
         if len(new) >= FEWEST:
             self._groups |= dict.fromkeys(new, _Group(len(new)))
 
     def end_wait(self, node_id: NodeId) -> None:
-        """Release the waiting acks of a node's group, because a waiting ack blocks its session."""
+        """Stop delaying the acks of the node's group, so that the node's session can continue."""
         if (group := self._groups.pop(node_id, None)) is not None:
             group.is_over.set()
 

@@ -1,15 +1,15 @@
 """Finds the nodes whose assignments a change of records may affect. Pure.
 
 A manager may have thousands of sessions, and most writes concern few of them. So after each write,
-only the sessions of the nodes named here compute their assignments again.
+only the sessions of the affected nodes compute their assignments again.
 
-The two possible mistakes are unequal. One node too many costs a needless computation, but one too
-few would withhold a new value or a withdrawal. So the rule is generous: a changed record names
-every node with a task that depends on it.
+Including an unaffected node only costs a needless computation. Missing an affected node would leave
+it with an old value, or with a file that it must no longer have. So a node counts as affected
+whenever one of its tasks depends on a changed record.
 
-There is one exception, for speed. If a secret that is on many nodes changes, the files of each task
-are compared before and after. That is because the start of a rollout in groups, and the end of an
-overlap, change the secret's record but the files on few nodes or none.
+There is one exception, for speed. If a secret that is on many nodes changes, each task's files
+before and after the change are compared. This saves work when a staged rollout starts or an overlap
+ends: the secret's record then changes, but the files on most nodes do not.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -26,22 +26,25 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View, ViewChange
 
 FEW_TASKS: Final = 64
-"""Up to this many tasks, a secret's change affects all their nodes without a comparison."""
+"""The number of tasks up to which a change of their secret is assumed to affect all their nodes.
+
+If more tasks use the secret, each task's files before and after the change are compared.
+"""
 _RESTRICTING: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.ROLLOUT})
 """The kinds of record whose change may remove the files of a former task from a node."""
 _ASSIGNING: Final = frozenset(
     {Kind.TASK, Kind.RECEIPT, Kind.SERVICE, Kind.SECRET, Kind.NODE, Kind.ROLLOUT}
 )
-"""Records that a node's assignments are computed from."""
+"""The kinds of record that determine which files a node must have."""
 
 
 def affected_nodes(
     view: View, change: ViewChange, has_lost_files: Callable[[NodeId], bool]
 ) -> Iterator[tuple[Kind, set[NodeId]]]:
-    """Yield the kind of each changed record that affects nodes, with these nodes.
+    """Yield (kind of record, affected nodes) for each changed record that may affect files.
 
-    `has_lost_files`: whether a node keeps files that the store lost in a restore. Any change of a
-    secret may end that.
+    `has_lost_files` returns whether a node retains files that the store lost in a restore. Such a
+    node is affected by every change of its secrets, since the change may replace these files.
     """
     compared: set[str | None] = set()
     rollouts: list[tuple[Record | None, Record | None]] = []
@@ -72,7 +75,10 @@ def affected_nodes(
 
 
 def _nodes_with_former_tasks(view: View, change: ViewChange) -> Iterator[NodeId]:
-    """Yield the nodes of former tasks that a change affects, and their possible replacements."""
+    """Yield the nodes whose former tasks `change` affects.
+
+    Nodes to which these tasks may have moved are yielded too.
+    """
     histories: list[Record | None] = []
     for kind, record_id, before, after in change.changed:
         if kind is Kind.TASK_HISTORY:
@@ -107,8 +113,9 @@ def _compare_files(
 ) -> set[NodeId] | None:
     """Return the nodes whose files differ after a change to a secret and its rollouts.
 
-    Returns None if the general rule applies: the record is no secret, its tasks are few, or the
-    change may affect more than files, as a label or a confinement does.
+    Returns None if no comparison is made, so that all nodes that depend on the record count as
+    affected. This happens if the record is not a secret, if few tasks use the secret, or if the
+    secret is confined or its labels changed.
     """
     if not (isinstance(before, SecretRecord) and isinstance(after, SecretRecord)) or view.faults:
         return None
@@ -150,7 +157,7 @@ def _list_files(
 
 
 def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> RolloutHolds:
-    """Return the versions at which a secret's rollouts were holding tasks before a change."""
+    """Return which tasks a secret's rollouts held back at earlier versions before `change`."""
     rollouts: dict[str, Record | None] = {s.record.id: s.record for s in view.rollouts.values()}
     # A rollout may change twice in one listing; its first change has the state before.
     rollouts |= {
@@ -164,7 +171,10 @@ def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> Rollou
 
 
 def _nodes_released(view: View, before: Record | None, after: Record | None) -> Iterable[NodeId]:
-    """Yield the nodes for which a rollout starts or stops delaying its change."""
+    """Yield the nodes that a rollout starts or stops holding back.
+
+    `before` and `after` are the rollout's record before and after a write.
+    """
     then = before if isinstance(before, RolloutRecord) else None
     now = after if isinstance(after, RolloutRecord) else None
     rollout = now or then

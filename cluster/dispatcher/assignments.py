@@ -1,23 +1,23 @@
-"""Computes which files a node must have, and the difference to what it was sent. Pure.
+"""Computes which files a node must have, and how they differ from the files sent so far. Pure.
 
-A stolen node gives away whatever it was sent, so a node does not choose its secrets. The manager
-follows the records, beginning at the node:
+Whoever steals a node gets every secret that was sent to it, so a node may not choose its secrets.
+Instead, the manager derives them from the records in the store:
 
     node n1  ->  task of `web` on n1  ->  service `web`  ->  reference  ->  secret `db-password`
                                                              target `password`   primary version 3
 
-The result for one service is its *assignment*: the names, owners and modes of its files, with the
-version that belongs in each. Here that is one file, `password`, with version 3. An assignment
-contains no value. A manager decrypts for a node only the versions that its assignments name, so a
-node without a task gets nothing. Nor does one that `control.rules.delivery.delivery` refuses.
+The result for one service is its *assignment*: the name, owner, mode and secret version of each
+file. In the example, there is one file, `password`, with version 3. An assignment contains no
+secret value. A manager decrypts only the versions in a node's assignments, so a node without a task
+gets nothing. A service that `control.rules.delivery.delivery` refuses on a node is left out.
 
-Begin with `assignments_of`. A rollout in groups keeps some tasks at the service's earlier settings
-(*spec*), or at an earlier version, until it is their turn; `view.holds` knows which.
+Begin with `assignments_of`. During a staged rollout, some tasks keep the service's earlier settings
+(*spec*) or an earlier version. `view.holds` lists these tasks.
 
-An assignment also has the service's health check, and this module decides which results count: only
-those for the spec and versions in the task's status, because an older result says nothing about the
-new files. An agent first reports a change of its mounted versions (Ack), which resets the results.
-If a result of `on-change` is still true with another spec, the agent repeats it.
+An assignment also includes the service's health check. A health result is accepted only if it is
+for the spec and versions in the task's status, because an older result says nothing about the new
+files. When an agent acknowledges new versions, the task's results are reset. If the result of an
+`on-change` command still applies after a change of the spec, the agent reports it again.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -45,7 +45,7 @@ Assignments = Mapping[str, wire.ServiceAssignment]
 
 
 def health_assigned(health: services.Health | None) -> wire.HealthCheck | None:
-    """Return a service's check in the form that is sent to its nodes."""
+    """Convert a service's health check into the form that is sent to agents."""
     if health is None:
         return None
     kind = "exec" if health.command else "http" if health.url else "process"
@@ -82,9 +82,9 @@ def is_about(
     report: wire.HealthReport | wire.OnChangeResult | wire.VolumeReport,
     status: services.TaskStatusRecord,
 ) -> bool:
-    """Return whether a report concerns the versions in `status`.
+    """Return whether an agent's `report` is about the secret versions in a task's `status`.
 
-    A health report must also concern the same spec.
+    A health report must also have the same spec number as `status`.
     """
     if isinstance(report, wire.VolumeReport):
         return True  # volumes stay when versions change
@@ -110,9 +110,9 @@ class Difference:
 
 
 def resolve(secret: VersionedRecord, wanted: VersionNumber | None) -> VersionNumber | None:
-    """Return the version number that a reference selects now, or None if it may not be sent.
+    """Return the number of the version of `secret` to deliver, or None if it may not be sent.
 
-    `wanted`: a fixed version; None: the reference follows the primary.
+    `wanted` is a version number, or None for the primary version.
     """
     if wanted is None:
         return secret.primary.number
@@ -123,18 +123,18 @@ def resolve(secret: VersionedRecord, wanted: VersionNumber | None) -> VersionNum
 
 
 Sources = tuple[tuple[VersionedRecord | None, VersionNumber | None], ...]
-"""For each reference of a task: the record it refers to, and the requested version."""
+"""A (secret or config, requested version) pair for each reference of a task."""
 
 
 @dataclass(slots=True)
 class Assigned:
-    """A cache of the latest assignment of each service.
+    """A cache of the latest assignment (list of files and settings) of each service.
 
-    A service may have a task on each of a thousand nodes, and nearly all of them get the same
-    assignment. It is computed again only if one of the records that it came from differs.
+    A service may have tasks on a thousand nodes, and nearly all these tasks get the same
+    assignment. An assignment is computed again only if one of its input records has changed.
 
-    Records are immutable, so they are compared by identity. The cache keeps them alive, so no new
-    object can get the address of an old one.
+    Records are immutable, so they are compared by identity. This is safe because the cache holds
+    references to the records, so their addresses cannot be reused.
     """
 
     _last: dict[
@@ -173,14 +173,14 @@ def assignments_of(
     assigned_before: Assigned | None = None,
     refused: Container[str] | None = None,
 ) -> dict[str, wire.ServiceAssignment]:
-    """Return the assignments that a node must have, by service id: one for each of its tasks.
+    """Return the assignment (files and settings) of each task on a node, by service id.
 
-    `refused`: the ids of the services to leave out. A caller that delivers passes the result of
-    `find_refusals` for its own path; without it, the assignments are fit only for a report.
-    `assigned_before`: a cache that is shared with other nodes.
+    `refused` has the ids of the services to leave out. Code that delivers files must pass the
+    result of `find_refusals` here. If `refused` is None, the result may be used only for display.
+    `assigned_before` is a cache that is shared by all nodes.
 
-    A reference whose secret or version is gone yields no file. Operations on records prevent that
-    case.
+    A reference whose secret or version no longer exists produces no file. The API's operations do
+    not let such a reference arise.
     """
     cache = Assigned() if assigned_before is None else assigned_before
     assigned: dict[str, wire.ServiceAssignment] = {}
@@ -195,7 +195,7 @@ def assignments_of(
 def _get_assignment(
     view: View, task: services.TaskRecord, service: services.ServiceRecord, cache: Assigned
 ) -> wire.ServiceAssignment:
-    """Return a task's assignment, from the cache if the same records have led to one before."""
+    """Return a task's assignment from `cache`, or compute it and add it to `cache`."""
     earlier = view.holds.spec(task)
     spec = earlier.spec if earlier is not None else service.spec
     sources = tuple(_find_source(view, task, reference) for reference in spec.references)
@@ -284,7 +284,7 @@ def files_of(
 def _list_inserted(
     references: tuple[services.SecretReference, ...], sources: Sources, template: ConfigRecord
 ) -> tuple[wire.Inserted, ...]:
-    """Return the secrets and configs that a template inserts, in the task's versions."""
+    """Return the secrets and configs that `template` inserts, with the versions from `sources`."""
     inserted: list[wire.Inserted] = []
     names = [(name, False) for name in template.template or ()]
     for name, config in (*names, *((name, True) for name in template.template_configs)):
@@ -303,7 +303,7 @@ def _list_inserted(
 
 
 def _find_previous_version(secret: VersionedRecord, number: VersionNumber) -> VersionNumber | None:
-    """Return the version before the one in a task's file, if it is still active."""
+    """Return the version that was primary before version `number`, if it is still active."""
     version = next(v for v in secret.versions if v.number == number)
     before = secret.before(version)
     return before.number if before is not None and before.state is VersionState.ACTIVE else None

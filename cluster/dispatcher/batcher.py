@@ -1,12 +1,13 @@
 """Combines concurrent requests of many sessions into few writes.
 
 A change that affects a thousand nodes wakes a thousand sessions. If each session wrote separately,
-most of the processor time would go into waiting for a thousand writes. No request is delayed to
-fill a batch: a free worker takes what is queued, even a single item. Where requests trickle in, as
-acks do, a worker can rest after a batch of several items, so that the next ones share a write.
+these writes would take most of the CPU time. So requests are queued, and workers write them in
+batches. An idle worker does not wait for a full batch: it takes whatever is queued. For requests
+that arrive one at a time, such as acks, workers can be set to pause after a batch, so that the next
+requests share a write.
 
-Urgent items pass the others, in every second batch at least. The batches between are filled in the
-order of arrival, so no item waits for ever.
+Urgent requests move to the front of the queue. If a batch skips the oldest request, the next batch
+is filled in order of arrival, so no request waits forever.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ from typing import Final, Generic, TypeVar
 T = TypeVar("T")
 
 MAX_CONCURRENT: Final = 2
-"""Concurrent batches: one that the store writes, and one in preparation."""
+"""The default number of concurrent batches: one being written, and one being prepared."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -31,29 +32,33 @@ class _Request(Generic[T]):
 
 @dataclass(slots=True)
 class Batcher(Generic[T]):
-    """Queues items and passes them to `work` in batches.
+    """Queues items and passes them to the function `work` in batches.
 
-    `work` returns an error or None for each item of a batch. An exception that it raises applies to
-    the whole batch, except for the types in `retry_alone`.
+    `work` returns an error or None for each item of a batch. If `work` raises an exception, all
+    items of the batch fail with that exception. If the exception's type is in `retry_alone`, each
+    item is retried separately instead.
     """
 
     work: Callable[[Sequence[T]], Awaitable[Sequence[Exception | None]]]
     max_keys: int
-    """The most distinct keys that one batch may touch. A larger item gets its own batch."""
+    """The maximum number of distinct records that the items of one batch may touch.
+
+    An item that exceeds this limit by itself gets its own batch.
+    """
     retry_alone: tuple[type[Exception], ...] = ()
-    """Errors that a single item may cause for its whole batch: each item is then retried alone."""
+    """The exception types after which each item of a failed batch is retried separately."""
     workers: int = MAX_CONCURRENT
     """The maximum number of concurrent batches."""
     rest_s: float = 0.0
-    """How long a worker pauses after a batch, so that more items can gather.
+    """How many seconds a worker pauses after a batch, so that more items can be queued.
 
-    There is no pause after a full batch, nor after a single item: the next item may come from the
-    same node, which waits for it.
+    There is no pause after a full batch. There is also no pause after a batch of one item, because
+    that would slow down a single node that submits one item at a time.
     """
     is_urgent: Callable[[T], bool] = lambda _: False
-    """Returns whether an item goes first. Called for each batch, because that can change."""
+    """A function that returns whether an item has priority. It is called anew for each batch."""
     _is_turn_of_oldest: bool = False
-    """Whether the last batch skipped the oldest item, so that the next one ignores urgency."""
+    """Whether the next batch ignores priorities, because the last batch skipped the oldest item."""
     _is_behind: bool = False
     """Whether the last batch had no room for all items."""
     _rest_ends: asyncio.Event = field(default_factory=asyncio.Event)
@@ -62,16 +67,21 @@ class Batcher(Generic[T]):
     _workers: set[asyncio.Task[None]] = field(default_factory=set)
 
     async def do(self, item: T, key: Hashable, touches: frozenset[str]) -> None:
-        """Queue `item` and wait until it is processed, or raise its error.
+        """Queue `item` and wait until it is processed. Raises the item's error if it fails.
 
-        Items with the same `key` run one after the other, in the order of the calls: they change
-        the same records, and a retried item must not undo a later one. `touches`: what counts
-        towards the limit of a batch; a key that several items touch counts once.
+        Items with the same `key` are processed one at a time, in the order of the calls. Such items
+        change the same records, and a retried item must not undo a later item.
+
+        `touches` identifies the records that the item uses. A batch may touch at most `max_keys`
+        distinct records.
         """
         await self.do_all([(item, key, touches)])
 
     async def do_all(self, items: Iterable[tuple[T, Hashable, frozenset[str]]]) -> None:
-        """Queue several items at once, each as for `do`; the first error cancels the rest."""
+        """Queue several (item, key, touches) tuples, and wait until all items are processed.
+
+        See `do` for the tuple's parts. The first error is raised, and cancels the remaining items.
+        """
         new_future = asyncio.get_running_loop().create_future
         requests = [_Request(*entry, new_future()) for entry in items]
         self._queue += requests
@@ -84,7 +94,7 @@ class Batcher(Generic[T]):
                 request.done.cancel()
 
     def end_rest_for(self, key: Hashable) -> None:
-        """End the workers' pause if an item with this key is queued."""
+        """Wake the workers that pause between batches, if an item with `key` is queued."""
         if any(request.key == key for request in self._queue):
             self._rest_ends.set()
 
@@ -136,7 +146,11 @@ class Batcher(Generic[T]):
         return [outcome for task in each for outcome in task.result()]
 
     def _take_batch(self) -> list[_Request[T]]:
-        """Remove the next batch from the queue, and mark its keys as active."""
+        """Remove the next batch from the queue and return it.
+
+        Each request's `key` is marked as active, so that other requests with the same `key` must
+        wait.
+        """
         self._queue = [queued for queued in self._queue if not queued.done.done()]  # else cancelled
         free = [queued for queued in self._queue if queued.key not in self._active_keys]
         batch: list[_Request[T]] = []
@@ -157,7 +171,7 @@ class Batcher(Generic[T]):
         return batch
 
     def _sort_urgent_first(self, requests: list[_Request[T]]) -> list[_Request[T]]:
-        """Return the requests with the urgent ones first, in their order within each key."""
+        """Sort urgent requests to the front. Requests with the same `key` keep their order."""
         keys = {request.key for request in requests if self.is_urgent(request.item)}
         return sorted(requests, key=lambda request: request.key not in keys) if keys else requests
 

@@ -1,8 +1,9 @@
-"""Refuses the services that an agent cannot hold, before any of their values is sent.
+"""Refuses services that exceed an agent's size or memory limits, before any value is sent.
 
-A refused service is sent as a placeholder: the agent keeps the files that it has and reports a
-failure, which `service ps` shows with the reason. If not all services fit, those that have their
-files come first, then the smallest. Source: docs/design/internals.md#large-assignments.
+For a refused service, the agent is sent a placeholder without files. The agent then keeps the
+service's existing files and reports a failure, which `service ps` shows with the reason. If not all
+services fit, services that already have files on the node are preferred, and then the smallest
+services. Source: docs/design/internals.md#large-assignments.
 """
 
 from collections.abc import Callable, Iterator
@@ -27,7 +28,10 @@ _INSERTED_MEMORY: Final = 350
 _POINTER_MEMORY: Final = 8
 _DIGEST_MEMORY: Final = 130
 _MOST_INSERTED: Final = 128
-"""The most distinct inserts in a service's templates: two names for each reference."""
+"""The maximum number of distinct names of secrets and configs in a service's templates.
+
+This is twice the maximum number of references, because a template can name each in two ways.
+"""
 
 # Upper bounds of what an agent writes into an Ack and a Hello.
 _REPORT_BYTES: Final = wire.MAX_AGENT_MESSAGE_BYTES - 16 * 1024
@@ -44,7 +48,7 @@ _NO_PARTS: Final = "this agent cannot report on so many files in one message; up
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """The limits that an agent declares in its Hello. A limit of 0 is unknown."""
+    """The size and memory limits that an agent declares in its Hello message; 0 means unknown."""
 
     accepts_parts: bool
     size_bytes: int
@@ -58,9 +62,9 @@ class Capacity:
     def refuse_excess(
         self, view: View, node_id: NodeId, assignments: Assignments, held: AbstractSet[VersionKey]
     ) -> dict[str, ServiceAssignment]:
-        """Return the assignments, with placeholders for the services that do not fit.
+        """Return `assignments`, with a placeholder for each service beyond the agent's limits.
 
-        `held`: the versions that the agent has.
+        `held` lists the secret versions that the agent already has.
         """
 
         def has_files(service: ServiceAssignment) -> bool:
@@ -135,9 +139,9 @@ def _memory_bytes(service: ServiceAssignment) -> int:
 def _select_over_report_size(
     services: list[ServiceAssignment], count: int, has_files: Callable[[ServiceAssignment], bool]
 ) -> Iterator[ServiceAssignment]:
-    """Yield the services that would make an older agent's Ack or Hello exceed one message.
+    """Yield the services that would make an older agent's Ack or Hello message too large.
 
-    `count`: the number of services in the Ack, including refused ones.
+    `count` is the number of services that the Ack lists, including refused services.
     """
     ack_left = _REPORT_BYTES - _RESULT_BYTES * count
     # Those without files may each have a reason. They must not displace those with files.
@@ -158,6 +162,9 @@ def _select_over_report_size(
 def _with_withheld_files(
     stand_in: ServiceAssignment, service: ServiceAssignment
 ) -> ServiceAssignment:
-    """Return a placeholder that lists the assigned files, so the agent can erase detached ones."""
+    """Return the placeholder `stand_in`, with the files of `service` listed as withheld.
+
+    The list lets the agent erase files that no longer belong to the service.
+    """
     files = tuple(replace(file, template=None) for file in service.files)
     return replace(stand_in, withheld=files)

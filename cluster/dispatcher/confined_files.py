@@ -1,7 +1,8 @@
 """Removes a confined secret from a node where a failed update has left it behind.
 
-An agent that cannot apply a new spec retains the files of the earlier one. If the node may no
-longer have one of them, the service is left out of one manifest, so that the agent removes them.
+An agent that cannot apply a service's new spec retains the files of the previous spec. One of these
+files may be a secret that is now confined to other nodes. In that case, the service is left out of
+one manifest, so that the agent removes the service's files.
 """
 
 from collections.abc import Iterable
@@ -16,16 +17,19 @@ from strongroom.cluster.store.view import View
 
 @dataclass(slots=True)
 class ConfinedFiles:
-    """Finds one session's failed services that still have a secret forbidden on the node."""
+    """Finds a node's failed services that still have a secret confined to other nodes."""
 
     _present: frozenset[str] | None = None
-    """The services of the last manifest that the agent acked; None: not known."""
+    """The ids of the services in the last manifest that the agent acked, or None if unknown."""
     _is_watching: bool = False
 
     def withhold(
         self, view: View, node_id: NodeId, assignments: dict[str, ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
-        """Return the assignments without the failed services that have a forbidden file."""
+        """Return `assignments` without the failed services whose files the node must remove.
+
+        Such a service still has a secret that is confined to other nodes.
+        """
         node = view.nodes.get(node_id) if view.has_confined_secrets else None
         if node is None:
             self._is_watching = False

@@ -8,8 +8,8 @@ from strongroom.cluster.protocol import wire
 class AgentConnection(Protocol):
     """A connection to one agent.
 
-    It is a Protocol, because its implementation is a WebSocket of `api.routes_agent`, in a layer
-    above this one. Tests run sessions over a connection in memory.
+    The real implementation is a WebSocket in `api.routes_agent`, which this package may not import.
+    Tests use an in-memory implementation.
     """
 
     async def send(self, message: wire.FromManager) -> None:

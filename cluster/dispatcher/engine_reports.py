@@ -1,9 +1,10 @@
 """Stores an agent's report of its blocked containers, and of whether it can start them.
 
-Programs that run without their files are stored in the same list.
+Programs that run without their files are stored in the same list as the blocked containers.
 
-The report is part of the node's status, not of a task's: a blocked container may name a service
-that is not placed on the node, or does not exist. Any node can report this, so it is only shown.
+The report is stored in the node's status rather than in a task's status, because a blocked
+container may name a service that has no task on the node or does not exist. The report cannot be
+verified, so it is only displayed, and no decision depends on it.
 """
 
 from dataclasses import dataclass
@@ -26,7 +27,10 @@ _WITHOUT_FILES: Final = "it runs without its files"
 
 @dataclass(slots=True)
 class EngineNote:
-    """A session's last report on its container engine. It is stored from store format 3 on."""
+    """An agent's latest report on its container engine, such as which containers are blocked.
+
+    The report is saved only in stores of format 3 or later.
+    """
 
     _blocked: tuple[BlockedStart, ...] = ()
     _without_files: tuple[BlockedStart, ...] = ()
@@ -34,12 +38,15 @@ class EngineNote:
 
     @property
     def state(self) -> EngineState | None:
-        """The report as it is stored, or None if the agent has reported no problem."""
+        """The agent's report on its container engine, or None if it has reported no problem."""
         blocked = (*self._blocked, *self._without_files)
         return EngineState(blocked, self._cannot_start) if blocked or self._cannot_start else None
 
     def take_programs(self, report: UseReport) -> None:
-        """Replace the list of programs that run without their files, truncated as in `take`."""
+        """Remember the programs that `report` lists as running without their secret files.
+
+        The list replaces the previous list. Its length and the length of each name are limited.
+        """
         self._without_files = tuple(
             BlockedStart(
                 entry.program[:_NAME_LENGTH], "", entry.service[:_NAME_LENGTH], _WITHOUT_FILES
@@ -48,7 +55,7 @@ class EngineNote:
         )
 
     def take(self, report: EngineReport) -> None:
-        """Replace the last report with this one, truncated to the size limits."""
+        """Remember `report` in place of the previous report, truncating long lists and texts."""
         self._blocked = tuple(
             BlockedStart(
                 blocked.container[:_NAME_LENGTH],
@@ -61,7 +68,10 @@ class EngineNote:
         self._cannot_start = report.cannot_start[:_REASON_LENGTH]
 
     async def write(self, store: SealedStore, node_id: NodeId, session_id: str) -> None:
-        """Write the report to the node's status, if it differs. Raises the store's errors."""
+        """Save the agent's report on its container engine in the node's status, if it changed.
+
+        Errors from the store propagate.
+        """
 
         def decide(view: View) -> Write | None:
             stored = view.node_statuses.get_intact(node_id)

@@ -1,20 +1,22 @@
-"""Decides which node keeps a task that moved while its first node was down.
+"""Decides which node keeps a task that moved while its original node was down.
 
 When a node is down, its tasks move to other nodes. But Strongroom moves only files, not programs.
-If only the agent was away, the program still runs on the first node, and would lose its files when
-the agent reconnects. So the managers first ask both agents whether a program uses the files:
+If only the agent was down, the program still runs on the original node, and would lose its files
+when the agent reconnects. So the managers first ask the agents of both nodes whether a program uses
+the files:
 
-1. The returned node's session asks its agent, and records the response in the *former task*.
+1. The original node's session asks its agent, and records the response in the *former task*.
 2. The session of the *replacement*, the node that has the task now, sees that record and asks its
-   own agent. Then it moves the task back, ends the former task, or leaves it open, by the table in
-   `control.rules.placement.returned_nodes`.
+   own agent. Then it moves the task back, ends the former task, or leaves it unresolved. The rules
+   are in `control.rules.placement.returned_nodes`.
 
 The two sessions may be at different managers, so they talk only through the store. Each session has
-one `FormerTaskResolver`, which plays both parts.
+one `FormerTaskResolver`, which can perform either step.
 
-While a former task is open, its service is sent as a placeholder, with which the agent keeps the
-files that it has. A placeholder names no file, so a node cannot get a receipt or a value by
-reporting that it uses a service. Source: docs/design/internals.md#a-node-returns.
+While a former task is unresolved, the original node is sent a placeholder for the service, which
+makes the agent keep its existing files. A placeholder names no file, so a node cannot obtain a
+receipt or a value by reporting that it uses a service. Source:
+docs/design/internals.md#a-node-returns.
 """
 
 from collections.abc import Iterator
@@ -58,24 +60,30 @@ class FormerTaskResolver:
     session_id: str
     capabilities: frozenset[str]
     held: frozenset[VersionKey]
-    """The versions in the Hello of an older agent, which cannot report use. Otherwise empty."""
+    """The secret versions that the agent listed when it connected.
+
+    Set only for older agents, which cannot report whether programs use their files.
+    """
     _asked: frozenset[tuple[str, str]] = frozenset()
-    """The service id and node id of each former task in the last request."""
+    """The (service id, node id) of each former task that the agent was last asked about."""
     _number: int = 0
-    """The number of the last request; a response to an earlier one is ignored."""
+    """The sequence number of the last `UseRequest`. Responses to earlier requests are ignored."""
     _uses: dict[str, Use] = field(default_factory=dict)
-    """The reported use of each service's files, by service id. Pending services are missing."""
+    """Whether programs use each service's files, by service id, as the agent has reported.
+
+    A service has no entry until the agent responds.
+    """
 
     def take(self, report: wire.UseReport) -> None:
-        """Record the agent's report, if it responds to the last request."""
+        """Record the agent's report on files in use, if it responds to the latest `UseRequest`."""
         if report.number == self._number:
             self._uses = {i: report.uses.get(i, Use.UNKNOWN) for i, _ in self._asked}
 
     async def resolve(self, connection: AgentConnection) -> bool:
-        """Update former tasks from the agent's reports, and ask the agent about new ones.
+        """Update former tasks from the agent's reports, and ask the agent about new former tasks.
 
-        Returns False while the node's next manifest must wait for a response. Raises what the store
-        raises.
+        Returns False if the node's next manifest must wait for the agent's response. Errors from
+        the store propagate.
         """
         view = self.store.view
         if not self._asked and not view.has_former_tasks_concerning(self.node_id):
@@ -99,7 +107,7 @@ class FormerTaskResolver:
         return all(former.service.id in self._uses for former in own)
 
     def placeholders(self, view: View, agent: delivery.AgentFacts) -> dict[str, ServiceAssignment]:
-        """Return assignments for the services whose files the node keeps, by service id."""
+        """Return a placeholder for each former task whose files stay on the node, by service id."""
         if not view.has_former_tasks_concerning(self.node_id):
             return {}
         former_tasks = returned_nodes.list_of_node(view, self.node_id)
@@ -152,12 +160,18 @@ class FormerTaskResolver:
         )
 
     def _is_current(self, view: View) -> bool:
-        """Return whether this is the node's current session. Two would undo each other's writes."""
+        """Return whether the node's status names this session as its current session.
+
+        Only the current session may write, because two sessions would undo each other's writes.
+        """
         status = view.node_statuses.get_intact(self.node_id)
         return status is not None and status.record.session_id == self.session_id
 
     def _record_use(self, view: View) -> Write | None:
-        """Return the write that records the use of this node's former tasks, or None."""
+        """Return a write that records whether the files of this node's former tasks are in use.
+
+        Returns None if nothing has changed.
+        """
         changes = (
             Replace(former.history, former.history_with(state))
             for former in (
@@ -170,7 +184,11 @@ class FormerTaskResolver:
         return Write(steps) if steps else None
 
     def _decide_as_replacement(self, view: View) -> Write | None:
-        """Return the write that resolves one former task which this node has replaced, or None."""
+        """Return a write that decides where a task stays after it moved here from a down node.
+
+        The task either moves back or stays on this node. Returns None if no task can be decided
+        now.
+        """
         for former in (
             self._find_replaced_here(view) if self._uses and self._is_current(view) else ()
         ):
@@ -201,7 +219,11 @@ def _list_issued(view: View, former: returned_nodes.FormerTask) -> list[VersionK
 def _select_retained(
     view: View, former: returned_nodes.FormerTask
 ) -> tuple[FormerTaskVersion, ...]:
-    """Return the versions with an open receipt whose secrets the service still refers to."""
+    """Return the secret versions that a node may keep for the former task `former`.
+
+    A version qualifies if the node's receipt for it is not dropped, and the service still refers to
+    the secret.
+    """
     earlier = view.holds.spec(former.as_task())
     references = (*former.service.spec.references, *(earlier.spec.references if earlier else ()))
     retained = []

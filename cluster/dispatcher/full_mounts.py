@@ -1,8 +1,9 @@
-"""Withdraws a service from an older agent whose new mount was too small for the files.
+"""Stops sending a service to an older agent after the service's tmpfs proved too small.
 
-Such an agent does not declare the size of its mounts. It would retain the service's values in its
-memory, and write them again at every change on the node. The size of a kernel mount changes only
-with a restart, so the service is sent again in a new session, or when it changes.
+Older agents do not declare the size of their mounts. Such an agent would keep the service's values
+in memory, and try to write them again at every change on the node. The mount size changes only when
+the agent restarts. So the service is sent again only in a new session, or after the service has
+changed.
 """
 
 from dataclasses import dataclass, field
@@ -19,18 +20,21 @@ _FULL: Final = "the tmpfs of service {} is full"
 
 @dataclass(slots=True)
 class FullMounts:
-    """The services of one session that did not fit, with the agent's reason."""
+    """Tracks the services whose files did not fit into their tmpfs during an agent's session."""
 
     applies: bool
     _failed: dict[str, tuple[ServiceAssignment, str]] = field(default_factory=dict)
 
     @classmethod
     def of(cls, hello: Hello) -> Self:
-        """Return the empty record for the agent that sent `hello`."""
+        """Create an instance without recorded failures for the agent that sent `hello`."""
         return cls(hello.mounts == "kernel" and PARTS not in hello.capabilities)
 
     def note(self, ack: Ack, sent: Assignments) -> bool:
-        """Record the failures in an ack of the last manifest; return whether there are new ones."""
+        """Record the services that `ack` reports as failed because their tmpfs is full.
+
+        `ack` must be for the last manifest. Returns whether a new such failure was found.
+        """
         found = {
             result.service_id: (service, result.error[:ERROR_LENGTH])
             for result in (ack.services if self.applies else ())
@@ -43,7 +47,10 @@ class FullMounts:
         return bool(found)
 
     def refuse(self, assignments: dict[str, ServiceAssignment]) -> dict[str, ServiceAssignment]:
-        """Return the assignments, with placeholders for those that failed and are unchanged."""
+        """Return `assignments`, with a placeholder for each service whose tmpfs was full.
+
+        A service whose assignment has changed since the failure is not replaced.
+        """
         if not self._failed:
             return assignments
         self._failed = {

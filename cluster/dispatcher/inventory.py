@@ -1,8 +1,9 @@
-"""Receives the list of a node's files, which a restored store compares with its receipts.
+"""Receives the list of a node's files, so that it can be compared with receipts after a restore.
 
-The list cannot be verified, and may come from a node that waits for admission and may have been
-evicted since the backup. So its size and duration are limited, and only well-formed ids and names
-are taken. The request is an empty message, and the only thing that such a node receives.
+The list cannot be verified. It may come from a node that is not yet admitted, and that was evicted
+after the backup was made. So the list's size and transfer time are limited, and only well-formed
+ids and names are accepted. An unadmitted node is sent nothing but the request for the list, which
+is an empty message.
 """
 
 import asyncio
@@ -18,7 +19,10 @@ from strongroom.cluster.store.view import View
 
 TIMEOUT_S: Final = 10.0
 MAX_FILES: Final = 20_000
-"""The most files without a receipt that a session tracks. A node with more gets no manifest."""
+"""The maximum number of files without a receipt that a node may report after a restore.
+
+A node that reports more such files is sent no manifest.
+"""
 MAX_FILES_UNADMITTED: Final = 500
 _MAX_VERSION: Final = 2**62
 

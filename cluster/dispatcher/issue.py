@@ -1,12 +1,14 @@
 """Issues one value to a node that requests it with its certificate (`POST /v1/issue`).
 
-A session pushes all of a node's files. This route lets a caller with the node's key fetch one of
-them, and must not give it more than the session would. So the names in the request only select
-among the node's assignments, and the steps are those of `sessions`: a receipt first, then a
-barrier, then a second decision from the up-to-date view. The value is sealed to the caller's key.
+A session pushes all of a node's files. This route lets a client with the node's private key fetch a
+single file, and must not reveal more than the session would. So the request can only select a file
+that is assigned to the node. The steps are the same as in `sessions`: write a receipt, wait until
+the view is up to date, and check the assignment again. The value is encrypted to the client's
+public key.
 
-"Not yours" and "not there" get the same response, so a node cannot learn which secrets exist. A
-service under a signing policy gets nothing this way, because the caller shows no image.
+A forbidden secret and a nonexistent secret get the same response, so a node cannot learn which
+secrets exist. This route refuses services with a signing policy, because no container image can be
+checked here.
 """
 
 from dataclasses import dataclass, field
@@ -32,7 +34,7 @@ from strongroom.cluster.store.view import View
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """One value, sealed to a node."""
+    """The value of one secret version, encrypted for the node that requested it."""
 
     version: VersionNumber
     values: wire.Values
@@ -47,7 +49,7 @@ class Issue:
     entropy: Entropy
     lost: LostReports
     _assigned: Assigned = field(default_factory=Assigned)
-    """The cache of assignments, which each of a service's many requests computes twice."""
+    """A cache of the services' assignments, which every request for a value needs twice."""
 
     async def issue(
         self, node_id: NodeId, service: str, secret: str, recipient: Recipient
@@ -98,7 +100,10 @@ class Issue:
 
 
 def _list_other_services(view: View, node_id: NodeId, name: str) -> set[str]:
-    """Return the ids of the node's other services, whose damage must not fail this request."""
+    """Return the ids of the node's services other than the service called `name`.
+
+    A request for `name` skips these services, so that their damaged records cannot make it fail.
+    """
     service_ids: set[str] = {task.service_id for task in delivery.running_tasks(view, node_id)}
     named = {service_id for service_id in service_ids if _has_name(view, service_id, name)}
     return service_ids - named if named else set()

@@ -1,7 +1,7 @@
 """Requests lines of a service's output from an agent, over its session.
 
-Each request gets one chunk, limited in time and size. A node can respond only for its own task, and
-the lines are not stored. Source: docs/how-to/troubleshoot.md#logs.
+Each request has a timeout, and gets one response of limited size. A node can return only the output
+of its own task. The manager does not store the lines. Source: docs/how-to/troubleshoot.md#logs.
 """
 
 import asyncio
@@ -18,12 +18,12 @@ RESPONSE_TIMEOUT_S: Final = 5.0
 PENDING: Final = 16
 """The maximum number of pending log requests to one node."""
 _REASONS: Final = frozenset({"service_not_found", "too_many_requests", "unavailable"})
-"""Error codes that a node may send instead of lines."""
+"""The error codes with which a node may respond to a request for a service's log lines."""
 
 
 @dataclass(slots=True)
 class LogCalls:
-    """The requests of one session that wait for a response."""
+    """Tracks the requests for log lines that wait for a response from one agent."""
 
     _waiting: dict[int, asyncio.Future[wire.LogChunk]] = field(default_factory=dict)
     _count: int = 0
@@ -31,7 +31,10 @@ class LogCalls:
     async def ask(
         self, connection: AgentConnection, service_id: ServiceId, tail: int, after_s: float | None
     ) -> wire.LogChunk:
-        """Return the agent's response, cut to the limits. Raises Unavailable, SessionExpired."""
+        """Request a service's log lines from the agent, and return them, truncated if too large.
+
+        Raises Unavailable or SessionExpired.
+        """
         if len(self._waiting) >= PENDING:
             raise Unavailable("too many log requests wait for this node; try again")
         self._count += 1
@@ -48,7 +51,7 @@ class LogCalls:
             del self._waiting[number]
 
     def take(self, chunk: wire.LogChunk) -> None:
-        """Pass a chunk to the request that waits for it; drop it if there is none."""
+        """Pass the agent's log lines to the waiting request, or drop them if no request waits."""
         response = self._waiting.get(chunk.number)
         if response is not None and not response.done():
             response.set_result(chunk)
@@ -62,7 +65,7 @@ class LogCalls:
 
 @dataclass(frozen=True, slots=True)
 class NodeLogs:
-    """The logs of the nodes that have a session on this manager."""
+    """Fetches the output of services from the nodes that are connected to this manager."""
 
     presence: Presence
 
@@ -81,7 +84,7 @@ class NodeLogs:
 
 
 def _truncate_chunk(chunk: wire.LogChunk) -> wire.LogChunk:
-    """Return a chunk cut to the limits, whatever the node sent."""
+    """Return a node's log response, truncated to the allowed number and total size of lines."""
     lines: list[wire.LogLine] = []
     size = 0
     for line in chunk.lines[: wire.LOG_LINES]:

@@ -1,10 +1,13 @@
 """Keeps enforcing a signing policy that a node has, but that a restored store lacks. Pure.
 
-A policy that was set after the backup is known only to the agents. Without it, their files would go
-to any image. So a node is sent the teams that it reports from another incarnation, until the store
-designates them too. They are sent under that old incarnation, so the agent reports them again in
-its next session, and the store need not remember anything. A node can report any policy; that only
-restricts the node itself.
+After a restore, a signing policy that was set after the backup is known only to the agents. If they
+dropped the policy, containers of any image would get the files. So each agent reports the teams
+whose signatures it requires, and the manager adds these teams to the node's assignments until the
+store's policies require them too.
+
+Such a policy stays marked with the incarnation from before the restore. The agent therefore reports
+it again in the next session, and nothing needs to be stored. A node that reports a false policy
+restricts only itself.
 """
 
 from collections.abc import Iterable
@@ -23,19 +26,19 @@ from strongroom.cluster.store.signing import policies_for, required_teams, team_
 from strongroom.cluster.store.view import View
 
 MAX_POLICIES: Final = 2_000
-"""The most policies that are accepted from one node's report."""
+"""The maximum number of signing policies that a node may report after a restore."""
 _MAX_INCARNATION: Final = 64
 
 
 @dataclass(slots=True)
 class LostPolicies:
-    """The policies of other incarnations that one agent has reported."""
+    """The signing policies that one agent received before the store was restored."""
 
     held: dict[str, HeldPolicy] = field(default_factory=dict)
-    """The reported policies, by service name."""
+    """The signing policies that the agent has reported, by service name."""
 
     def add(self, view: View, reported: Iterable[HeldPolicy]) -> None:
-        """Record the reported policies that are well-formed and from another incarnation."""
+        """Record an agent's signing policies, if valid and not from the current incarnation."""
         present = view.cluster[CLUSTER_ID].record.incarnation_unique
         for policy in reported:
             is_taken = policy.incarnation != present and len(self.held) < MAX_POLICIES
@@ -43,7 +46,10 @@ class LostPolicies:
                 self.held[policy.service] = policy
 
     def select_missing(self, view: View) -> list[HeldPolicy]:
-        """Return the policies with only the teams that the store does not designate."""
+        """Return the agent's signing policies that name teams which the store's policies lack.
+
+        Each returned policy lists only these missing teams.
+        """
         missing = (
             replace(held, teams=_find_missing_teams(view, held)) for held in self.held.values()
         )
@@ -52,9 +58,10 @@ class LostPolicies:
     def enforce(
         self, view: View, assigned: dict[str, ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
-        """Return the assignments, with the teams that the store lacks added to their policies.
+        """Return `assigned`, with the signing teams lost in a restore added to the policies.
 
-        A team that the store designates is forgotten, so that an admin can then remove it.
+        Once a policy in the store requires such a team again, the team is no longer treated as
+        lost. An admin can then remove the team from the policy.
         """
         if not self.held:
             return assigned
@@ -88,9 +95,10 @@ def _find_missing_teams(view: View, policy: HeldPolicy) -> tuple[str, ...]:
 
 
 def _with_teams(view: View, service: ServiceAssignment, lost: HeldPolicy) -> ServiceAssignment:
-    """Return an assignment with a lost policy's teams added.
+    """Return `service` with the teams of the signing policy `lost` added to its own policy.
 
-    Their signatures count as incomplete, so no volume is wiped for a missing signature.
+    The restored store may lack some signatures of these teams, so the agent wipes no volume because
+    of a missing signature.
     """
     policy = service.signing or SigningPolicy(())
     added = sorted(set(lost.teams) - {entry.team for entry in policy.teams})

@@ -1,8 +1,9 @@
 """Collects the nodes' reports of files that a restored store lacks.
 
-A manager has the reports of the nodes that call it in memory. Those of admitted nodes are also in
-their status records, for the other managers, except in store format 1. The report of a node that
-waits for admission is only shown: no duty reads it, and only the node's eviction stores it.
+Each manager keeps in memory the reports of the nodes that connect to it. From store format 2 on, an
+admitted node's report is also saved in the node's status record, where other managers can read it.
+The report of a node that waits for admission is only displayed. No background duty acts on such a
+report, and it is saved only if the node is evicted.
 """
 
 from contextlib import suppress
@@ -29,7 +30,7 @@ from strongroom.cluster.store.steps import Remove, Replace, Write
 from strongroom.cluster.store.view import View
 
 MAX_EXPOSED: Final = 1_000
-"""The most versions from one report that an eviction records as exposed."""
+"""The maximum number of a node's lost versions that are marked as exposed when it is evicted."""
 
 
 class Report(NamedTuple):
@@ -47,9 +48,13 @@ class LostReports:
     clock: Clock
     manager_id: ManagerId
     _files: dict[str, lost_files.LostFiles] = field(default_factory=dict)
-    """The newest report, by node id."""
+    """Each node's latest report of files that the store lacks, by node id."""
     _hellos: dict[str, int] = field(default_factory=dict)
-    """A hash of each unadmitted node's last Hello, to skip the repeats every few seconds."""
+    """A hash of the last Hello message of each node that waits for admission, by node id.
+
+    Such nodes reconnect every few seconds. If the hash is unchanged, the node's file list is not
+    requested again.
+    """
 
     async def receive_unadmitted(
         self, node_id: NodeId, connection: AgentConnection, hello: wire.Hello
@@ -67,7 +72,10 @@ class LostReports:
                 self._files[node_id], self._hellos[node_id] = lost, state
 
     def note_session(self, lost: lost_files.LostFiles) -> None:
-        """Register a new session's report. The session keeps updating that object."""
+        """Register the lost files that a node reported when it opened a session.
+
+        `lost` is not copied, and the session continues to update it.
+        """
         self._hellos.pop(lost.node_id, None)
         if lost.files or lost.policies.held:
             self._files[lost.node_id] = lost
@@ -75,7 +83,7 @@ class LostReports:
             self._files.pop(lost.node_id, None)
 
     def has_report(self, node_id: str) -> bool:
-        """Return whether an awaited node has reported to this manager."""
+        """Return whether this manager has a node's report of its files after a restore."""
         return node_id in self._files
 
     def get_report(self, node_id: str) -> lost_files.LostFiles | None:
@@ -85,7 +93,8 @@ class LostReports:
     def list_unissued(self, node_id: str) -> list[LostVersion]:
         """Return the versions without a receipt in a node's last report to this manager.
 
-        An eviction stores them, so their number is limited; secrets of the store come first.
+        The result is saved if the node is evicted, so it is limited to `MAX_EXPOSED` versions.
+        Versions of secrets that exist in the store come first.
         """
         lost, secrets = self._files.get(node_id), self.store.view.secrets.rows
         versions = lost.list_unissued() if lost is not None else []
@@ -112,7 +121,7 @@ class LostReports:
         )
 
     def collect(self) -> list[Report]:
-        """Return all lost versions that need a decision."""
+        """Return the lost versions, on all nodes, that wait for an operator's decision."""
         view = self.store.view
         statuses = {
             stored.record.id: stored.record
@@ -130,7 +139,7 @@ class LostReports:
         return reports
 
     def collect_policies(self) -> list[tuple[str, wire.HeldPolicy]]:
-        """Return the signing policies that the store lacks, each with the name of its node."""
+        """Return (node name, policy) for each signing policy on a node that the store lacks."""
         view = self.store.view
         return [
             (node.name, policy)
@@ -140,14 +149,14 @@ class LostReports:
         ]
 
     def list_policies(self, node_id: str) -> list[wire.HeldPolicy]:
-        """Return the signing policies that a node has reported here, and the store lacks."""
+        """Return the signing policies that a node reported to this manager but the store lacks."""
         lost = self._get_current(node_id) if node_id in self._files else None
         return [] if lost is None else lost.policies.select_missing(self.store.view)
 
     def with_lost_versions(
         self, status: NodeStatusRecord, lost: lost_files.LostFiles
     ) -> NodeStatusRecord:
-        """Return a node's status with its lost versions as they are now."""
+        """Return a node's `status`, with its list of lost versions updated from `lost`."""
         view = self.store.view
         if view.format >= FORMAT_2 and (lost.files or status.lost):
             with suppress(IntegrityError):
@@ -170,7 +179,7 @@ class LostReports:
             await self.store.update(decide)
 
     async def resume_rotations(self) -> None:
-        """Resume the rotations that a restore has paused, once every node has reported."""
+        """Resume the rotations paused by a restore, if every node has reported its files."""
 
         def decide(view: View) -> Write | None:
             # In format 1 only the pause keeps schedules from replacing a lost version.
@@ -194,7 +203,10 @@ class LostReports:
         return node is not None and node.record.waits
 
     def _get_current(self, node_id: str) -> lost_files.LostFiles | None:
-        """Return the report in memory, unless the node has had a session elsewhere since."""
+        """Return a node's report of lost files, or None if this manager has no current report.
+
+        A report is outdated once the node has connected to another manager.
+        """
         status = self.store.view.node_statuses.get_intact(node_id)
         is_here = status is not None and status.record.manager_id == self.manager_id
         is_current = (

@@ -1,20 +1,21 @@
 """Builds the two things that a node is sent: encrypted values, and the manifest that uses them.
 
 **Values.** In the store, a value is encrypted with a key that no node has. `sealed_values` decrypts
-it, and encrypts it again for a key in the memory of the node's agent. On its way from the store to
-a node, a value is in plaintext only here. The caller has decided what may be sent, and nothing here
-awaits, so that decision still holds. Source: ADR 0012.
+the value, and encrypts it again to the agent's public key, whose private key is only in the agent's
+memory. Between the store and the node, a value is in plaintext only in this module. The calling
+code decides which values may be sent. No function here awaits, so that decision cannot become
+outdated. Source: ADR 0012.
 
 **Manifests.** A *manifest* tells the agent which services it must have, and which version belongs
-in each file. A Snapshot lists all of them, and a Delta the changes since the last manifest. A
-service that cannot be delivered now must not just be left out, because the agent would remove its
-files. It is listed as a `placeholder`.
+in each file. A Snapshot lists all services, and a Delta lists the changes since the last manifest.
+A service that cannot be delivered now is listed as a `placeholder`. If it were left out, the agent
+would remove the service's files.
 
-A manifest also has the ids of the requests that caused its changes, so that an operator can find a
-request both in the node's log and in the audit. They are not stored, but computed when the manifest
-is sent, so a task that a rollout keeps back gets the id together with the change. A change is new
-if it was not sent in this session, or, for the first manifest, is not in the node's last report. No
-decision may depend on these ids. Source: ADR 0017.
+A manifest also has the ids of the API requests that caused its changes, so that an operator can
+match the node's log with the audit log. The list of ids is computed when the manifest is sent, so a
+task that a rollout holds back gets the id together with the change. Changes are found by comparison
+with the session's previous manifest or, in a new session, with the node's last report. No decision
+may depend on these ids. Source: ADR 0017.
 
 **Older agents.** `AgentAbilities` protects nodes that still run an agent of 0.1.0:
 
@@ -68,7 +69,7 @@ _NO_CHECK: Final = (
     "who uses it; upgrade the agent"
 )
 OpenFromStore = Callable[[VersionKey], SecretBytes]
-"""Decrypts one version's value."""
+"""A function that reads the value of a secret version from the store and decrypts it."""
 _Opened = list[tuple[VersionKey, SecretBytes]]
 
 
@@ -80,12 +81,13 @@ class _Known:
     """The number of the spec that the node has applied, or None if that is unknown."""
     versions: frozenset[VersionKey] = frozenset()
     targets: Mapping[str, VersionKey] = field(default_factory=dict)
-    """The version in each file, where known."""
+    """The secret version in each of a service's files, by file name; empty if unknown."""
 
     def lacks(self, target: str, key: VersionKey, primary: int) -> bool:
-        """Return whether a file is new to the node.
+        """Return whether putting version `key` into the file `target` is a change for the node.
 
-        It is if its version is new, or is the primary again after a rollback.
+        The result is true if the node does not have that version. It is also true if a rollback has
+        made that version `primary` again while the file has another version.
         """
         if key not in self.versions:
             return True
@@ -106,7 +108,7 @@ def manifest_of(
 ) -> Snapshot | Delta:
     """Return a Snapshot of `desired`, or a Delta with the changes in `plan` since `sent`.
 
-    `revisions`: the revision that the Delta builds on, or None for a Snapshot, and the present one.
+    `revisions` is the pair (base revision, current revision). A base of None selects a Snapshot.
     """
     base, revision = revisions
     if base is None:
@@ -132,7 +134,7 @@ def _list_request_ids(
 
 
 def _find_requests(view: View, assignment: ServiceAssignment, known: _Known) -> Iterator[str]:
-    """Yield the ids of the requests that made the new spec and the new versions of a service."""
+    """Yield the ids of the API requests that caused the changes from `known` to `assignment`."""
     service = view.services.get(assignment.service_id)
     number = assignment.spec_number
     # The record's request made the latest spec, not an older one that a rollout keeps.
@@ -150,7 +152,10 @@ def _find_requests(view: View, assignment: ServiceAssignment, known: _Known) -> 
 def _find_known(
     view: View, node_id: NodeId, assignment: ServiceAssignment, sent: Assignments
 ) -> _Known:
-    """Return a service's state on the node: as this session sent it, or else as last reported."""
+    """Return the spec and versions that a node is known to have for a service.
+
+    They are taken from `sent` if this session has sent the service, or else from the task's status.
+    """
     before = sent.get(assignment.service_id)
     if before is not None:
         targets = {file.target: VersionKey(file.secret_id, file.version) for file in before.files}
@@ -170,7 +175,7 @@ class AgentAbilities:
     """The abilities that an agent declares in its Hello. Adapts messages for an older agent."""
 
     is_blind: bool
-    """Whether the agent uses a service's uid and gid without checking that they are unused."""
+    """Whether the agent uses a service's uid and gid even if a local account has them."""
     renders: bool
     """Whether the agent renders templates."""
     renews_early: bool = False
@@ -194,12 +199,12 @@ class AgentAbilities:
         return {i: _without_unsafe_ids(service, allowed) for i, service in assignments.items()}
 
     def acked(self, ack: Ack, sent: Mapping[str, ServiceAssignment]) -> Ack:
-        """Return an ack as it should be recorded.
+        """Return a copy of `ack` with corrected results for services sent as placeholders.
 
-        An agent reports each placeholder as a failure, and an older one gives the invalid uid as
-        the reason. So the true reason is put in its place. A service that was only deferred, or
-        whose files stay without a task, has not failed: the first is left out, and the second
-        gets no error.
+        An agent reports every placeholder as a failure, and older agents blame the placeholder's
+        invalid uid. This error is replaced by the real reason for withholding the service. Two
+        kinds of placeholder are not failures. The result of a service deferred to a later manifest
+        is removed, and the error of a former task is cleared.
         """
         refused = {
             i: service.fault or _NO_ACCOUNTS for i, service in sent.items() if service.uid == _NO_ID
@@ -217,7 +222,7 @@ class AgentAbilities:
         return msgspec.structs.replace(ack, services=results)
 
     def reported(self, report: HealthReport, sent: Mapping[str, ServiceAssignment]) -> HealthReport:
-        """Return the report, with a note if the service's own check was not sent."""
+        """Return `report`, with an explanation added if the agent ran only a dummy health check."""
         service = sent.get(report.service_id)
         check = service.health if service is not None and self.is_blind else None
         if check is None or not report.healthy or check.command != _ALWAYS_HEALTHY:
@@ -226,10 +231,10 @@ class AgentAbilities:
 
 
 def placeholder(service: ServiceAssignment, reason: str) -> ServiceAssignment:
-    """Return a stand-in for an assignment, with which a service's files stay as they are.
+    """Return a substitute for `service` that makes the agent keep the service's existing files.
 
-    It names no file, so it causes neither a receipt nor a value. Its uid is invalid, so agents of
-    all releases refuse it, and an agent leaves the files of a refused service alone.
+    The substitute lists no files, so no receipt is written and no value is sent. It has an invalid
+    uid, so agents of all releases refuse it. Agents do not touch the files of a refused service.
     """
     is_replaced_check = service.health is not None and service.health.command == _ALWAYS_HEALTHY
     return ServiceAssignment(
@@ -249,7 +254,7 @@ def placeholder(service: ServiceAssignment, reason: str) -> ServiceAssignment:
 
 
 def deferred(service: ServiceAssignment) -> ServiceAssignment:
-    """Return the placeholder of a service whose assignment follows in a later Delta."""
+    """Return a placeholder for a service whose real assignment is sent in a later manifest."""
     return msgspec.structs.replace(placeholder(service, _FOLLOWS), spec_number=DEFERRED)
 
 
@@ -260,7 +265,11 @@ def _without_templates(service: ServiceAssignment) -> ServiceAssignment:
 
 
 def _without_unsafe_ids(service: ServiceAssignment, allowed: IdRange) -> ServiceAssignment:
-    """Return an assignment that runs no command with ids which a local account may have."""
+    """Return `service` without its commands if its uid or gid is outside the `allowed` range.
+
+    Such an id may belong to a local account of the node. A service that names an account gets an
+    invalid uid, so that the agent refuses the service.
+    """
     if service.account:
         return msgspec.structs.replace(service, uid=_NO_ID)
     if service.uid in allowed and service.gid in allowed:
@@ -284,7 +293,8 @@ def sealed_values(
 ) -> list[wire.Values]:
     """Decrypt the versions in `keys`, and return messages that only `recipient` can decrypt.
 
-    Each message is within the size limit. Its plaintexts are wiped as soon as it is sealed.
+    The values are split over as many messages as the size limit requires. Each plaintext is wiped
+    as soon as its message is encrypted.
     """
     messages = []
     for opened in _open_in_portions(keys, open_value):
@@ -295,7 +305,7 @@ def sealed_values(
 
 
 def _open_in_portions(keys: Iterable[VersionKey], open_value: OpenFromStore) -> Iterator[_Opened]:
-    """Yield opened values in portions that fit into one message."""
+    """Decrypt the versions in `keys`, and yield them in groups that each fit into one message."""
     portion: _Opened = []
     size = 0
     for key in keys:

@@ -1,12 +1,12 @@
 """Computes a session's assignments, and adapts them to the abilities and limits of its agent.
 
-The store says which services a node should have, but agents differ. An older one cannot render a
-template or enforce a lease, a tmpfs may be full, and after a restore a node may have files that the
-store does not know. So `compute` first applies the delivery rules, and then adapts the result to
-what the agent has declared, reported and acknowledged in this session.
+The store says which services a node should have, but not every node can take them. An older agent
+cannot render a template or enforce a lease. A tmpfs may be full. After a restore, a node may have
+files that the store does not know. So `compute` first applies the delivery rules, and then adapts
+the result to what the agent has reported in this session.
 
-An agent may lie about all of that. So each later step only withholds a file, or leaves one in place
-that the node already has; none adds one. Source: docs/design/internals.md#delivery-rules.
+An agent's reports may be false. So an adaptation never adds a file. It can only withhold a file, or
+let the node keep a file that it already has. Source: docs/design/internals.md#delivery-rules.
 """
 
 from dataclasses import dataclass, field
@@ -63,9 +63,10 @@ class NodeAssignments:
         return AgentFacts(self.checks_images, self.lost.policies.held, sent, self._present)
 
     def compute(self, sent: Assignments, held: set[VersionKey]) -> dict[str, ServiceAssignment]:
-        """Return the node's present assignments, by service id. Raises IntegrityError.
+        """Return the node's current assignments, by service id. Raises IntegrityError.
 
-        `sent`: what the next manifest builds on. `held`: the versions that the agent has.
+        `sent` has the assignments sent to the node so far. `held` has the secret versions that the
+        agent already has.
         """
         store, view, node_id = self._store, self._store.view, self._node_id
         assigned, unchanged = self._apply_rules(view, sent)
@@ -82,14 +83,17 @@ class NodeAssignments:
         )
 
     def is_blocked(self) -> bool:
-        """Return whether the node receives no manifest, because it would lose a retained file."""
+        """Return whether manifests are withheld from the node, to protect its lost versions."""
         view = self._store.view
         return bool(self.lost.files) and self.lost.blocks_manifests(
             view, self._compute_unadapted(view)
         )
 
     def note_ack(self, sent: Assignments, *, is_last: bool) -> bool:
-        """Record an ack whose receipts are written; return whether to compute again."""
+        """Process an agent's ack, and return whether the assignments must be computed again.
+
+        Call this after the ack has been recorded in the receipts.
+        """
         is_due = is_last and self._confined_files.note_ack(sent)
         if not has_policies(self._store.view):
             self._present = None
@@ -101,7 +105,11 @@ class NodeAssignments:
     def _apply_rules(
         self, view: View, sent: Assignments
     ) -> tuple[dict[str, ServiceAssignment], dict[str, ServiceAssignment]]:
-        """Return the services that get their files, and those whose files stay as they are."""
+        """Apply the delivery rules, and return two dicts of assignments by service id.
+
+        The first has the services to deliver. The second has the services whose files on the node
+        must stay unchanged.
+        """
         node_id, agent = self._node_id, self.describe_agent(sent)
         refusals = find_refusals(view, Path.SESSION, node_id, agent)
         # A service that is missing from a manifest is wiped. One that is to keep its files is sent
@@ -129,7 +137,10 @@ class NodeAssignments:
 
 
 def _placeholder_of(view: View, service_id: str, reason: str) -> ServiceAssignment:
-    """Return a service's placeholder. Raises IntegrityError if its own record is damaged."""
+    """Return an assignment without files that makes the agent keep a service's existing files.
+
+    Raises IntegrityError if the service's record is damaged.
+    """
     service = view.services[service_id].record
     without_files = ServiceAssignment(
         service_id=service.id,

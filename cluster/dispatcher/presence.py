@@ -1,28 +1,28 @@
 """Keeps the agent sessions of this manager, and records in the store which nodes are up.
 
-Only the manager with a node's session knows that the node is there. But placement may run on
+Only the manager with a node's session knows that the node is up. But placement may run on
 another manager, and must move the tasks of a node that is gone. So each manager writes a *status
 record* for the nodes that are connected to it:
 
     event                           the node's record becomes
     a session opens                 ready, with this manager and this session
-    no session for `DOWN_AFTER_S`   down, unless it names a newer session by then
+    no session for `DOWN_AFTER_S`   down, unless the record names a newer session by then
 
 A closed session alone does not mean that the node is down, because an agent that loses its manager
-opens a session with another one within a second. If the record of a connected node says that it is
-down, or names a session that its agent has left, it is corrected after the agent's next message.
+connects to another manager within a second. The record of a connected node may wrongly say "down",
+or name an old session. Such a record is corrected after the agent's next message.
 
-Since this module has the sessions, it also wakes those that a change of records affects:
-`Presence.on_change`.
+When records change, `Presence.on_change` wakes the sessions of the affected nodes.
 
-**Two agents with one identity** run after a machine was cloned. A second session proves nothing,
-because a restarted agent may leave a dead connection behind. So if a session opens while another
-agent of the node has one, that other agent gets its assignments again. If it responds, both run.
-The record then names it as the node's `rival`, and the node's acknowledgements do not count: each
-would count for both machines.
+**Two agents with one identity** run after a machine was cloned. A second session does not prove
+this, because a restarted agent may leave a dead connection behind. So when a different agent
+process opens a second session, the assignments are sent again over the older session. If a response
+arrives, both agents are running. The status record then names the older session as the node's
+`rival`. The node's acknowledgements are ignored from then on, because they say nothing about the
+other machine.
 
-After a restore or recovery, a node also reports its files. `lost_reports` has those that the store
-lacks.
+After a restore or recovery, a node also reports its files. `lost_reports` collects the reported
+files that the store lacks.
 """
 
 import asyncio
@@ -73,43 +73,53 @@ def managers_of(view: View) -> Managers:
 DOWN_AFTER_S: Final = 15.0
 """A node without a session for this long is down, and its tasks are placed elsewhere."""
 SWEEP_S: Final = 2.0
-"""How often the status records are compared with the sessions."""
+"""The interval, in seconds, at which nodes' status records are compared with the open sessions."""
 SHOWN: Final = 3
-"""How many later incarnations, and nodes that name them, `strongroom status` shows."""
-URGENT_NODES: Final = 64
-"""The most nodes that a rotation or update may affect and still get priority.
+"""The length limit for the lists in the warning that nodes follow a newer restore of the cluster.
 
-It then goes before larger changes, and before the deliveries of new tasks.
+`strongroom status` shows at most this many incarnations, with this many node names for each.
+"""
+URGENT_NODES: Final = 64
+"""The maximum number of nodes that a rotation or update may affect and still get priority.
+
+A change with priority is delivered before larger changes, and before the files of new tasks.
 """
 _FOR_ALL: Final = frozenset(
     {Kind.MANAGER, Kind.AUTHORITY, Kind.SIGNING_POLICY, Kind.IMAGE_SIGNATURE}
 )
-"""Records whose change wakes every session. Agents need the managers' new addresses to fail over,
-and certificates of a new authority. A signing policy may apply on any node, also to a secret that
-no spec refers to any more."""
+"""The kinds of record whose change wakes the sessions of all nodes.
+
+Every agent needs the current addresses of the managers to fail over, and needs new certificates
+when a CA is replaced. A signing policy may apply on any node, because a node may still have a
+secret that no spec refers to any more.
+"""
 
 
 @dataclass(slots=True)
 class Presence:
-    """The sessions of this manager and the status records of its nodes."""
+    """Tracks this manager's agent sessions, and records in the store which nodes are up."""
 
     store: SealedStore
     clock: Clock
     manager_id: ManagerId
     _sessions: dict[NodeId, list["AgentSession"]] = field(default_factory=dict)
     _gone_since: dict[NodeId, float] = field(default_factory=dict)
-    """When each node that is still recorded as ready lost its session here, in monotonic time."""
+    """The monotonic time at which each node lost its session with this manager.
+
+    Only nodes that the store still records as ready have an entry.
+    """
     _statuses: dict[str, NodeStatusRecord] = field(default_factory=dict)
     """The status record that each open session has written, by session id."""
     _doubted: dict[str, tuple[NodeStatusRecord, int]] = field(default_factory=dict)
-    """The sessions that their node's status record contradicts, by session id.
+    """The open sessions whose node is recorded as down or as having another session.
 
-    Each has that record, and the session's message count when the record was first seen.
+    Maps the session id to the node's status record, and to the number of messages that the session
+    had received when that record was first seen.
     """
     _later: dict[NodeId, Incarnation] = field(default_factory=dict)
-    """The incarnation that each node follows, if this store's does not supersede it.
+    """The incarnation reported by each node that claims to know a newer restore of the cluster.
 
-    Each restore of a cluster begins a new incarnation.
+    Each restore begins a new incarnation.
     """
     acks: AckWatch = field(init=False)
     lost: LostReports = field(init=False)
@@ -189,10 +199,10 @@ class Presence:
         return {node_id: state for node_id, state in states.items() if state is not None}
 
     def on_change(self, change: ViewChange) -> None:
-        """Wake every session whose node a change of records affects.
+        """Wake the session of every node that `change` affects.
 
-        The view calls this after each change, whichever manager has written it. A session then
-        works out by itself what its node needs.
+        The view calls this method after each change, whichever manager wrote it. Each woken session
+        then computes which files its node needs.
         """
         affected: set[NodeId] = set()
         if any(kind in _FOR_ALL for kind, *_ in change.changed):
@@ -216,10 +226,11 @@ class Presence:
         return any(session.assignments.lost.files for session in self._sessions.get(node_id, ()))
 
     def note_incarnation(self, node_id: NodeId, obeyed: Incarnation) -> None:
-        """Remember, for `strongroom status`, that a node claims to follow a later incarnation.
+        """Remember if a node's incarnation, `obeyed`, is newer than this store's incarnation.
 
-        This manager may then belong to a cluster that a restored one has replaced. But nothing is
-        decided by it, because one lying node could otherwise stop a cluster.
+        A newer incarnation suggests that this cluster has been replaced by a restored copy. The
+        information is only shown by `strongroom status`. If the manager acted on it, one lying node
+        could stop the cluster.
         """
         if self.store.incarnation.supersedes(obeyed) or not is_id(obeyed.unique):
             self._later.pop(node_id, None)
@@ -228,7 +239,10 @@ class Presence:
             log.warning("node.later_incarnation", node_id=node_id, incarnation=str(obeyed))
 
     def later_incarnations(self) -> list[tuple[str, list[str]]]:
-        """Return the later incarnations that most nodes follow, each with a few node names."""
+        """Return the incarnations that nodes report and that are newer than this store's.
+
+        Only the `SHOWN` most often reported incarnations are returned, each with a few node names.
+        """
         names: dict[Incarnation, list[str]] = {}
         for node_id, incarnation in self._later.items():
             node = self.store.view.nodes.get(node_id)
@@ -246,7 +260,10 @@ class Presence:
         return status is not None and bool(status.record.rival)
 
     async def record_rival(self, session: "AgentSession") -> None:
-        """Record that a second agent runs as this node, because an older session has responded."""
+        """Record that two agents run with the identity of the same node.
+
+        `session` is the older session, which still responded after another agent connected.
+        """
         log.warning("node.two_agents", node_id=session.node_id, address=session.address)
         if self.store.view.format < FORMAT_2:
             return
@@ -265,7 +282,10 @@ class Presence:
         await self.store.update(decide)
 
     def _probe_older_sessions(self, before: Record | None, after: Record | None) -> None:
-        """Request an ack from a node's older sessions if another agent has opened a new one."""
+        """Test whether a node's older sessions are alive after another agent connects as the node.
+
+        Each older session is asked for an ack.
+        """
         if not isinstance(after, NodeStatusRecord):
             return
         sessions = self._sessions[NodeId(after.id)]
@@ -286,7 +306,7 @@ class Presence:
                 session.repeat()  # its earlier acks did not count
 
     async def _clear_departed_rivals(self) -> None:
-        """Clear a node's `rival` field once either of its two agents has left this manager."""
+        """Clear the mark that two agents run as one node, once either agent has disconnected."""
         for stored in list(self.store.view.node_statuses.values()):
             status = stored.record
             if not status.rival:
@@ -298,9 +318,10 @@ class Presence:
                 await self.store.update(lambda view, gone=status: _without_rival(view, gone))  # type: ignore[misc]  # mypy cannot infer a lambda with a default
 
     async def record_image_checks(self) -> None:
-        """Record whether agents check images, for sessions that opened before the store could.
+        """Fill in `checks_images` in the status of each connected node that lacks the field.
 
-        The field exists only after `strongroom upgrade finish` has raised the store's format.
+        The field can be stored only after `strongroom upgrade finish` has raised the store's format
+        to 3, so sessions that opened earlier did not write it.
         """
         if self.store.view.format < FORMAT_3:
             return
@@ -309,7 +330,7 @@ class Presence:
                 await self.store.update(partial(_with_image_check, session))
 
     async def run(self) -> None:
-        """Keep the status records in line with the sessions of this manager."""
+        """Periodically update the nodes' status records to match this manager's sessions."""
         while True:
             await asyncio.sleep(SWEEP_S)
             if self.store.majority.is_lost:
@@ -327,9 +348,10 @@ class Presence:
                 log.warning("presence.sweep_postponed", code=error.code)
 
     async def _correct_statuses(self) -> None:
-        """Record connected nodes as ready again, once their agents have sent another message.
+        """Correct the status of connected nodes recorded as down or as having another session.
 
-        An open connection alone proves nothing: its agent may have lost it and moved on.
+        A status is corrected only after the agent sends another message. An open connection alone
+        proves nothing, because the agent may have lost the connection and moved to another manager.
         """
         earlier, self._doubted = self._doubted, {}
         confirmed = []
@@ -344,7 +366,10 @@ class Presence:
         await asyncio.gather(*confirmed)
 
     def _find_contradicted_sessions(self) -> Iterator[tuple["AgentSession", NodeStatusRecord]]:
-        """Yield each node's newest session if its record says "down" or names another session."""
+        """Yield (newest session, status) for each connected node whose status looks wrong.
+
+        Such a status says "down" or names another session.
+        """
         for node_id, (*_, session) in self._sessions.items():
             stored = self.store.view.node_statuses.get_intact(node_id)
             if stored is None or session.session_id not in self._statuses:
@@ -396,9 +421,10 @@ def _is_same_agent(session: "AgentSession", status: NodeStatusRecord) -> bool:
 
 
 def _digest(agent: tuple[object, ...]) -> str:
-    """Return a hash of an agent's boot id and public keys, which identifies its process.
+    """Return a hash of an agent's boot id and public keys, which identifies the agent's process.
 
-    Another manager compares it: two agents on one machine have the same boot id.
+    Managers compare this hash to tell agents apart. The boot id alone is not enough, because two
+    agents on one machine share it.
     """
     return sha256(msgspec.msgpack.encode(agent)).hexdigest()[:32]
 
@@ -406,9 +432,10 @@ def _digest(agent: tuple[object, ...]) -> str:
 async def mark_down(
     store: SealedStore, gone: NodeStatusRecord, clock: Clock, guards: tuple[Compare, ...] = ()
 ) -> None:
-    """Record that a node is down, unless it opened another session after the status `gone`.
+    """Record that a node is down, unless it has opened a new session.
 
-    Comparing the manager is not enough: a node may reconnect to the same one.
+    `gone` is the node's status record with the session that ended. Session ids are compared as well
+    as manager ids, because a node may reconnect to the same manager.
     """
 
     def decide(view: View) -> Write | None:

@@ -1,7 +1,8 @@
-"""Describes for the audit which secrets and configs a write attaches or detaches. Pure.
+"""Describes for the audit log which secrets and configs a service gains or loses. Pure.
 
-Attaching a secret amounts to reading it. The description comes from the write's steps, so it covers
-every operation and client. It is stored in an entry's `detail`, where searches find the names:
+Whoever attaches a secret to a service can read the secret. The description is derived from the
+steps of the write to the store, so it covers every operation and client. It is stored in the audit
+entry's `detail`, where a search by name finds it:
 
     attached: secret/db config/app; detached: secret/old
 """
@@ -15,11 +16,17 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 
 _VERBS: Final = ("attached", "detached", "changed", "rollback dropped")
 _ACTIONS: Final = ("service.", "rollout.", "secret.remove", "config.remove")
-"""The prefixes of the actions that change services. Only their audit details can be parsed."""
+"""The name prefixes of the audited actions that can change a service.
+
+Only audit entries with these actions list attached and detached secrets in their `detail`.
+"""
 
 
 def describe_attachments(steps: Iterable[Step]) -> str:
-    """Return what the steps change in the references and commands of services, or ""."""
+    """Return a text for the audit log on how `steps` change the files and commands of services.
+
+    For example: "attached: secret/db; new health command". Returns "" if there is no such change.
+    """
     parts: list[str] = []
     for step in steps:
         match step:

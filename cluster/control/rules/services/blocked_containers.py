@@ -1,8 +1,11 @@
-"""Shows containers that cannot start without their files, and programs that lost them. Pure.
+"""Reports containers that wait for their secret files, and programs that lost their files. Pure.
 
-The code calls such a container *blocked*. In messages, JSON and the manual it is "held".
-A container and its volume are named only to a caller who may see the service that the volume names.
-A name that no service has may be another team's, misspelt, and counts as a service without labels.
+The code calls a container that cannot start without its files *blocked*. Messages, JSON and the
+manual call it "held".
+
+Each volume of a container names a service. The container and the volume are shown only to operators
+who may view that service. If the service does not exist, the name may be a misspelling of another
+team's service, so the rights for a service without labels apply.
 """
 
 from collections.abc import Iterator, Mapping
@@ -26,10 +29,13 @@ from strongroom.cluster.store.view import View
 MAX_NAMED: Final = 10
 """The most services or nodes that `status` lists by name."""
 MAX_CONTAINERS: Final = 3
-"""The most containers that one finding lists by name."""
+"""The maximum number of containers that one warning of `strongroom status` lists by name."""
 
 Unstored = Mapping[str, EngineState]
-"""Node id -> its report on Docker, held in memory because an older store format cannot hold it."""
+"""The nodes' reports on Docker that exist only in a manager's memory, by node id.
+
+Older store formats have no field for these reports.
+"""
 _NOTHING: Final[Unstored] = MappingProxyType({})
 
 
@@ -39,7 +45,7 @@ class _Blocked(NamedTuple):
 
 
 def describe_for_service(view: View, service: str) -> list[HeldContainer]:
-    """Return the containers that are blocked for a service's name, on any node."""
+    """Return the containers, on all nodes, that wait for the files of the named `service`."""
     return [
         {
             "node": node.name,
@@ -65,7 +71,11 @@ def describe_missing_service(view: View, service: str) -> str:
 
 
 def findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[Finding]:
-    """Yield a finding for each service with blocked containers, then the count of the rest."""
+    """Yield a finding for `strongroom status` for each service with blocked containers.
+
+    Only services that `principal` may view are named, up to `MAX_NAMED`. A final finding counts the
+    blocked containers of all other services.
+    """
     blocked = _list_blocked(view, unstored)
     visible: dict[str, list[_Blocked]] = {}
     for entry in blocked:
@@ -92,7 +102,11 @@ def findings(view: View, principal: Principal, unstored: Unstored) -> Iterator[F
 def without_files_findings(
     view: View, principal: Principal, unstored: Unstored
 ) -> Iterator[Finding]:
-    """Yield a finding for each program that runs without its files, then the count of the rest."""
+    """Yield a finding for `strongroom status` for each program that runs without its files.
+
+    Only programs of services that `principal` may view are named, up to `MAX_NAMED`. A final
+    finding counts all other such programs.
+    """
     programs = [entry for entry in _list_reported(view, unstored) if not entry.start.volume]
     visible = []
     for node, start in programs:
@@ -117,7 +131,10 @@ def without_files_findings(
 def manual_start_findings(
     view: View, principal: Principal, unstored: Unstored
 ) -> Iterator[Finding]:
-    """Yield an early warning for each node whose agent could not start a blocked container."""
+    """Yield a warning for each node whose agent is unable to start containers.
+
+    On such a node, a blocked container must be started by hand after its files arrive.
+    """
     nodes = [
         (node, report) for node, report in _list_engines(view, unstored) if report.cannot_start
     ]
@@ -135,7 +152,10 @@ def manual_start_findings(
 
 
 def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, EngineState]]:
-    """Return each ready node with its report on Docker, by name. Other reports are outdated."""
+    """Return a (node, report on Docker) pair for each ready node, sorted by node name.
+
+    Nodes that are not ready are skipped, because their reports are outdated.
+    """
     found = []
     for status in view.node_statuses.intact():
         engine = status.record.engine or unstored.get(status.record.id)
@@ -160,13 +180,16 @@ def _list_reported(view: View, unstored: Unstored) -> list[_Blocked]:
 
 
 def _identify(blocked: _Blocked) -> tuple[str, str]:
-    """Return (container description, node name), which identifies a container across volumes."""
+    """Return the pair (container description, node name) for a blocked container.
+
+    The pair is used to count a container only once, even if it waits for several volumes.
+    """
     start = blocked.start
     name = f"container {start.container}" if start.container else f"a container of {start.volume}"
     return name, blocked.node.name
 
 
 def _name_containers(blocked: list[_Blocked]) -> str:
-    """Return a subject with its verb, such as "container db on node n1 is"."""
+    """Return the start of a sentence about containers, such as "container db on node n1 is"."""
     names = [f"{name} on node {node}" for name, node in dict.fromkeys(map(_identify, blocked))]
     return f"{join_first(names, MAX_CONTAINERS)} {'is' if len(names) == 1 else 'are'}"

@@ -1,12 +1,13 @@
 """Placement constraints and preferences: which nodes a service may use, and in which order. Pure.
 
-`node.labels.KEY==VALUE`, `node.name!=VALUE` and `node.id==VALUE` exclude nodes.
+A constraint such as `node.labels.KEY==VALUE`, `node.name!=VALUE` or `node.id==VALUE` excludes the
+nodes that do not satisfy it.
 
-`spread=node.labels.KEY` spreads tasks evenly over a label's values. It orders the nodes for new
-tasks and the tasks to remove. It never moves a task that may stay, and never excludes a node that
-fits. Nodes without the label are a group of their own. Several preferences nest: evenly over the
-first label, then within each value over the second. Source: placement preferences of `docker
-service create`.
+The preference `spread=node.labels.KEY` spreads tasks evenly over the values of a node label. It
+decides which nodes get new tasks first, and which tasks are removed first. A preference never moves
+an existing task, and never excludes a node. Nodes without the label form a separate group. With two
+preferences, tasks are spread over the first label's values, and within each such group over the
+second label's values. Source: placement preferences of `docker service create`.
 """
 
 import heapq
@@ -41,12 +42,15 @@ class Constraint:
     field: str
     """The attribute of the node to compare: "id", "name" or "labels"."""
     key: str
-    """The label's key; empty for the other fields."""
+    """The key of the node label to compare; empty if `field` is "id" or "name"."""
     equal: bool
     value: str
 
     def holds(self, node: NodeRecord) -> bool:
-        """Return whether the node satisfies it; a missing label is unequal to every value."""
+        """Return whether `node` satisfies this constraint.
+
+        A label that the node lacks counts as unequal to every value.
+        """
         match self.field:
             case "id":
                 actual = node.id
@@ -63,7 +67,7 @@ class Constraint:
 
 
 def parse_constraint(text: str) -> Constraint:
-    """Return the constraint in `text`. Raises InvalidRequest, which shows the format."""
+    """Parse a constraint such as `node.name==n1`. Raises InvalidRequest for bad syntax."""
     found = _CONSTRAINT.fullmatch(text) if len(text) <= MAX_LENGTH else None
     if found is None:
         raise InvalidRequest(
@@ -86,7 +90,11 @@ _NO_NODES: Final = frozenset[str]()
 
 
 def unfit(node: NodeRecord | None, constraints: Iterable[Constraint]) -> str:
-    """Return why a node is drained or fails these constraints, or "". See also `delivery`."""
+    """Return the reason why `node` may not run a task with these `constraints`, or "".
+
+    The node may be removed, be drained, or violate a constraint. The module `delivery` checks
+    further conditions.
+    """
     if node is None:
         return "its node is gone"
     if node.availability is not Availability.ACTIVE:
@@ -101,14 +109,14 @@ def unfit(node: NodeRecord | None, constraints: Iterable[Constraint]) -> str:
 class NodePool:
     """An index of the nodes that may get tasks, by name, id, labels and reservation.
 
-    Checking every node for every service would let an operator keep the managers busy with services
-    that fit nowhere.
+    Without the index, placement would check every node for every service. An operator could then
+    overload the managers by creating services whose constraints no node satisfies.
     """
 
     def __init__(self) -> None:
         self._ids: set[str] = set()
         self._matching = defaultdict[tuple[str, str, str], set[str]](set)
-        """(field, key, value) as in a constraint -> the ids of the nodes with that value."""
+        """Maps a node attribute, such as ("labels", "zone", "a"), to the ids of matching nodes."""
         self._reserved: set[str] = set()
         self.evicted: set[str] = set()
         self.checking_images: set[str] = set()
@@ -139,7 +147,10 @@ class NodePool:
                 del self._matching[term]
 
     def fitting(self, constraints: Sequence[str]) -> set[str]:
-        """Return the ids of the nodes that satisfy every constraint; do not change them."""
+        """Return the ids of the nodes that satisfy every constraint.
+
+        The returned set must not be modified.
+        """
         found = self._ids
         for constraint in map(parse_constraint, constraints):
             if not found:
@@ -150,7 +161,10 @@ class NodePool:
         return found
 
     def accepting(self, node_ids: set[str], labels: Mapping[str, str]) -> set[str]:
-        """Return those nodes that are unreserved, or reserved for one of a service's labels."""
+        """Return the subset of `node_ids` that accepts a service with these `labels`.
+
+        A node accepts the service if the node is unreserved, or reserved for one of the labels.
+        """
         if not self._reserved:
             return node_ids
         own = (
@@ -167,7 +181,10 @@ def _terms(node: NodeRecord) -> Iterator[tuple[str, str, str]]:
 
 
 def check_preferences(texts: Iterable[str]) -> tuple[str, ...]:
-    """Return the preferences. Raises InvalidRequest, which shows the format."""
+    """Validate and return placement preferences such as `spread=node.labels.zone`.
+
+    Raises InvalidRequest.
+    """
     checked = tuple(texts)
     for text in checked:
         _label(text)
@@ -184,9 +201,10 @@ def best_first(
     texts: Sequence[str],
     rank: Rank,
 ) -> Iterator[NodeRecord]:
-    """Yield the nodes for a service's next tasks, the best first.
+    """Yield `candidates` in the order in which they should get new tasks of a service.
 
-    `occupied`: the nodes of its present tasks; yielded nodes are counted as well.
+    `texts` are the service's placement preferences, and `occupied` are the nodes that already have
+    its tasks. The order assumes that each yielded node gets a task.
     """
     return _order_by_preferences(sorted(candidates, key=rank), occupied, texts, sign=1)
 
@@ -197,10 +215,10 @@ def worst_first(
     texts: Sequence[str],
     rank: Rank,
 ) -> Iterator[NodeRecord]:
-    """Yield the nodes whose tasks are removed first, the worst first.
+    """Yield `candidates` in the order in which they should lose their tasks of a service.
 
-    `occupied`: the nodes of all present tasks, including `candidates`; yielded nodes no longer
-    count.
+    `texts` are the service's placement preferences. `occupied` are all nodes that have its tasks,
+    including `candidates`. The order assumes that each yielded node loses its task.
     """
     return _order_by_preferences(
         sorted(candidates, key=rank, reverse=True), occupied, texts, sign=-1
@@ -210,7 +228,7 @@ def worst_first(
 def _order_by_preferences(
     order: Sequence[NodeRecord], occupied: Iterable[NodeRecord], texts: Sequence[str], sign: int
 ) -> Iterator[NodeRecord]:
-    """Yield every node of `order`, in that order unless a preference changes it."""
+    """Yield the nodes in `order`, rearranged to follow the placement preferences in `texts`."""
     numbered = list(enumerate(order))
     root = _Group(numbered, list(occupied), [_label(text) for text in texts], sign, set())
     for _ in order:
@@ -218,10 +236,11 @@ def _order_by_preferences(
 
 
 class _Group:
-    """The nodes that share one value of a label, subdivided by the next preference's label.
+    """A group of nodes that have the same value of a label, used to spread tasks evenly.
 
-    Nodes are represented by their index in the ranking. `take` does not scan the other nodes,
-    because a cluster can have thousands.
+    If there is a further placement preference, the group has a subgroup for each value of that
+    preference's label. A node is represented by its index in the sorted list of candidate nodes. A
+    cluster can have thousands of nodes, so `take` finds the next node without scanning them all.
     """
 
     def __init__(
@@ -232,10 +251,11 @@ class _Group:
         sign: int,
         taken: set[int],
     ) -> None:
-        """Group `numbered`, which is empty only for the root.
+        """Build a group from the (index, node) pairs in `numbered`, subdivided by `labels`.
 
-        `sign`: 1 if the group with the fewest tasks goes first, -1 if the one with the most;
-        `taken`: the indexes taken so far, shared by all groups.
+        `numbered` may be empty only for the top-level group. `sign` is 1 to prefer the subgroup
+        with the fewest tasks, and -1 to prefer the subgroup with the most. `taken` has the indexes
+        of the nodes chosen so far, and is shared by all groups.
         """
         self._left = [place for place, _ in reversed(numbered)]
         self._taken = taken
@@ -250,7 +270,7 @@ class _Group:
         heapq.heapify(self._parts)
 
     def take(self) -> int:
-        """Remove the next index from this group, which is not empty, and return it."""
+        """Remove the preferred node from this non-empty group, and return the node's index."""
         if not self._parts:
             place = self._left.pop()
             self._taken.add(place)
@@ -266,7 +286,7 @@ class _Group:
         return place
 
     def first(self) -> int | None:
-        """Return the first index that is left, or None."""
+        """Return the lowest index of a node that is still in this group, or None if it is empty."""
         while self._left and self._left[-1] in self._taken:
             self._left.pop()
         return self._left[-1] if self._left else None
@@ -275,7 +295,7 @@ class _Group:
 def _by_value(
     numbered: Iterable[tuple[int, NodeRecord]], occupied: Iterable[NodeRecord], label: str
 ) -> tuple[dict[str, list[tuple[int, NodeRecord]]], defaultdict[str, list[NodeRecord]]]:
-    """Group the nodes, and the nodes with tasks, by their value of a label."""
+    """Return two dicts that group `numbered` and `occupied` by each node's value of `label`."""
     inside = defaultdict[str, list[tuple[int, NodeRecord]]](list)
     holding = defaultdict[str, list[NodeRecord]](list)
     for place, node in numbered:

@@ -1,7 +1,7 @@
-"""Checks the description of a service in a request and turns it into a spec. Pure.
+"""Validates the settings of a service in a request, and converts them into a spec. Pure.
 
-Checks everything that nodes act on: targets, modes, owners, commands. Nodes check it again. Source:
-docs/how-to/services.md.
+Every setting that nodes act on is validated: file names, file modes, owners and commands. The nodes
+validate these settings again. Source: docs/how-to/services.md.
 """
 
 import re
@@ -25,9 +25,10 @@ MAX_COMMAND_BYTES: Final = 4096
 
 
 def check_command(parts: Sequence[str], of: str) -> tuple[str, ...]:
-    """Return a command: a program and its arguments, never a line for a shell.
+    """Validate and return a command: a program's absolute path, followed by its arguments.
 
-    Raises InvalidRequest, whose message uses `of` to say which command is wrong.
+    The command is never run by a shell. Raises InvalidRequest. `of` names the command's purpose in
+    the error message, such as "a health check".
     """
     size = sum(len(part.encode(errors="surrogatepass")) for part in parts)
     if (
@@ -45,15 +46,19 @@ def check_command(parts: Sequence[str], of: str) -> tuple[str, ...]:
 
 
 MIN_LEASE_S: Final = 30.0
-"""The shortest lease. Agents renew every 10 s, so one lost request does not end it."""
+"""The shortest lease that a file may have, in seconds.
+
+Agents renew leases every 10 seconds, so a lease survives one lost renewal.
+"""
 MAX_LEASE_S: Final = 24 * 3600.0
 
 
 def checked_lease(source: str, on_loss: services.LeaseLoss, lease_s: float | None) -> float | None:
-    """Return the lease of a reference to `source`: how long its file may stay without a manager.
+    """Validate and return `lease_s`: how long a node may keep a file without reaching a manager.
 
-    Raises InvalidReference outside the limits, and if the loss of the lease would have no effect.
-    The agent counts the time (`agent.session.lease`).
+    `source` is the name of the file's secret or config. Raises InvalidReference if `lease_s` is out
+    of range, or if `on_loss` would keep the file anyway. The agent enforces the lease in
+    `agent.session.lease`.
     """
     if lease_s is None:
         return None
@@ -79,7 +84,7 @@ MIN_REPLACE_S: Final = 10.0
 
 
 def checked_health(body: service_specs.HealthDraft | None) -> services.Health | None:
-    """Return a health check as it is stored. Raises InvalidRequest."""
+    """Validate a request's health check, and convert it for the store. Raises InvalidRequest."""
     if body is None:
         return None
     if sum((bool(body.command), bool(body.url), body.process)) != 1:
@@ -109,7 +114,7 @@ def checked_health(body: service_specs.HealthDraft | None) -> services.Health | 
 def checked_update(
     policy: services.UpdatePolicy | service_specs.UpdateDraft,
 ) -> services.UpdatePolicy:
-    """Return an update policy as it is stored. Raises InvalidRequest."""
+    """Validate an update policy, and convert it for the store. Raises InvalidRequest."""
     for what, tasks in (("parallelism", policy.parallelism), ("canary", policy.canary)):
         if not 0 <= tasks <= MAX_TASKS:
             raise InvalidRequest(f"the {what} of an update ranges from 0 to {MAX_TASKS} tasks")
@@ -143,8 +148,10 @@ _ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
 
 
 FindSource = Callable[[service_specs.ReferenceDraft], VersionedRecord | None]
-"""Returns the secret or config that a reference names, or None if it does not exist or the caller
-may not use it."""
+"""A function that returns the secret or config that a reference names.
+
+The function returns None if the object does not exist, or the requesting operator may not use it.
+"""
 
 
 def spec_of(
@@ -248,9 +255,10 @@ def _check_inserted(
     *,
     certificate: bool,
 ) -> None:
-    """Raise InvalidReference if a template inserts an unattached file or another template.
+    """Check that a service has every secret and config that `template` inserts.
 
-    `sources`: what `references` refer to, in the same order.
+    Raises InvalidReference if an inserted object is missing from `references` or is itself a
+    template. `sources` has the secret or config of each reference, in the same order.
     """
     inserted = [("secret", name) for name in template.template or ()]
     inserted += [("config", name) for name in template.template_configs]
@@ -297,7 +305,7 @@ def _target(text: str) -> str:
 
 
 def _mode(mode: int | str) -> int:
-    """Return a file's mode. Raises InvalidReference beyond 0777 or if others may write."""
+    """Parse a file mode. Raises InvalidReference if it exceeds 0777 or is world-writable."""
     if isinstance(mode, str):
         if _OCTAL.fullmatch(mode) is None:
             raise InvalidReference("a mode reads like 0440: three octal digits after a zero")

@@ -1,9 +1,10 @@
 """Decides the uid, gid or account that a service has on nodes. Pure.
 
-An operator who may change a service also chooses commands that run as it: its health check and its
-`on_change`. So they may not choose any account of the machine. Ids come from a range that no
-account of a node uses, and only an admin can set an account by name. On nodes with given volumes
-the machine ignores owners, so any id is allowed. Source: docs/design/exec.md#uids-and-accounts.
+An operator who may change a service also chooses its health check and `on_change` commands, which
+run under the service's uid. So operators must not be free to choose an existing account of a node.
+Instead, uids and gids come from a range that no account uses, and only an admin can select an
+account by name. On nodes with given volumes (mounted by Docker), a file's owner has no meaning on
+the host, so any id is allowed. Source: docs/design/exec.md#uids-and-accounts.
 """
 
 import re
@@ -47,9 +48,10 @@ _TAKEN: Final = "{name} {number} is taken; omit --{name}, and the service gets o
 def check_not_taken(
     view: View, principal: Principal, service_id: ServiceId, uid: int, gid: int
 ) -> None:
-    """Raise Conflict if a service outside the caller's labels has one of these ids.
+    """Raise Conflict if `uid` or `gid` belongs to a service that `principal` does not control.
 
-    `service_id`: the service that is to get them; it may keep or restore its own ids.
+    `service_id` is the service for which the ids are requested. That service may always keep its
+    current ids or return to its previous ids.
     """
     # A caller who reaches objects without labels reaches all objects.
     if _controls(principal, {}) or _all_nodes_use_given_volumes(view):
@@ -89,7 +91,7 @@ def _list_reserved_names(view: View) -> Iterator[ReservedName]:
 
 
 def _all_nodes_use_given_volumes(view: View) -> bool:
-    """Return whether all nodes have given volumes."""
+    """Return whether all nodes use *given volumes*, which Docker mounts instead of the agent."""
     mounts = {stored.record.mounts for stored in view.node_statuses.values()}
     return mounts == {GIVEN}
 
@@ -110,9 +112,11 @@ class Ids(NamedTuple):
 
 
 def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = None) -> Action:
-    """Return the action to authorise for a change: `usual`, or `SERVICE_ACCOUNT`.
+    """Return the action that an operator must be allowed, to create or update a service.
 
-    With an account, new nodes need that right too: there, the account may belong to another team.
+    This is `SERVICE_ACCOUNT` if `body` makes the service run under a new Unix account. It is also
+    `SERVICE_ACCOUNT` if `body` removes a constraint from a service with an account, because on
+    other nodes the account may belong to another team. Otherwise it is `usual`.
     """
     had = before.account if before is not None else ""
     account = had if body.account is None else body.account
@@ -123,13 +127,13 @@ def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = N
 
 
 def first_ids(view: View, service_id: ServiceId, body: ServiceDraft) -> Ids:
-    """Return the uid, gid and account of a new service.
+    """Return the uid, gid and Unix account of a new service.
 
-    Requested ids come first, then those of a removed service with the same name, and then a free
-    uid.
+    If `body` requests no ids, the service gets the ids of a removed service with the same name, or
+    else a free uid.
 
-    Raises InvalidRequest for ids outside the range, Conflict for an account before the upgrade is
-    finished.
+    Raises InvalidRequest for an id outside the cluster's range for services. Raises Conflict if
+    `body` names an account but the store has not been upgraded to format 2.
     """
     # 0.1.0 documented this id as the default, so it counts as not set.
     uid, gid = (None if requested == NOBODY else requested for requested in (body.uid, body.gid))
@@ -142,10 +146,11 @@ def first_ids(view: View, service_id: ServiceId, body: ServiceDraft) -> Ids:
 
 
 def next_ids(view: View, before: ServiceSpec, body: ServiceDraft, action: Action) -> Ids:
-    """Return the ids of a changed service; ids that are not requested stay as they are.
+    """Return the uid, gid and Unix account of a service after the update in `body`.
 
-    `action`: the action that was authorised. Raises InvalidRequest for a new id outside the range,
-    Conflict if the change now needs another action.
+    Values that `body` omits are taken from `before`. Raises InvalidRequest for a new id outside the
+    cluster's range for services. Raises Conflict if the service has changed concurrently, so that
+    the authorised `action` no longer covers the update.
     """
     if action_for(action, body, before) is not action:
         raise Conflict("the service was changed meanwhile; look again and retry")
@@ -160,10 +165,11 @@ def next_ids(view: View, before: ServiceSpec, body: ServiceDraft, action: Action
 
 
 def restored_spec(present: ServiceSpec, former: ServiceSpec) -> ServiceSpec:
-    """Return the spec that a rollback restores, without giving back a withdrawn account.
+    """Return the spec that a service gets when it is rolled back from `present` to `former`.
 
-    If the account was removed or changed since, it is dropped. If the service has an account and
-    has gained constraints, the present constraints stay.
+    A rollback must not restore access to a Unix account. So if the account in `former` has since
+    been removed or changed, the result has no account. If the account is unchanged but constraints
+    have been added, the result keeps the constraints of `present`.
     """
     if not former.account:
         return former
@@ -175,16 +181,17 @@ def restored_spec(present: ServiceSpec, former: ServiceSpec) -> ServiceSpec:
 
 
 def range_of(view: View) -> IdRange:
-    """Return the cluster's range of ids for services."""
+    """Return the range from which the cluster's services get their uids and gids."""
     stored = view.cluster.get(CLUSTER_ID)
     return stored.record.service_ids if stored is not None else IdRange()
 
 
 def free_id(view: View, service_id: ServiceId) -> int:
-    """Return an id that no service has, may get back by a rollback, or has reserved with its name.
+    """Return an unused number for the uid and gid of a service. Raises Conflict if none is left.
 
-    The search starts at a number derived from the service's id, so that two managers that decide at
-    the same time choose different ones. Raises Conflict if no id is free.
+    A number is in use if a service has it or could regain it by a rollback, or if it is reserved
+    for the name of a removed service. The search starts at a number derived from `service_id`, so
+    that concurrent searches on two managers choose different numbers.
     """
     allowed, taken = range_of(view), {*_list_used_ids(view), *_list_reserved_ids(view)}
     start = allowed.first + crc32(service_id.encode()) % (allowed.last - allowed.first + 1)
@@ -249,7 +256,7 @@ def _list_reserved_ids(view: View) -> Iterable[int]:
 
 
 def _ids_of_name(view: View, name: str) -> tuple[int, int] | None:
-    """Return the ids of the removed service that had this name, if they are reserved and free."""
+    """Return the (uid, gid) of the removed service called `name`, or None if not reusable."""
     name_entry = view.names.get(name_id(Kind.SERVICE, name))
     reserved = name_entry.record.kept if name_entry is not None else None
     if reserved is None or not {reserved.uid, reserved.gid}.isdisjoint(_list_used_ids(view)):
@@ -263,7 +270,10 @@ def _ids_of_name(view: View, name: str) -> tuple[int, int] | None:
 
 
 def findings(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the findings of `status` about services whose commands may not run on some nodes."""
+    """Yield a warning about services with commands whose uid or gid is outside the allowed range.
+
+    Some nodes may refuse to run these commands. `strongroom status` shows the warning.
+    """
     if all(stored.record.mounts == GIVEN for stored in view.node_statuses.values()):
         return
     allowed = range_of(view)

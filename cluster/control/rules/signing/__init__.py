@@ -1,8 +1,8 @@
 """Signed images: secrets only for containers whose image a trusted team has signed.
 
-The agent checks the image, and `delivery` keeps secrets from agents that cannot. These rules serve
-the operators who manage signatures.
+The agent checks the image. If an agent cannot check images, the rules in `delivery` withhold the
+secrets from it. This package has the rules for the commands with which operators manage signatures.
 
     signatures  who may see a signature
-    impact      what a withdrawn signature or a new policy would take from running containers
+    impact      which containers would lose their files if a signature or a policy changed
 """

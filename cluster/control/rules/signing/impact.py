@@ -19,14 +19,14 @@ from strongroom.cluster.store.view import View
 
 
 class _Affected(NamedTuple):
-    """A service, and the teams for which its containers are checked again."""
+    """A service, and the teams whose signatures of the service's images must be checked again."""
 
     service: ServiceRecord
     teams: set[str]
 
 
 def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -> api.Impact:
-    """Return the services that no longer admit a digest once these signatures are withdrawn."""
+    """Return the services and containers that withdrawing the signatures `ids` would affect."""
     withdrawn = view.image_signatures.intact(frozenset(ids))
     remaining: dict[str, set[str]] = {}
     lost: dict[str, set[str]] = {}
@@ -54,8 +54,9 @@ def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -
 def find_other_digests(view: View, principal: Principal, digests: set[str]) -> set[str]:
     """Return all digests of the running images that have one of `digests`.
 
-    Only nodes know which digests belong to one image. Services out of the caller's reach are left
-    out, because a digest finds the signatures of other teams.
+    An image can have several digests, and only the nodes' reports show which belong together.
+    Images of services that `principal` may not view are skipped, because their digests could be
+    used to look up other teams' signatures.
     """
     found: set[str] = set()
     for service in view.services.intact():
@@ -71,7 +72,10 @@ def find_other_digests(view: View, principal: Principal, digests: set[str]) -> s
 
 
 def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> api.Impact:
-    """Return, for an admin, the services that need signatures of the `added` teams."""
+    """Return the services affected if `policy` also requires signatures of the `added` teams.
+
+    The result is not filtered by access rights, so only an admin may see it.
+    """
     signed = {t: set(signing.team_signatures(t, view.signatures_of_team(t)).signed) for t in added}
 
     def loses_files(team: str, digests: Sequence[str]) -> bool:
@@ -91,7 +95,7 @@ def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> 
 
 
 def _list_services_under(view: View, policy: SigningPolicyRecord) -> Iterator[ServiceRecord]:
-    """Yield the services to which a signing policy applies, directly or through its secret."""
+    """Yield the service that `policy` is set on, or the services that use the policy's secret."""
     for service in signing.services_under(view, policy):
         names = set(signing.secrets_referred_to(service))
         for task in _tasks(view, service):

@@ -1,8 +1,9 @@
-"""Decides who may see a signature, and shows it. Pure.
+"""Decides who may see an image signature, and converts signatures for API responses. Pure.
 
-A team may sign for several others, which must not learn each other's repositories. So an operator
-lists only the signatures of their own teams, and finds those of a team that is designated for their
-services only by a digest that they know.
+One team may sign images for several other teams, which must not learn the names of each other's
+image repositories. So operators can list only the signatures of their own teams. If another team
+must sign the images of an operator's services, the operator can look up that team's signatures, but
+only by image digest.
 """
 
 from collections.abc import Collection, Iterable
@@ -25,7 +26,11 @@ from strongroom.cluster.store.view import View
 
 
 def derive_id(*parts: str) -> str:
-    """Derive an id from a key's fingerprint, followed for a signature by its digests."""
+    """Return the id of a signing key or an image signature, as a hash of `parts`.
+
+    For a signing key, pass its fingerprint. For a signature, pass the key's fingerprint and then
+    the image digests.
+    """
     return format_id(sha256(" ".join(parts).encode()).digest()[:ID_SIZE])
 
 
@@ -35,13 +40,16 @@ def operator_name(principal: Principal) -> str:
 
 
 def own_teams(view: View, principal: Principal) -> list[str]:
-    """Return the teams that the caller is in."""
+    """Return the names of the teams of which `principal` is a member."""
     stored = view.operators.get(operator_name(principal))
     return [] if stored is None else [team.record.id for team in teams_of(view, stored.record)]
 
 
 def subject_labels(view: View, policy: SigningPolicyRecord) -> dict[str, str] | None:
-    """Return the labels of a policy's service or secret; None if no intact one has its name."""
+    """Return the labels of the service or secret that a signing policy is set on.
+
+    Returns None if that service or secret does not exist, or if its record is damaged.
+    """
     name_entry = view.names.get_intact(policy.id)
     owner = "" if name_entry is None else name_entry.record.owner
     if policy.subject_kind is Kind.SERVICE:
@@ -52,15 +60,16 @@ def subject_labels(view: View, policy: SigningPolicyRecord) -> dict[str, str] | 
 
 
 def sees_policy(view: View, principal: Principal, policy: SigningPolicyRecord) -> bool:
-    """Return whether the caller may view the service or secret that a policy is on."""
+    """Return whether `principal` may view the service or secret that `policy` is set on."""
     labels = subject_labels(view, policy)
     return sees_all(principal) or (labels is not None and in_reach(principal, labels))
 
 
 def visible_teams(view: View, principal: Principal, *, with_designated: bool) -> set[str] | None:
-    """Return the caller's teams; None: they see all teams.
+    """Return the teams whose image signatures `principal` may see, or None for all teams.
 
-    `with_designated`: also those that must sign for what the caller may view.
+    These are the principal's own teams. `with_designated` adds the teams whose signatures are
+    required for a service or secret that the principal may view.
     """
     if sees_all(principal):
         return None
@@ -81,7 +90,7 @@ def visible_teams(view: View, principal: Principal, *, with_designated: bool) ->
 
 
 def teams_left(view: View, signature: ImageSignatureRecord) -> list[str]:
-    """Return the teams that a signature counts for and that its signer is no longer in."""
+    """Return the teams for which `signature` was made, but which its signer has since left."""
     return [team for team in signature.teams if _has_left(view, signature.signer, team)]
 
 
@@ -101,7 +110,10 @@ def _has_left(view: View, signer: str, team_name: str) -> bool:
 def select_visible(
     principal: Principal, signatures: Iterable[ImageSignatureRecord], teams: set[str] | None
 ) -> list[ImageSignatureRecord]:
-    """Return the caller's own signatures and those for one of `teams`, newest first."""
+    """Return the signatures made by `principal` or on behalf of one of `teams`, newest first.
+
+    If `teams` is None, all signatures are returned.
+    """
     own = operator_name(principal)
     found = (
         signature
@@ -114,7 +126,11 @@ def select_visible(
 def signature_response(
     view: View, principal: Principal, signature: ImageSignatureRecord, teams: Collection[str] | None
 ) -> api.Signature:
-    """Return a signature for a response. Another signer's teams are limited to `teams`."""
+    """Convert an image signature for an API response to `principal`.
+
+    The response names only the teams in `teams`, unless `teams` is None or `principal` is the
+    signer.
+    """
     if teams is None or signature.signer == operator_name(principal):
         teams = signature.teams
     return {
@@ -134,7 +150,10 @@ def signature_response(
 
 
 def signed_by_field(view: View, subject: ServiceRecord | SecretRecord) -> SignedBy:
-    """Return the field `signed_by`: absent without a policy, None if a policy is damaged."""
+    """Return a dict whose item `signed_by` lists the teams that must sign images for `subject`.
+
+    The dict is empty if no signing policy applies. The item is None if a policy is damaged.
+    """
     try:
         if isinstance(subject, ServiceRecord):
             teams = required_teams(view, subject)
