@@ -1,4 +1,4 @@
-"""Chooses the command that gives an operator a new certificate when theirs is not valid."""
+"""Builds the messages that tell an operator how to replace an expired or rejected certificate."""
 
 import os
 import pwd
@@ -13,9 +13,10 @@ from strongroom.cluster.protocol.certificate_dates import CLOCK_ADVICE, describe
 from strongroom.cluster.protocol.fallback_addresses import has_local_manager
 
 WRAPPED_CONTEXT: Final = "STRONGROOM_WRAPPED_CONTEXT"
-"""The variable in which the small cluster's wrapper script names its context.
+"""The environment variable that names the context of the small cluster's wrapper script.
 
-The wrapper gives that context's user the admin socket, so they can renew without sudo.
+Commands run through the wrapper can reach the admin socket, so this context's certificate can be
+renewed without sudo.
 """
 
 
@@ -28,7 +29,10 @@ def read_beginning_s(context: Context) -> float:
 
 
 def describe_expiry(context: Context, files: ContextFiles, now_s: float | None = None) -> str:
-    """Return the message for an expired context. Only the user's own command is in backticks."""
+    """Return the error message for an expired operator certificate, with advice on renewal.
+
+    Only the command that the user should run is in backticks, not commands for an admin.
+    """
     ended = f"the certificate of operator {context.operator} has expired"
     if context.sign_on is not None:
         ended = f"the sign-on of operator {context.operator} has ended"
@@ -39,7 +43,10 @@ def describe_expiry(context: Context, files: ContextFiles, now_s: float | None =
 
 
 def describe_refusal(context: Context, files: ContextFiles, now_s: float) -> str:
-    """Return the message for a certificate that was rejected in TLS, which gives no reason."""
+    """Return the error message for a certificate that a manager rejected in the TLS handshake.
+
+    TLS gives no reason, so the message shows the validity dates and the likely fixes.
+    """
     dates = describe_dates(read_beginning_s(context), context.not_after, now_s)
     return (
         f"the manager does not accept this certificate ({dates}); {CLOCK_ADVICE}; if they are "
@@ -67,7 +74,7 @@ def _advise_renewal(context: Context, files: ContextFiles) -> str:
 
 
 def advise_new_token(context: Context) -> str:
-    """Return the next step for an operator who is not root on one of the context's managers."""
+    """Return advice on enrolling again with a new token, which needs no root access."""
     return (
         f"run `strongroom operator enrol --again --context {context.name}` and enter a new token; "
         f'an admin creates it with "strongroom operator add {context.operator} --again", as does '
@@ -76,7 +83,10 @@ def advise_new_token(context: Context) -> str:
 
 
 def advise_new_admin(context: Context | None) -> str:
-    """Return advice on creating an admin when none is left; `context` is the removed admin's."""
+    """Return advice on creating a new admin after the last admin was removed.
+
+    `context` is the removed admin's context, if known.
+    """
     if context is not None and context.sign_on is None:
         name, enrol = context.operator, f"--again --context {context.name}"
     else:
@@ -88,7 +98,10 @@ def advise_new_admin(context: Context | None) -> str:
 
 
 def _format_sudo(files: ContextFiles) -> str:
-    """Return how to run this program with sudo, which resets PATH, HOME and XDG_CONFIG_HOME."""
+    """Return the shell command that runs this program under sudo with the user's contexts.
+
+    The command uses explicit paths, because sudo resets PATH, HOME and XDG_CONFIG_HOME.
+    """
     config_home = files.directory.parents[1]
     variables = ["env", f"XDG_CONFIG_HOME={config_home}"]
     with suppress(KeyError):

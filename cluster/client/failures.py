@@ -1,7 +1,8 @@
 """Turns any exception into one error line and an exit code.
 
-Exit codes depend on the classes of `cluster.protocol.errors`. Of an unexpected exception only the
-type and the place are shown, because its text may quote input.
+The exit code depends on the exception's class in `cluster.protocol.errors`. For an unexpected
+exception, only the type and source location are shown, because the message might contain secret
+input.
 """
 
 import errno
@@ -20,7 +21,7 @@ _EXIT_CODES: Final[tuple[tuple[type[errors.ClusterError], ExitCode], ...]] = (
     (errors.TooManyRequests, ExitCode.UNAVAILABLE),
 )
 _OF_STREAMS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
-"""Ordinary I/O errors, which are reported without a source location."""
+"""The errno values of routine I/O failures, whose messages omit the source code location."""
 _LOCAL_TIMEOUT_S: Final = 2.0
 _NOT_TRUSTED: Final = (
     "check the address and the clocks; if the cluster was restored from a backup or has a new "
@@ -37,7 +38,8 @@ _PROBABLY_LOCKED: Final = (
 def explain(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> ExitCode:
     """Print what went wrong and what to do next, and return the exit code.
 
-    `admin_socket`: the local manager's socket, which is asked for the cause if no manager responds.
+    If no manager was reachable, the local manager is queried through `admin_socket` to find the
+    cause.
     """
     return complain(*explanation(error, admin_socket))
 
@@ -78,9 +80,10 @@ def explanation(error: Exception, admin_socket: str = DEFAULT_ADMIN_SOCKET) -> t
 
 
 def _local_advice(admin_socket: str) -> str:
-    """Return what a manager of this machine needs before it can serve, or "".
+    """Return advice if this machine's manager is locked or otherwise not serving, or else "".
 
-    Only root can ask it. After a restart, this is the usual reason why no manager responds.
+    A locked manager is the usual reason why no manager responds after a restart. The check needs
+    root access to the admin socket.
     """
     from strongroom.cluster.client.admin_socket import send
     from strongroom.cluster.protocol.api.admin import read_local_status
@@ -105,7 +108,7 @@ def _local_advice(admin_socket: str) -> str:
 
 
 def _with_notes(error: Exception, message: str) -> str:
-    """Return the message with the id of the failed request, which is also in logs and audit."""
+    """Return `message` followed by the notes of `error`, such as the failed request's id."""
     notes = getattr(error, "__notes__", ())
     return f"{message} ({'; '.join(notes)})" if notes else message
 

@@ -1,6 +1,7 @@
-"""How the command and the web page order and word the findings of `status`.
+"""Sorts and formats the problems that `status` finds, for the command line and the web page.
 
-Managers before 0.5.0 send only `why`, which is then shown whole.
+Managers before 0.5.0 describe a problem only in the single text field `why`, which is shown
+unchanged.
 """
 
 import shlex
@@ -14,18 +15,19 @@ from strongroom.cluster.protocol.finding_codes import MAY_BEGIN_WITH_NAME, Code
 
 PROGRAM: Final = "strongroom "
 _ON_A_MACHINE: Final = frozenset({"doctor", "init", "join", "manager", "store", "ui", "unlock"})
-"""The commands that get no `--context`, because they are run on a manager's machine."""
+"""The commands that run locally on a manager, and so are suggested without `--context`."""
 _ORDER: Final = ("cluster", "node", "service", "rollout")
-"""Kinds whose findings come first: one of them is often the cause of many others."""
+"""The object types whose problems `status` lists first, as they often cause other problems."""
 _BEGIN_WITH_WORD: Final = frozenset(Code) - MAY_BEGIN_WITH_NAME
 _FOR_PRODUCTION: Final = frozenset({Code.TOO_FEW_MANAGERS, Code.BACKUP_DUE, Code.NODE_MOUNTS_WEAK})
 
 
 def select_findings(status: ClusterSummary) -> tuple[list[Finding], str]:
-    """Return the findings to show to a person, and a sentence about those left out, or "".
+    """Return the status findings to display, and a note if some are hidden (otherwise "").
 
-    The cluster of `strongroom dev` has one manager, no backup and often no isolation by design.
-    Advice against that would be the first thing that a newcomer reads, and cannot be followed.
+    Findings are hidden only under `strongroom dev`, whose cluster deliberately has one manager, no
+    backup and often no isolation. Warnings about these limits would be the first thing that a
+    newcomer reads, and cannot be acted on.
     """
     findings = status["findings"]
     managers = [manager.get("name") for manager in status["managers"]]
@@ -39,7 +41,10 @@ def select_findings(status: ClusterSummary) -> tuple[list[Finding], str]:
 
 
 def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
-    """Sort findings into exposed secrets, unhealthy and weak, keeping equal codes together."""
+    """Sort status findings: exposed secrets, then health problems, then security warnings.
+
+    Findings with the same code are grouped together.
+    """
     ranked = sorted(findings, key=_rank)
     runs = [(finding.get("level"), finding.get("code") or at) for at, finding in enumerate(ranked)]
     return [ranked[at] for at in sorted(range(len(runs)), key=lambda at: runs.index(runs[at]))]
@@ -57,7 +62,7 @@ def is_exposure(finding: Finding) -> bool:
 
 
 def describe_problem(finding: Finding) -> str:
-    """Return what is wrong, with a capital letter unless it may begin with a name."""
+    """Return a status finding's text, capitalised unless it may start with an object's name."""
     problem = finding.get("problem") or finding.get("why") or ""
     return capitalise(problem) if finding.get("code") in _BEGIN_WITH_WORD else problem
 
@@ -68,7 +73,7 @@ def capitalise(text: str) -> str:
 
 
 def add_context(line: str, context: str | None) -> str:
-    """Return a command line with --context, if one was given and the command needs it."""
+    """Insert `--context` into a suggested command, if `context` is set and the command uses it."""
     verb = line.removeprefix(PROGRAM).partition(" ")[0]
     is_local = verb in _ON_A_MACHINE or " --admin-socket" in line
     if context is None or not line.startswith(PROGRAM) or is_local:

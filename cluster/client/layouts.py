@@ -1,7 +1,8 @@
-"""Chooses the layout of a result: for a program, or for a person at a terminal.
+"""Prints a command's result either for a program or for a person at a terminal.
 
-The plain layouts are those that programs read in a pipe, and stay as released. A person at a
-terminal gets those of the modules `terminal*`, which a command in a pipe does not load.
+Output to a pipe has a plain layout that must not change between releases, because programs parse
+it. Output to a terminal is formatted by the `terminal*` modules, which are imported only in that
+case.
 """
 
 import sys
@@ -14,11 +15,11 @@ from strongroom.cluster.protocol.printable import printable
 
 Row = TypeVar("Row", bound=Mapping[str, object])
 Columns: TypeAlias = Sequence[tuple[str, Callable[[Row], object]]]
-"""For each column its heading, and the function that reads its field from a row."""
+"""A table's columns, as pairs of a heading and a function that extracts the value from a row."""
 
 
 def tell(args: Namespace, sentence: str) -> None:
-    """Print a sentence of the result; for a person, wrapped to the screen."""
+    """Print a sentence on standard output, wrapping it if a person reads it on a terminal."""
     if is_for_people(args):
         from strongroom.cluster.client.terminal import write_wrapped
 
@@ -36,10 +37,11 @@ def print_rows(
     for_people: Columns[Row] = (),
     exact: bool = False,
 ) -> None:
-    """Print a list in the requested format; `-q` prints `key` of each row, or its first column.
+    """Print `rows` as a table, as JSON, or with `-q` as one name per line.
 
-    On a terminal, `for_people` replaces the columns with the same headings and adds the others.
-    `exact`: see `print_fitted`.
+    The name is `key(row)`, by default the first column. On a terminal, each column in `for_people`
+    replaces the column with the same heading, or else is appended. If `exact` is true, a terminal
+    shows absolute times and complete lists.
     """
     if args.quiet:
         key = key or columns[0][1]
@@ -63,9 +65,10 @@ def print_rows(
 def print_object(
     args: Namespace, content: Mapping[str, object], *, name: object, newer: Container[str] = ()
 ) -> None:
-    """Print one object: as JSON, `name` with `-q`, or each field on a line and lists as tables.
+    """Print one object with a line for each field, or as JSON; with `-q`, print only `name`.
 
-    `newer`: fields and columns that the released layout lacks. A pipe does not get them.
+    Nested lists of objects become tables. `newer` names fields and columns that earlier releases
+    did not print. These are omitted from text output to a pipe, so that scripts keep working.
     """
     if args.quiet:
         say(cell(name))

@@ -34,10 +34,10 @@ class ExitCode(IntEnum):
 
 
 def open_streams(*, needs_output: bool) -> None:
-    """Make the standard streams usable: a caller may have closed them, or use another encoding.
+    """Replace closed standard streams with /dev/null, and escape unencodable output.
 
-    Exits if standard output is closed and the command needs it: a result that cannot be printed,
-    such as a token, would be lost after the change.
+    Exits instead if standard output is closed and `needs_output` is true. Otherwise the command
+    could create something, such as a token, that the user would never see.
     """
     if sys.stdin is None:
         sys.stdin = open(os.devnull)  # noqa: SIM115, PTH123  # stays open
@@ -74,7 +74,7 @@ def say(line: str) -> None:
 
 
 def show_progress(*lines: str) -> None:
-    """Draw the progress, on a terminal only."""
+    """Replace the temporary progress display with `lines`, if standard error is a terminal."""
     if _can_draw():
         # One column stays free: a full line would wrap, and `clear_progress` would miss a line.
         room = terminal_width(sys.stderr) - 1
@@ -87,7 +87,7 @@ def show_progress(*lines: str) -> None:
 
 @contextmanager
 def waiting_for(what: str) -> Iterator[None]:
-    """Show on a terminal what the block waits for."""
+    """Display "waiting for `what`" on the terminal while the `with` block runs."""
     show_progress(f"waiting for {what}")
     try:
         yield
@@ -96,13 +96,13 @@ def waiting_for(what: str) -> Iterator[None]:
 
 
 def log_progress(line: str) -> None:
-    """Print a line of progress on standard error, where `show_progress` cannot draw."""
+    """Print a progress line on standard error, but only if a live display is not possible."""
     if not _can_draw():
         warn(line)
 
 
 def clear_progress() -> None:
-    """Remove the progress."""
+    """Erase the temporary progress display from the terminal."""
     if _can_draw():
         sys.stderr.write("\r\x1b[J")
         sys.stderr.flush()
@@ -124,9 +124,10 @@ def _can_draw() -> bool:
 
 
 def is_for_people(args: Namespace) -> bool:
-    """Return whether the result goes to a terminal, and no flag asks for a format.
+    """Return whether standard output is a terminal, and neither `--format` nor `-q` is given.
 
-    Only then may its layout differ from the released one, which programs read.
+    In all other cases a program may be parsing the output, so the layout must not change between
+    releases.
     """
     is_chosen = getattr(args, "format_given", False) or getattr(args, "quiet", False)
     return args.format == "table" and not is_chosen and sys.stdout.isatty()
@@ -142,7 +143,7 @@ def print_json(content: object) -> None:
 def print_result(
     args: Namespace, content: Mapping[str, object], line: str, *, name: object
 ) -> None:
-    """Print the result of a change: `line`, `name` with `-q`, or the response as JSON."""
+    """Print `line` by default, `name` with `-q`, or `content` with `--format json`."""
     if args.format == "json":
         print_json(content)
     else:

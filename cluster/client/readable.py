@@ -11,19 +11,19 @@ _KIB: Final = 1024
 
 
 def who(caller: object) -> str:
-    """Return an identity without its trust domain."""
+    """Shorten a SPIFFE id for display by removing its `spiffe://TRUST_DOMAIN/` prefix."""
     name = cell(caller)
     return name.removeprefix("spiffe://").partition("/")[2] if name.startswith("spiffe:") else name
 
 
 def duration(seconds: float) -> str:
-    """Return a period as commands take it, such as `30d`."""
+    """Format a duration in the syntax of command-line flags, such as `30d`."""
     whole = (f"{seconds / size:g}{unit}" for unit, size in _UNITS_S if seconds % size == 0)
     return next(whole, f"{seconds:.10g}s") if seconds else "0s"
 
 
 def size(count: float) -> str:
-    """Return a number of bytes, such as `12 Bytes` or `1.5 KiB`."""
+    """Format a size in bytes for display, such as `12 Bytes` or `1.5 KiB`."""
     if count < _KIB:
         return "1 Byte" if count == 1 else f"{count:.0f} Bytes"
     for unit in ("KiB", "MiB", "GiB"):
@@ -34,12 +34,15 @@ def size(count: float) -> str:
 
 
 def exact_time(time: str, length: int = 19) -> str:
-    """Return a time of the API in UTC. A `length` of 16 omits the seconds, 10 the time of day."""
+    """Format a UTC timestamp from the API as `YYYY-MM-DD HH:MM:SS`.
+
+    A `length` of 16 omits the seconds, and a `length` of 10 leaves only the date.
+    """
     return time[:length].replace("T", " ")
 
 
 def relative_time(time: str, now_s: float) -> str:
-    """Return a time of the API as seen from now, such as `2 min ago` or `in 30 days`."""
+    """Format an ISO timestamp relative to `now_s`, such as `2 min ago` or `in 30 days`."""
     try:
         ahead_s = datetime.fromisoformat(time).timestamp() - now_s
     except ValueError:  # a node's report that only looks like a time

@@ -1,4 +1,7 @@
-"""Finds the files that nodes retain after a restore, until an operator decides about them."""
+"""Finds the files that nodes still have although a restored store lacks them.
+
+Nodes retain such files until an operator replaces or discards them.
+"""
 
 from contextlib import suppress
 from typing import Final
@@ -17,7 +20,10 @@ _NAMED: Final = 10
 def find_holders(
     listed: LostList, *, secret: str = "", service: str = "", node: str = ""
 ) -> dict[str, set[str]]:
-    """Return the nodes with matching files, by secret. `secret`: a name or an id."""
+    """Map the name of each secret with lost versions to the nodes that still have them.
+
+    `secret` (a name or id), `service` and `node` are optional filters.
+    """
     holders: dict[str, set[str]] = {}
     for row in listed["lost"]:
         if secret not in {"", row["secret"], row.get("secret_id")}:
@@ -29,7 +35,10 @@ def find_holders(
 
 
 def warn_of_retained_files(connection: Connection, service: str) -> None:
-    """Name the files of a removed service that stay on its nodes, if the role may see them."""
+    """Warn if nodes retain a removed service's files because the restored store lacks them.
+
+    Only admins and auditors get this warning.
+    """
     if connection.context.role not in SEEING_ALL:
         return
     with suppress(ClusterError):  # the service is removed in any case

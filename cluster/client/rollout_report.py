@@ -10,9 +10,9 @@ _OVER: Final = frozenset({"done", "gone", "back"})
 
 
 def is_rollback(rollout: Rollout) -> bool:
-    """Return whether a rollout returns a secret to an older version than the one it replaces.
+    """Return whether a rollout takes a secret back to an older version.
 
-    Without `before`, it returns to the version that an unfinished rollout was replacing.
+    This includes a rollout whose field `before` is None, which undoes an unfinished rollout.
     """
     if rollout.get("what") != "rotate" or "before" not in rollout:
         return False
@@ -32,7 +32,7 @@ def describe_reach(progress: RolloutProgress) -> str:
 
 
 def describe_no_tasks(progress: RolloutProgress) -> str:
-    """Return the state of a change whose rollout has no task left."""
+    """Return the message for a change that is stored, but whose rollout has no task to update."""
     if progress.get("what") == "rotate" and progress.get("targets"):
         # A task that replaces one of them gets the version, but is not part of the rollout.
         see = f"see `strongroom secret where {progress['name']}`"
@@ -55,7 +55,10 @@ def list_missing(progress: RolloutProgress) -> list[str]:
 
 
 def describe_failed_program(progress: RolloutProgress) -> str:
-    """Return why a rotation without an update policy is paused and how to recover, or ""."""
+    """Explain that a program failed after a secret's rotation, and how to recover.
+
+    Returns "" unless the rollout is paused and has no update policy.
+    """
     if progress.get("state") != "paused" or progress.get("policy"):
         return ""
     if repair := progress.get("repair"):
@@ -67,10 +70,10 @@ def describe_failed_program(progress: RolloutProgress) -> str:
 
 
 def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
-    """Return the words after "is paused".
+    """Describe how far a paused rollout got and why, such as "on 2 of 3 nodes: REASON".
 
-    The count has only the nodes where the change works. So after a failure, the others that got it
-    are named, as their programs may be reading a wrong value.
+    Only nodes where the change works are counted. If a task failed, the text also names the other
+    nodes that received the change, because their programs may be reading a wrong value.
     """
     text = f"on {describe_reach(progress)}: {reason}"
     targets = progress["targets"]
@@ -82,7 +85,7 @@ def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
 
 
 def describe_revoked(version: int | None, repair: str) -> str:
-    """Return what to do after a rollback to a revoked version. `repair`: the command."""
+    """Return a warning that `version` was revoked, which advises running the command `repair`."""
     return (
         f"version {version} was revoked, so logins with it fail; to replace it with a value that "
         f"works, run `{repair}`"
@@ -90,7 +93,10 @@ def describe_revoked(version: int | None, repair: str) -> str:
 
 
 def is_way_back_safe(progress: RolloutProgress) -> bool:
-    """Return whether `rollout rollback` may be advised: it restores nothing exposed or revoked."""
+    """Return whether a rollout can be rolled back without restoring a bad version.
+
+    A version is bad if it was exposed to a thief or has been revoked.
+    """
     is_unfit = progress.get("before_exposed") or progress.get("before_revoked")
     return bool(progress.get("can_go_back")) and not is_unfit
 
@@ -106,7 +112,7 @@ def describe_exposed_before(progress: RolloutProgress) -> str:
 
 
 def describe_left_behind(progress: RolloutProgress) -> str:
-    """Return a warning of the nodes whose programs may go on with an old value, or ""."""
+    """Return a warning that names the nodes whose programs may still use an old value, or ""."""
     if not (nodes := progress.get("left_behind")):
         return ""
     return (

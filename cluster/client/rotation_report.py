@@ -1,7 +1,7 @@
-"""Describes the result of a requested rotation, for the command line and the web page. Pure.
+"""Describes the result of a secret's rotation, for the command line and the web page.
 
-A report is only about the rotation that carries out its own request, never about the one that it
-is queued behind.
+The module does no I/O. If the requested rotation is queued behind an earlier rotation, only the
+result of the requested rotation is reported.
 """
 
 from collections.abc import Iterator
@@ -11,11 +11,11 @@ from strongroom.cluster.protocol.api import rotations as api
 
 QUEUED: Final = "queued"
 _UNDER_WAY: Final = frozenset({"due", "failing", "waiting"})
-"""The states in which a revocation proceeds by itself, and is not waiting for an overlap."""
+"""The states in which a version's revocation is in progress, not postponed by an overlap."""
 
 
 def describe_queue(name: str, started: api.RotationStarted) -> str:
-    """Return what a queued rotation waits for, and how to rotate at once."""
+    """Return text that explains why a secret's rotation is queued, and how to skip the wait."""
     step = started.get("step")
     behind = "the overlap of the last one" if step == "retire" else f"one in step {step}"
     return (
@@ -27,7 +27,11 @@ def describe_queue(name: str, started: api.RotationStarted) -> str:
 def own_rotation(
     progress: api.RotationStatus | None, started: api.RotationStarted
 ) -> api.Rotation | None:
-    """Return the rotation in `progress` if it carries out the request and has started."""
+    """Return the state of the secret rotation that this client requested.
+
+    `started` is the response to the request. Returns None if the rotation is still queued, or if
+    `progress` describes a different rotation.
+    """
     rotation = progress.get("rotation") if progress is not None else None
     if rotation is None:
         return None
@@ -38,7 +42,7 @@ def own_rotation(
 
 
 def is_still_queued(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
-    """Return whether the request still waits for the rotation before it."""
+    """Return whether the requested rotation of a secret still waits for an earlier rotation."""
     if (rotation := progress.get("rotation")) is None:
         return False
     is_behind = started.get("queued") is True and own_rotation(progress, started) is None
@@ -46,7 +50,10 @@ def is_still_queued(progress: api.RotationStatus, started: api.RotationStarted) 
 
 
 def is_over(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
-    """Return whether there is nothing left that the command waits for."""
+    """Return whether a command can stop waiting for the secret rotation that it requested.
+
+    After a successful rotation, the command also waits for the revocations that are due.
+    """
     rotation = own_rotation(progress, started)
     if rotation is None:
         return not is_still_queued(progress, started)
@@ -79,7 +86,10 @@ def describe_result(
     rotation: api.Rotation,
     revoked: list[api.RevokedVersion],
 ) -> Iterator[str]:
-    """Yield a line for the new version and each old one; `where` is the new version's state."""
+    """Yield lines that report the state of a rotated secret's new version and old versions.
+
+    `where` completes the sentence "version N is ...", for example with "in place on 2 of 2 nodes".
+    """
     yield f"version {rotation['version']} is {where}{_describe_login(rotation)}"
     for revocation in revoked:
         seen = "the server refuses it" if revocation.get("checked") else _not_checked(revocation)
@@ -108,7 +118,10 @@ def _not_checked(check: api.LoginCheck) -> str:
 def describe_remains(
     progress: api.RotationStatus, rotation: api.Rotation, revoked: list[api.RevokedVersion]
 ) -> Iterator[str]:
-    """Yield warnings about unrevoked versions, open sessions and other valid passwords."""
+    """Yield warnings about access to the third party that remains after a secret's rotation.
+
+    The warnings cover unrevoked versions, open login sessions and other valid passwords.
+    """
     for owed in _list_owed_revocations(progress, rotation):
         if owed.get("state") != "overlap":
             yield f"version {owed.get('version')} must still be revoked: {owed.get('reason')}"
@@ -123,5 +136,5 @@ def describe_remains(
 
 
 def revoked_since(progress: api.RotationStatus, since: str) -> list[api.RevokedVersion]:
-    """Return the revocations that were done since a time."""
+    """Return the secret's versions that were revoked at or after the ISO timestamp `since`."""
     return [revocation for revocation in progress.get("revoked", []) if revocation["at"] >= since]
