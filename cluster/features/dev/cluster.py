@@ -1,8 +1,9 @@
-"""Starts the manager, the agent and the web page of a dev cluster, and creates the cluster.
+"""Starts the manager, agent and web page of `strongroom dev`, and initialises the cluster.
 
-All three start at once, because loading their modules takes most of the time; the agent and the
-page then wait for their standard input. The unlock key and the join token travel over the admin
-socket and a pipe. This module is a client: it imports neither the manager nor the agent.
+The three processes start in parallel, because importing modules takes most of their startup time.
+The agent and the web page then block on standard input until the cluster exists. The unlock key is
+passed over the admin socket, and the join token over a pipe. This module acts as a client, and
+imports neither the manager's nor the agent's code.
 """
 
 import os
@@ -47,7 +48,7 @@ They are meant for a real manager, agent or cluster.
 
 @dataclass(frozen=True, slots=True)
 class DevSettings:
-    """What the flags of `strongroom dev` set for its agent and its manager."""
+    """The agent and manager options that were given as flags to `strongroom dev`."""
 
     keep_alive: Sequence[str]
     hook_directory: Path | None
@@ -63,9 +64,9 @@ class DevCluster:
         self.isolation = ""
         """How well the agent can isolate services: one of the constants in `dev_paths`."""
         self.obstacle = ""
-        """`dev_paths.SWAP` if swap, and not a missing privilege, prevents isolation."""
+        """`dev_paths.SWAP` if active swap is the reason why services are not isolated."""
         self.is_swappable = True
-        """Whether the kernel may move the store and the keys to swap."""
+        """Whether the kernel may swap the cluster's store and key files to disk."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self._admin_socket = str(directory / "run/strongroom/admin.sock")
         self._keep_alive = settings.keep_alive
@@ -101,14 +102,14 @@ class DevCluster:
         self.page_address = self._read_line("page")
 
     def stop(self) -> None:
-        """Kill the processes. They have nothing to save, because the store is deleted next."""
+        """Kill the cluster's processes. They need not save anything, as all data is temporary."""
         for process in self.processes.values():
             process.kill()
         for process in self.processes.values():
             process.wait()
 
     def describe_end(self, name: str) -> str:
-        """Return a message about a process that has ended, with the end of its log."""
+        """Return a message that the process `name` has exited, with the last lines of its log."""
         lines = self._get_log(name).read_text(errors="replace").splitlines()[-_LOG_LINES:]
         return f"the {name} of the dev cluster has ended; its log ends with: {' | '.join(lines)}"
 
@@ -157,7 +158,7 @@ class DevCluster:
         return any(node.get("state") == "ready" for node in nodes)
 
     def _send(self, name: str, content: bytes) -> None:
-        """Write all of a process's standard input."""
+        """Write `content` to the standard input of the process `name`, and close the pipe."""
         if (pipe := self.processes[name].stdin) is not None:
             with suppress(BrokenPipeError), pipe:  # the next wait reports that it has ended
                 pipe.write(content)

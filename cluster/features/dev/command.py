@@ -83,7 +83,10 @@ def _run(args: Namespace) -> int:
 
 
 def _announce(cluster: "DevCluster", args: Namespace) -> None:
-    """Describe the running cluster on standard error. Standard output is the command's."""
+    """Describe the running cluster on standard error.
+
+    Standard output is reserved for the user's command.
+    """
     import shlex
 
     from strongroom.cluster.host.memory import active_swaps
@@ -114,7 +117,7 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
 
 
 def describe_other_port(address: str, environment: Mapping[str, str]) -> str:
-    """Return one line if the page is not on the port that the environment selects, or ""."""
+    """Return a warning if the web page is not on the port in STRONGROOM_UI_PORT, or else ""."""
     port = environment.get("STRONGROOM_UI_PORT", "").lstrip("0")
     if not port or f":{port}/" in address:
         return ""
@@ -125,7 +128,7 @@ def describe_other_port(address: str, environment: Mapping[str, str]) -> str:
 
 
 def describe_missing_isolation(isolation: str, obstacle: str = "", *, is_swapped: bool) -> str:
-    """Return one line about what this cluster does not protect, or ""."""
+    """Return a warning if services are not isolated or secrets may be swapped, or else ""."""
     if isolation == dev_paths.FULL_ISOLATION:
         return "Swap is active, and the cluster's keys may be written to it." if is_swapped else ""
     reason, advice = "without root's right to mount", ""

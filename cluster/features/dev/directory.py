@@ -1,12 +1,13 @@
-"""The directory of a dev cluster: on a tmpfs, private, locked while in use, removed afterwards.
+"""Creates, locks and removes the private tmpfs directory of a `strongroom dev` cluster.
 
-    bin/        links to both commands         secrets/SERVICE/   a service's files
-    log/        one file for each process      shell/             start files of the shell
+    bin/        links to the programs          secrets/SERVICE/   a service's files
+    log/        one file for each process      shell/             shell startup files
     run/        sockets                        var/               the store, keys and contexts
     hooks/      the user's hooks
 
-The kernel releases the lock however its holders end. So a directory that has the marker file and no
-lock is abandoned, and the next `strongroom dev` of the same user removes it.
+The directory has a marker file, and is locked with `flock` while in use. The kernel releases the
+lock even if the processes are killed. So a marked but unlocked directory is abandoned, and the same
+user's next `strongroom dev` removes it.
 """
 
 import fcntl
@@ -39,7 +40,7 @@ def find_memory_directories() -> list[Path]:
 
 
 def _is_safe(place: Path) -> bool:
-    """Return whether this user may write there, and no other user can replace their entries."""
+    """Return whether this user can create files in `place` that no other user can replace."""
     found = place.stat()
     is_shared = found.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
     return (
@@ -51,7 +52,10 @@ def _is_safe(place: Path) -> bool:
 
 
 def create_directory() -> Path:
-    """Return a new directory, locked until this process and its forked children have ended."""
+    """Create a directory for a dev cluster on a tmpfs, and return its path.
+
+    The directory stays locked until this process and its forked children have exited.
+    """
     places = find_memory_directories()
     if not places:
         raise Conflict(
@@ -68,7 +72,7 @@ def create_directory() -> Path:
 
 
 def remove_abandoned(place: Path) -> None:
-    """Remove the directories that killed dev clusters of this user have left in `place`."""
+    """Remove this user's directories in `place` that are left over from killed dev clusters."""
     for directory in place.glob(f"{PREFIX}*"):
         with suppress(OSError):  # in use, another user's, or removed by another start just now
             descriptor = os.open(directory, _OPEN_FLAGS)
@@ -81,14 +85,17 @@ def remove_abandoned(place: Path) -> None:
 
 
 def _is_own(descriptor: int) -> bool:
-    """Return whether a `strongroom dev` of this user created the directory."""
+    """Return whether the open directory was created by this user's `strongroom dev`."""
     found = os.fstat(descriptor)
     is_private = found.st_uid == os.geteuid() and stat.S_IMODE(found.st_mode) == _PRIVATE
     return is_private and os.access(MARKER, os.F_OK, dir_fd=descriptor)
 
 
 def remove_directory(directory: Path) -> None:
-    """Unmount and delete everything. Raises OSError, and deletes nothing, if a mount stays."""
+    """Unmount everything under `directory`, then delete the directory and its contents.
+
+    Raises OSError, and deletes nothing, if something cannot be unmounted.
+    """
     if not directory.exists():
         return
     if remaining := unmount_below(directory):
@@ -104,7 +111,7 @@ def remove_directory(directory: Path) -> None:
 
 
 def unmount_below(directory: Path) -> list[Path]:
-    """Detach the mounts at and below a directory; return those that remain."""
+    """Unmount everything at or under `directory`, and return the mount points that remain."""
     for place in reversed(_find_mounts(directory)):
         kernel.unmount(place)
     return _find_mounts(directory)

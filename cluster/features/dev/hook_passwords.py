@@ -16,7 +16,7 @@ _TIMEOUT_S: Final = 3.0
 
 
 def warn_of_hook_passwords(directory: Path) -> None:
-    """Warn of each password set by a hook whose only copy is about to be deleted.
+    """Warn that the passwords which hooks have set are lost when the dev cluster is deleted.
 
     Errors are ignored: a dead manager or a closed terminal must not stop the cleanup.
     """
@@ -34,7 +34,7 @@ def warn_of_hook_passwords(directory: Path) -> None:
 
 
 def _find_setting_hook(secret: Secret) -> str:
-    """Return the hook that set the primary version, or ""."""
+    """Return the name of the hook that set the secret's current password, or ""."""
     rotation = secret["rotation"]
     if rotation is None:
         return ""

@@ -1,4 +1,4 @@
-"""The system calls of `strongroom dev` that Python does not offer.
+"""Wrappers for system calls that `strongroom dev` needs and the standard library lacks.
 
 Source: prctl(2), mount(2), umount(2).
 """
@@ -22,9 +22,9 @@ def set_parent_death_signal(number: int) -> None:
 
 
 def adopt_orphans() -> bool:
-    """Become the parent of each descendant whose own parent ends; return whether that is allowed.
+    """Make this process a subreaper, which becomes the parent of its orphaned descendants.
 
-    Older releases of qemu-user refuse it.
+    Returns False if the system refuses, as older releases of qemu-user do.
     """
     try:
         _prctl(_PR_SET_CHILD_SUBREAPER, 1)
@@ -46,5 +46,5 @@ def mount_unswappable_tmpfs(path: Path) -> bool:
 
 
 def unmount(path: Path) -> None:
-    """Try to detach a mount, also one that is in use."""
+    """Unmount `path` lazily, even if it is in use. Errors are ignored."""
     _libc.umount2(os.fsencode(path), _MNT_DETACH | _UMOUNT_NOFOLLOW)

@@ -1,7 +1,8 @@
-"""The web page of `strongroom dev`:  python -m strongroom.cluster.features.dev.page
+"""The process that serves the web page of `strongroom dev`.
 
-Loads the page's modules while the manager starts, and runs `strongroom ui --edit` when standard
-input ends, which means that the context exists.
+It is started as `python -m strongroom.cluster.features.dev.page`, and imports the web server while
+the manager is still starting. When the cluster's context exists, the parent closes this process's
+standard input. The process then runs `strongroom ui --edit`.
 """
 
 import sys

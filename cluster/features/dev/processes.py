@@ -1,4 +1,4 @@
-"""Starts child processes that end with their parent, and stops any that remain."""
+"""Starts child processes that die with their parent, and terminates leftover descendants."""
 
 import os
 import signal
@@ -23,13 +23,13 @@ POLL_S: Final = 0.01
 
 
 def python_command(module: str) -> list[str]:
-    """Return the command that runs a module of this installation, whatever PATH has."""
+    """Return the command line that runs `module` with the current Python interpreter."""
     # -P: a directory named `strongroom` in the current one must not be imported instead.
     return [sys.executable, "-I" if sys.flags.isolated else "-P", "-m", module]
 
 
 def find_programs() -> Path:
-    """Return the directory with this installation's two commands."""
+    """Return the directory in which `strongroom` and `strongroom-agent` are installed."""
     started = Path(sys.argv[0]).resolve()
     places = [started.parent] if started.name in COMMANDS else []
     places += [Path(sys.executable).parent, Path(sysconfig.get_path("scripts"))]
@@ -44,10 +44,10 @@ def find_programs() -> Path:
 
 
 def reserve_port() -> socket.socket:
-    """Return a socket that is bound to a free loopback port and does not listen.
+    """Reserve a free loopback port, and return the bound socket, which does not listen.
 
-    While it is open, the kernel offers the port to nobody else, but a manager can still bind it:
-    both set SO_REUSEADDR. Source: socket(7).
+    While the socket is open, the kernel does not hand out the port as a free port. A manager can
+    still bind the port explicitly, because both sockets set SO_REUSEADDR. Source: socket(7).
     """
     reserved = socket.socket()
     reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -71,9 +71,9 @@ def prepare_child() -> Callable[[], None]:
 def end_descendants() -> None:
     """Terminate the remaining descendants of this process, including adopted orphans.
 
-    A program that has left the session, such as tmux or ssh-agent, keeps running, as it does when a
-    terminal closes. Strongroom's own commands are always terminated, because `exec` holds a
-    service's files.
+    A program that has started its own process session, such as tmux or ssh-agent, continues to run.
+    Strongroom's own commands are terminated even then, because `strongroom-agent exec` holds a
+    service's secret files.
     """
     clock = Clock()
     deadline_s = clock.monotonic_s() + STOP_TIMEOUT_S
@@ -97,7 +97,11 @@ def end_descendants() -> None:
 
 
 def _find_descendants() -> Iterator[int]:
-    """Yield the running descendants that `end_descendants` ends and may signal."""
+    """Yield the pids of the descendants of this process that should be terminated.
+
+    These are the processes in the same process session, and Strongroom's own commands. Processes
+    that this user may not signal are skipped.
+    """
     children: dict[int, list[tuple[int, int]]] = {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():

@@ -1,8 +1,8 @@
-"""The environment inside `strongroom dev`, and how each kind of shell is started in it.
+"""Builds the environment and the shell startup files for `strongroom dev`.
 
-A shell reads the user's own start files first. They may set PATH, a context or an alias that leads
-to a real cluster, so the environment is set again after them, and the prompt is marked. Bash,
-zsh and fish also get the completion.
+The shell reads the user's own startup files first. Those files may set PATH, a context or an alias
+that points to a real cluster, so the dev cluster's environment is applied again afterwards. The
+prompt gets the prefix `(strongroom dev)`. Bash, zsh and fish also get tab completion.
 """
 
 import os
@@ -84,7 +84,11 @@ end
 
 
 def link_programs(directory: Path) -> None:
-    """Create a directory for PATH with symbolic links to both commands, but not `python`."""
+    """Create a `bin` directory with symbolic links to `strongroom` and `strongroom-agent`.
+
+    Unlike the installation's own directory, it can be put on PATH without hiding the user's
+    `python`.
+    """
     installed = find_programs()
     (directory / dev_paths.PROGRAMS).mkdir(mode=0o700)
     for name in COMMANDS:
@@ -93,7 +97,7 @@ def link_programs(directory: Path) -> None:
 
 
 def build_environment(directory: Path) -> dict[str, str]:
-    """Return the user's environment, with everything that selects a cluster set to this one."""
+    """Return a copy of the environment in which commands use the dev cluster in `directory`."""
     environment = dict(os.environ) | _get_variables(directory)
     environment.pop(dev_paths.SERVICE_VARIABLE, None)
     path = environment.get("PATH") or os.defpath
@@ -114,7 +118,7 @@ def _get_variables(directory: Path) -> dict[str, str]:
 def prepare_shell(
     directory: Path, environment: Mapping[str, str]
 ) -> tuple[list[str], dict[str, str]]:
-    """Write the start files of the user's shell; return its command and its environment."""
+    """Write startup files for the user's shell, and return its command line and environment."""
     shell = _find_shell(environment)
     start_files = directory / "shell"
     start_files.mkdir(mode=0o700)

@@ -1,12 +1,15 @@
-"""Runs a dev cluster for as long as one command or shell runs, and leaves nothing behind.
+"""Runs a dev cluster for as long as one command or shell runs, and then removes the cluster.
 
-    strongroom dev               forwards signals, and stops while the command is stopped
+The process tree is:
+
+    strongroom dev               forwards signals, and suspends itself when the command does
       supervisor                 starts everything; gets SIGTERM if its parent is killed
-        manager, agent, page     in sessions of their own; killed when the supervisor ends
-        the command or shell     in the caller's process group, so the terminal treats it as usual
+        manager, agent, page     in their own process sessions; killed when the supervisor ends
+        the command or shell     in the original process group, so job control works as usual
 
-No process can clean up after its own SIGKILL, so there are two, and each cleans up after the other.
-If both are killed, the cluster's processes die with them, and the next start removes the directory.
+A process cannot clean up after SIGKILL. So if either `strongroom dev` or the supervisor is killed,
+the survivor cleans up. If both are killed, the cluster's processes die with them, and the next
+`strongroom dev` removes the cluster's directory.
 """
 
 import os
@@ -34,9 +37,10 @@ _SIGNALLED: Final = 128
 _ENDING: Final = frozenset({signal.SIGTERM, signal.SIGHUP})
 _FROM_KEYBOARD: Final = frozenset({signal.SIGINT, signal.SIGQUIT})
 _OTHERS: Final = job_control.CATCHABLE - _ENDING
-"""All other catchable signals, which are forwarded even if the caller ignores them.
+"""The catchable signals other than SIGTERM and SIGHUP.
 
-The command inherits the ignored state, but may install its own handler.
+They are forwarded to the user's command even if `strongroom dev` was started with them ignored,
+because the command may install its own handlers.
 """
 
 
@@ -51,9 +55,10 @@ class _Stopped(BaseException):
 def run_in_dev_cluster(
     command: Sequence[str], announce: Callable[[DevCluster], None], settings: DevSettings
 ) -> int:
-    """Run a command, or without one the user's shell; return its exit code.
+    """Start a temporary cluster, run `command`, and return the command's exit code.
 
-    `announce` is called when the cluster is ready. Call this in a process without threads.
+    If `command` is empty, the user's shell is run. `announce` is called when the cluster is ready.
+    This function forks, so the process must have no other threads.
     """
     # A signal that the caller ignores, as nohup does, stays ignored.
     watched = {
@@ -175,7 +180,10 @@ def _wait_for_command(
     *,
     is_shell: bool,
 ) -> int:
-    """Forward signals until the command ends; after SIGTERM or SIGHUP it has a few seconds."""
+    """Forward signals to the process `pid` until it exits, and return its exit code.
+
+    After SIGTERM or SIGHUP, the process is killed unless it exits within `STOP_TIMEOUT_S`.
+    """
     is_ending = False
     while pid not in (ended := _reap_children()):
         for name, process in cluster.processes.items():
@@ -200,10 +208,11 @@ def _wait_for_command(
 
 
 def _choose_shell_signal(parent: int) -> int:
-    """Return the signal that ends an interactive shell, which ignores SIGTERM.
+    """Return the signal with which to end the dev cluster's interactive shell.
 
-    If `strongroom dev` was killed, the caller's shell has the terminal again. A shell that exits in
-    order would take it away, and so end the caller's shell too.
+    Such a shell ignores SIGTERM, so the signal is normally SIGHUP. It is SIGKILL if `strongroom
+    dev` was killed, because the user's outer shell then controls the terminal again. In a clean
+    exit, the inner shell would take the terminal away, which would end the outer shell too.
     """
     return signal.SIGHUP if os.getppid() == parent else signal.SIGKILL
 
@@ -224,7 +233,7 @@ def _send_signal(pid: int, number: int) -> None:
 
 
 def _reap_children() -> dict[int, int]:
-    """Return the children that have ended, adopted ones too, with their exit codes."""
+    """Reap all exited children, including adopted orphans, and return their exit codes by pid."""
     ended: dict[int, int] = {}
     with suppress(ChildProcessError):
         while (found := os.waitpid(-1, os.WNOHANG))[0]:

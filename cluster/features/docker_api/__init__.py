@@ -1,5 +1,5 @@
-"""Docker's API on port 7443, translated into the operations of `/v1`.
+"""Serves the Docker Engine API on port 7443, by calling Strongroom's own `/v1` operations.
 
-`strongroom context export` writes the files for its clients.
-It needs the feature `events`.
+`strongroom context export` writes the TLS files that Docker clients need. This feature needs the
+`events` feature.
 """

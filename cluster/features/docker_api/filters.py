@@ -1,4 +1,4 @@
-"""Reads the `filters` of Docker's lists. Pure.
+"""Parses the `filters` query parameter of Docker's list requests. Pure.
 
 A filter or a value that is not understood is refused: if it were ignored, a command such as
 `docker secret rm $(docker secret ls -q --filter ...)` would remove too much.
@@ -21,14 +21,17 @@ _CHOICES: Final = {
     "scope": ("swarm", "local"),
     "_up-to-date": ("true",),
 }
-"""The values of the filters that take no free text."""
+"""The allowed values of each Docker filter that has a fixed set of values."""
 
 
 class Filters:
-    """The filters of a request, parsed from either JSON form that Docker clients send."""
+    """The `filters` parameter of a Docker API request.
+
+    Clients send it either as `{"key": ["value"]}` or as `{"key": {"value": true}}`.
+    """
 
     def __init__(self, text: str, known: Collection[str]) -> None:
-        """Parse the filters. Raises InvalidRequest if one is malformed or not in `known`."""
+        """Parse the JSON `text`. Raises InvalidRequest for a malformed or unknown filter."""
         try:
             sent = msgspec.json.decode(text or "{}", type=dict[str, dict[str, bool] | list[str]])
         except UNDECODABLE:
@@ -56,9 +59,10 @@ class Filters:
         return not wanted or any(str(value) in wanted for value in values)
 
     def select(self, key: str, names: Mapping[str, str]) -> set[str]:
-        """Return the ids that the filter `key` selects, by name or else by id prefix.
+        """Return the ids of the objects that match the filter `key`.
 
-        `names` maps each candidate's id to its name. If the filter is unset, all are selected.
+        Each filter value is taken as a name or, if no object has that name, as an id prefix.
+        `names` maps each object's id to its name. If the filter is unset, all ids are returned.
         """
         wanted = self.of(key)
         prefixes = tuple(set(wanted) - set(names.values()) - {""})

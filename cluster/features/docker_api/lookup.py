@@ -1,6 +1,7 @@
-"""Finds objects as Docker's clients name them: by id, by name, or by an id prefix.
+"""Looks up objects by id, name or id prefix, as Docker clients expect.
 
-A prefix is compared only with the objects that the caller may see, so it reveals no others.
+An id prefix is matched only against objects that the operator may see, so that a lookup cannot
+reveal hidden objects.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,9 +21,10 @@ from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import Table
 
 MIN_ID_PREFIX: Final = 5
-"""The minimum length of an id prefix.
+"""The minimum length of an id prefix that identifies an object.
 
-With a shorter prefix, `docker secret rm db` could remove another secret once `db` is gone.
+Without this limit, `docker secret rm db` could remove an unrelated secret whose id starts with
+`db`, if no secret has that name.
 """
 _NO_NAME: Final = "/"
 """A prefix that matches no name."""
@@ -32,7 +34,7 @@ E = TypeVar("E", Secret, Config, Service)
 
 
 class Lister(Protocol[E]):
-    """The operation that lists objects of one kind."""
+    """A function that lists secrets, configs or services."""
 
     def __call__(self, principal: Principal, *, labels: Sequence[str], prefix: str) -> Page[E]:
         """Return the objects that have these labels and whose name begins with `prefix`."""
@@ -57,7 +59,7 @@ def only_match(text: str, names: Mapping[str, str]) -> str | None:
 def name_of(principal: Principal, table: Named, text: str) -> str:
     """Resolve an id, name or id prefix to a name.
 
-    If nothing matches, `text` is returned unchanged, so that the operation reports the error.
+    If nothing matches, `text` is returned unchanged, so that using it later fails as not found.
     """
     if is_id(text) and (stored := table.get(text)) is not None:
         return stored.record.name
@@ -71,9 +73,10 @@ def name_of(principal: Principal, table: Named, text: str) -> str:
 
 
 def listed(principal: Principal, table: Named, list_page: Lister[E], wanted: Filters) -> list[E]:
-    """Return the objects that pass the filters `id`, `name`, `names` and `label`, by name.
+    """Return the objects that match the Docker filters in `wanted`, sorted by name.
 
-    Only the requested names are listed, because a whole list may be too long for a response.
+    The filters are `id`, `name`, `names` and `label`. `list_page` is asked only for the matching
+    name prefixes, because the complete list may be too long for one response.
     """
     prefixes = wanted.of("names") or wanted.of("name")
     if not prefixes and wanted.of("id"):
@@ -90,7 +93,7 @@ def listed(principal: Principal, table: Named, list_page: Lister[E], wanted: Fil
 
 
 def _drop_redundant_prefixes(prefixes: Sequence[str]) -> list[str]:
-    """Return the prefixes sorted, without those that a shorter prefix already covers."""
+    """Return `prefixes` sorted, omitting each prefix that starts with another of the prefixes."""
     found: list[str] = []
     for prefix in sorted(prefixes):
         if not found or not prefix.startswith(found[-1]):
@@ -99,7 +102,10 @@ def _drop_redundant_prefixes(prefixes: Sequence[str]) -> list[str]:
 
 
 def _names_by_id(principal: Principal, table: Named, prefixes: tuple[str, ...]) -> dict[str, str]:
-    """Return the names of the caller's objects whose ids have one of these beginnings."""
+    """Map ids to names, for the objects whose id starts with one of `prefixes`.
+
+    Objects that `principal` may not see are omitted.
+    """
     ids = frozenset(object_id for object_id in table.rows if object_id.startswith(prefixes))
     records = [stored.record for stored in table.intact(ids)]
     return {

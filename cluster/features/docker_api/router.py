@@ -1,6 +1,6 @@
 """Registers API operations so that they respond as the Docker Engine does.
 
-Unlike under `/v1`, a response may be a list or empty, and carries no revision.
+Unlike in Strongroom's own `/v1` API, a response may be a list or empty, and carries no revision.
 """
 
 from collections.abc import Iterator
@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class DockerRouter(Router):
-    """The routes of Docker's API below one prefix."""
+    """A router for the Docker Engine API under one path prefix, such as `/v1.41`."""
 
     body_reference = f"the reference of Docker's API {API_VERSION}"
 
@@ -48,7 +48,7 @@ class DockerRouter(Router):
     def events(
         self, operation: Operation[P, Iterator[DockerEvent]]
     ) -> Register[Request, P, Stream]:
-        """Register a handler that returns a stream; it authenticates the caller itself."""
+        """Register a handler that returns a stream. The handler must authenticate the request."""
         return self._register(operation, pass_request, None)
 
     def _respond(

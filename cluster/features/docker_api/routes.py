@@ -1,7 +1,8 @@
-"""Assembles the supported routes of Docker's API, from one module for each kind of object.
+"""Assembles the supported routes of the Docker Engine API.
 
-Each route calls the same operation as `/v1`, with its authorisation and audit. A path may start
-with a version, as in `/v1.41/secrets`. Unsupported calls get status 501 with the reason.
+Each route calls the same operation as its counterpart in Strongroom's `/v1` API, and so is
+authorised and audited in the same way. A path may start with a version, as in `/v1.41/secrets`.
+Unsupported requests get status 501 and an explanation.
 """
 
 import re
@@ -36,7 +37,7 @@ _ELSEWHERE: Final[Mapping[str, str]] = {
     "swarm": "the cluster has its own commands, such as `strongroom ca rotate root` and "
     "`strongroom unlock`; docs/how-to/swarm.md lists them",
 }
-"""Advice for unsupported calls, by a pattern for the start of the path."""
+"""The advice for unsupported Docker API requests, keyed by a regex for the path's start."""
 _INSPECTION: Final = re.compile(r"(containers|images|plugins)/.+/json|(networks|volumes)/[^/]+")
 """The unsupported paths that must return 404 instead of 501.
 
@@ -45,7 +46,7 @@ _INSPECTION: Final = re.compile(r"(containers|images|plugins)/.+/json|(networks|
 
 
 def routes(prefix: str, parts: ManagerParts) -> Router:
-    """Return the routes below one of `PREFIXES`."""
+    """Return the Docker Engine API routes under `prefix`, which is one of `PREFIXES`."""
     cases, edge = parts.cases, parts.cases.edge
     router = DockerRouter(edge, prefix)
     add_cluster(router, edge, parts.status)
@@ -60,7 +61,10 @@ def routes(prefix: str, parts: ManagerParts) -> Router:
 
 
 def refusals(parts: ManagerParts) -> Router:
-    """Return the catch-all route for unsupported versioned paths. It must be tried last."""
+    """Return a catch-all route that rejects unsupported Docker API paths under `/v1.NN/`.
+
+    It must be registered after the supported routes.
+    """
     router = Router(in_schema=False)
 
     async def refuse(request: Request, path: str) -> Response:

@@ -1,4 +1,4 @@
-"""`docker secret` and `docker config`."""
+"""The routes for `docker secret` and `docker config`."""
 
 from base64 import b64decode
 from collections.abc import Callable, Mapping
@@ -25,7 +25,7 @@ _FILTERS: Final = ("id", "name", "names", "label")
 
 
 def add_secrets(router: DockerRouter, edge: Edge, secrets: Secrets) -> None:
-    """Add the routes of secrets."""
+    """Add the routes for `docker secret` to `router`."""
     view = edge.store.view
 
     @router.change(api.docker_create_secret)
@@ -65,7 +65,7 @@ def add_secrets(router: DockerRouter, edge: Edge, secrets: Secrets) -> None:
 
 
 def add_configs(router: DockerRouter, edge: Edge, configs: Configs) -> None:
-    """Add the routes of configs."""
+    """Add the routes for `docker config` to `router`."""
     view = edge.store.view
 
     @router.change(api.docker_create_config)
@@ -155,5 +155,9 @@ def _is_template(body: api.DockerContentDraft) -> bool:
 
 
 def _name_in(driver: Mapping[str, object] | None) -> object:
-    """Return the name of a driver. Docker's engine ignores the case of fields, and clients vary."""
+    """Return the `Name` field of a Docker driver object, or "" if the field is missing.
+
+    As in the Docker Engine, the field name is case-insensitive, because clients spell it
+    differently.
+    """
     return next((value for key, value in (driver or {}).items() if key.lower() == "name"), "")

@@ -1,4 +1,4 @@
-"""The route for `docker events`, which streams new events or those in a time range."""
+"""The route for `docker events`, which streams new events or the events of a time range."""
 
 import asyncio
 import contextlib
@@ -36,7 +36,7 @@ _OBJECTS: Final = ("secret", "config", "service", "node")
 def add_events(
     router: DockerRouter, edge: Edge, events: Events, places: FairSlots, clock: Clock
 ) -> None:
-    """Add the route of events."""
+    """Add the route for `docker events` to `router`."""
 
     @router.events(api.docker_events)
     async def follow_events(
@@ -81,13 +81,16 @@ class _Reading:
         return self.first_s is not None or self.last_s is not None
 
     async def open(self) -> AsyncGenerator[EventLine, None]:
-        """Open the initial stream, so that errors are raised before the response begins."""
+        """Open the stream of past events, or of new events if no time range was requested.
+
+        This is a separate step so that errors are raised before the HTTP response begins.
+        """
         return await self.events.open(self.who, self.wanted, follow=not self._wants_past)
 
     async def lines(
         self, first: AsyncGenerator[EventLine, None]
     ) -> AsyncGenerator[EventLine, None]:
-        """Yield the initial stream's events, then new events until the requested end time."""
+        """Yield the events from `first`, then new events until the requested end time."""
         reached = None
         async with contextlib.aclosing(first):
             async for line in first:
@@ -106,7 +109,7 @@ class _Reading:
                 yield line
 
     async def encoded(self, lines: AsyncGenerator[EventLine, None]) -> AsyncIterator[bytes]:
-        """Yield the events as Docker's engine sends them, a line each."""
+        """Yield each requested event as one line of JSON, in the Docker Engine's format."""
         at_s = 0.0
         async for line in lines:
             if "type" not in line:
@@ -117,7 +120,7 @@ class _Reading:
                 yield msgspec.json.encode(shapes.event(line, at_s)) + b"\n"
 
     def _is_wanted(self, line: EventLine) -> bool:
-        """Return whether an event passes the filters that `Events` does not have."""
+        """Return whether an event passes Docker's `scope` filter and filters like `node=ID`."""
         if not self.filters.matches("scope", "swarm"):
             return False
         kinds = [kind for kind in _OBJECTS if self.filters.of(kind)]
@@ -135,7 +138,7 @@ class _Reading:
 
 
 def _seconds(text: str) -> float | None:
-    """Return a time in Unix seconds; None for no text."""
+    """Parse `text` as Unix seconds, or return None if `text` is empty."""
     try:
         return float(text) if text else None
     except ValueError:

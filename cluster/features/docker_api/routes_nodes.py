@@ -1,7 +1,8 @@
-"""The routes for `docker node`, which show nodes as workers, next to the managers.
+"""The routes for `docker node`, which list the managers, and the nodes as Swarm workers.
 
-Docker's command lists the nodes while it waits for a service's update. So an operator who may
-change a service but not list nodes is shown the nodes of their tasks, as far as `service ps` does.
+`docker service update` lists the nodes while it waits for the update. That must also work for
+operators who may change a service but may not list nodes. Such operators see only the nodes that
+run their services, with only the details that `service ps` shows.
 """
 
 from collections.abc import Sequence
@@ -38,7 +39,7 @@ class NodeLookup:
     status: StatusSource
 
     async def list(self, principal: Principal) -> Sequence[api.DockerNode]:
-        """Return the managers, then the nodes."""
+        """Return the managers and nodes that `principal` may see, with the managers first."""
         if (of_tasks := self._list_by_tasks(principal)) is not None:
             return of_tasks
         nodes = [shapes.node(node) for node in self.nodes.list(principal)["nodes"]]
@@ -56,7 +57,10 @@ class NodeLookup:
             return found
 
     async def resolve_worker(self, principal: Principal, action: Action, text: str) -> str:
-        """Return the name of the node to change. Raises InvalidRequest for a manager."""
+        """Resolve `text`, a name, id or id prefix, to a worker node's name or full id.
+
+        Raises InvalidRequest if `text` refers to a manager.
+        """
         requests = self.status.requests
         stored = requests.store.view.node_by_name(text) or requests.store.view.nodes.get(text)
         if stored is not None:
@@ -76,9 +80,9 @@ class NodeLookup:
         ]
 
     def _list_by_tasks(self, principal: Principal) -> Sequence[api.DockerNode] | None:
-        """Return the nodes that run the services which a deployer or member controls.
+        """Return the nodes that run the services which `principal` may change.
 
-        Returns None for other roles, and if the caller controls no service.
+        Returns None if there is no such service, or if the role is neither `deployer` nor `member`.
         """
         if principal.role not in {Role.DEPLOYER, Role.MEMBER}:
             return None
@@ -99,7 +103,7 @@ def _find(nodes: Sequence[api.DockerNode], text: str) -> api.DockerNode | None:
 
 
 def add_nodes(router: DockerRouter, edge: Edge, lookup: NodeLookup) -> None:
-    """Add the routes of nodes."""
+    """Add the routes for `docker node` to `router`."""
     view, nodes = edge.store.view, lookup.nodes
 
     @router.query(api.docker_list_nodes)
