@@ -1,9 +1,12 @@
-"""The signing policies of this node's services.
+"""Stores the signing policies that say which container images may get a service's files.
 
-A mount's manifest names only the designated teams, so it always describes the files beside it. The
-digests are stored here: they are many, they change without the files, and a withdrawal must take
-effect even if the files cannot be replaced. They are saved on disk, so that after a reboot the
-agent knows which volumes may not start empty before it reaches a manager.
+A mount's manifest lists only the teams that must sign, so the manifest always matches the mounted
+files. The digests of the signed images are stored by this module instead. There are many digests,
+they change independently of the files, and withdrawing a signature must take effect even if the
+files cannot be replaced.
+
+The policies are saved on disk. After a reboot, and before it reaches a manager, the agent thus
+knows which containers must not start with an empty volume.
 """
 
 from collections.abc import Iterable
@@ -18,10 +21,17 @@ from strongroom.cluster.protocol import wire
 
 
 class SigningPolicies:
-    """The policies by service name. Used on the agent's event loop only."""
+    """The image signing policies of this node's services, by service name.
+
+    Use this class only from the agent's event loop.
+    """
 
     def __init__(self, config: AgentConfig, table: MountTable, *, has_plugin_socket: bool) -> None:
-        """Load the saved policies. `has_plugin_socket`: whether systemd passed that socket."""
+        """Load the image signing policies from disk.
+
+        `has_plugin_socket` says whether systemd passed the agent a socket for Docker's volume
+        plugin.
+        """
         self.can_enforce = (
             config.mounts is MountKind.KERNEL
             and (has_plugin_socket or config.docker_plugin is not None)
@@ -32,13 +42,16 @@ class SigningPolicies:
         saved = load_state(self._file, dict[str, wire.SigningPolicy], "signing")
         self._is_lost = saved is None
         self._known = saved or {}
-        """The policies by service name. Those of removed services stay, without their digests."""
+        """The image signing policies by service name.
+
+        A removed service's policy is retained, but without its image digests.
+        """
 
     def find(self, name: str) -> wire.SigningPolicy | None:
-        """Return the policy for the files that a service has on this node now, if there is one.
+        """Return the image signing policy for the mounted files of service `name`, or None.
 
-        It includes the teams of those files, also if a newer assignment, which could not be
-        applied, designates fewer.
+        The policy includes every team whose signature was required when the files were mounted.
+        This holds even if a newer assignment requires fewer teams but could not be applied.
         """
         mounted = next(
             (service for service in self._table.mounted.values() if service.name == name), None
@@ -58,19 +71,25 @@ class SigningPolicies:
         return msgspec.structs.replace(policy, teams=(*policy.teams, *earlier))
 
     def applies(self, name: str) -> bool:
-        """Return whether the files that a service has on this node are under a policy."""
+        """Return whether an image signing policy protects the mounted files of service `name`."""
         return self.find(name) is not None
 
     def is_recorded(self, name: str) -> bool:
-        """Return whether a policy is recorded for a name, which the mount may not show yet."""
+        """Return whether service `name` has a signing policy, even if it is not applied yet."""
         return name in self._known
 
     def may_have_policy(self, name: str) -> bool:
-        """Return whether a service had a policy when it was last on this node."""
+        """Return whether service `name` had an image signing policy when last on this node.
+
+        Also return True if the saved policies could not be read.
+        """
         return self._is_lost or name in self._known or self.applies(name)
 
     def list_assigned(self) -> list[wire.HeldPolicy]:
-        """Return the policies of the last assignments, which a restored store may lack."""
+        """Return the image signing policies last received, to report them after a restore.
+
+        A store that was restored from a backup may lack these policies.
+        """
         return [
             wire.HeldPolicy(name, tuple(team.team for team in policy.teams), policy.incarnation)
             for name, policy in sorted(self._known.items())
@@ -80,7 +99,7 @@ class SigningPolicies:
     def record(
         self, services: Iterable[wire.ServiceAssignment]
     ) -> tuple[wire.ServiceAssignment, ...]:
-        """Save the policies in the node's assignments; return the assignments to mount."""
+        """Save the image signing policies of `services`, and return the assignments to mount."""
         assigned = tuple(services)
         names = {service.name for service in assigned}
         known = {n: _without_digests(policy) for n, policy in self._known.items() if n not in names}
@@ -96,7 +115,11 @@ class SigningPolicies:
 
 
 def _prepare_for_mount(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-    """Return an assignment without digests, and without a health command under a policy."""
+    """Return `service` in the form in which it is mounted.
+
+    If the service has a signing policy, the image digests are removed, and any health check that
+    runs a command is disabled.
+    """
     if service.signing is None:
         return service
     health = service.health

@@ -1,7 +1,8 @@
-"""Small JSON files that preserve the agent's state across its restarts.
+"""Small JSON files that preserve the agent's state across restarts.
 
-A full or damaged disk must neither end the agent nor delay a withdrawal. Callers treat a missing
-file as "nothing is known", which admits no container. `area` begins the names of log events.
+A full or damaged disk must neither stop the agent nor delay the withdrawal of a secret. If a file
+is missing, the calling code assumes no knowledge, and so approves no container on that basis. The
+`area` parameter of both functions is the prefix of their log event names.
 """
 
 from contextlib import suppress
@@ -20,7 +21,10 @@ T = TypeVar("T")
 
 
 def load_state(file: Path, expected: type[T], area: str = "agent") -> T | None:
-    """Return the object in a file: an empty one without a file, None if it is not readable."""
+    """Decode the JSON in `file` as the type `expected`; return None if it is unreadable.
+
+    A missing file is treated as an empty JSON object.
+    """
     try:
         content = durable.read(file)
         return msgspec.json.decode(b"{}" if content is None else content, type=expected)
@@ -30,7 +34,10 @@ def load_state(file: Path, expected: type[T], area: str = "agent") -> T | None:
 
 
 def save_state(file: Path, state: object, area: str = "agent") -> None:
-    """Replace a file. If that fails, make it unreadable, so that nothing outdated is loaded."""
+    """Write `state` to `file` as JSON.
+
+    If the write fails, truncate the file, so that outdated state is not loaded later.
+    """
     try:
         durable.replace(file, msgspec.json.encode(state))
     except OSError as error:

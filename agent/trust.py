@@ -1,17 +1,18 @@
-"""Uses a trust token to replace a node's key, certificate and trust bundle. Its id stays.
+"""Uses a trust token to replace a node's key, certificate and trusted CAs, but not its id.
 
-The token alone proves the cluster, so the root CA and the managers' addresses may be new. The
-command never writes the identity of a running agent, which could overwrite it with a renewal of the
-old one. It leaves the new identity in a subdirectory, and whoever has the data directory's lock
-moves it in place:
+The token is enough to authenticate the cluster, so the root CA and the managers' addresses may have
+changed. `strongroom-agent trust` never replaces the identity of a running agent directly, because
+the agent could overwrite the new identity when it renews its old certificate. Instead, the command
+saves the new identity in a subdirectory. The process that has locked the data directory then
+installs that identity:
 
     step                                      a crash afterwards leaves
-    1 new key saved in the subdirectory       a request that the same token repeats
+    1 new key saved in the subdirectory       a request that can be repeated with the same token
     2 the cluster's incarnation saved there   the same
-    3 new identity saved there                an identity that the next agent installs
-    4 installed, and removed there            the node with its new identity
+    3 new identity saved there                an identity that the agent installs at its next start
+    4 identity moved to the data directory    the node with its new identity
 
-Blocking. Source: docs/how-to/nodes.md#return-a-node.
+This module does blocking I/O. Source: docs/how-to/nodes.md#return-a-node.
 """
 
 from collections.abc import Sequence
@@ -39,17 +40,20 @@ class TrustHandover:
 
     @property
     def is_pending(self) -> bool:
-        """Whether a new identity is not installed yet."""
+        """Whether a new node identity is waiting to be installed."""
         return self._next.has_identity
 
     def request(
         self, token: JoinToken, addresses: Sequence[str] = (), name: str = ""
     ) -> AgentIdentity:
-        """Spend the token at one of `addresses` (host:port), by default the stored ones.
+        """Exchange a trust token for a new node identity, and save it for installation.
 
-        `name`: the node that a machine without an identity replaces.
-        Safe to repeat after a lost response. Raises NotFound before a join, PermissionDenied if the
-        cluster is not the token's or the token is not this node's, and Unavailable.
+        `addresses` are managers as host:port, and default to the stored addresses. If this machine
+        has no identity, `name` is the node that it replaces. The call is safe to repeat after a
+        lost response.
+
+        Raises NotFound if this machine has not joined a cluster, PermissionDenied if the token is
+        for another cluster or node, and Unavailable if no manager can handle the request.
         """
         old = self._data.load_identity()
         if old is None and not (name and addresses):
@@ -113,9 +117,9 @@ class TrustHandover:
         return identity, incarnation
 
     def install(self) -> AgentIdentity | None:
-        """Move a new identity in place and return it; None if there is none.
+        """Install the node's pending new identity and return it, or return None if none is ready.
 
-        The caller has the data directory's lock.
+        The calling process must have locked the data directory.
         """
         if not self.is_pending:
             return None
@@ -141,10 +145,11 @@ class TrustHandover:
 
 
 def superseded_by(trusted: RevisionPair, highest: RevisionPair) -> RevisionPair:
-    """Return the node's highest revision, lowered if it would reject the trusted cluster.
+    """Return `highest`, lowered if necessary so that the node accepts the revision `trusted`.
 
-    A thief's copy of the cluster, or one of a drill, may have shown the node a later incarnation.
-    Its id stays, so the manager still sees that the node's files are from another incarnation.
+    A stolen copy of the cluster, or a copy from a restore drill, may have shown the node a higher
+    incarnation counter than the real cluster has. The lowered revision keeps its incarnation id, so
+    the manager can still tell that the node's files come from another incarnation.
     """
     cluster = Incarnation(trusted.counter, trusted.unique)
     if cluster.supersedes(Incarnation(highest.counter, highest.unique)):

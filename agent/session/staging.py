@@ -1,8 +1,9 @@
-"""The sealed values that have arrived and are not in a mount yet, within a memory limit (pure).
+"""Buffers encrypted secret values until they are written to a mount, within a memory limit.
 
-A manager of this release sends values in rounds that are well below the limit. An older one sends
-all at once, and services that fail for a while retain theirs. Beyond the limit values are dropped,
-and only their sizes are remembered. Must not open a value or do any IO.
+Current managers send values in batches that are well below the limit. The limit can still be
+reached, because older managers send all values at once, and because the values of temporarily
+failing services stay in the buffer. Values are then dropped, and only their sizes are remembered.
+This module must not decrypt a value or do any IO.
 """
 
 from collections.abc import Iterable, Mapping
@@ -13,7 +14,10 @@ from strongroom.cluster.protocol.wire import VersionKey
 
 
 class StagedValues:
-    """The staged values of one agent. `limit_bytes` 0: no limit."""
+    """A buffer for encrypted secret values that have not been written to a mount yet.
+
+    A `limit_bytes` of 0 means that the buffer has no size limit.
+    """
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
@@ -22,12 +26,19 @@ class StagedValues:
         """The sizes of the values that were dropped to save memory."""
         self._size_bytes = 0
         self.unwanted: set[VersionKey] = set()
-        """The versions that were dropped and not requested again. Older managers resend them."""
+        """The secret versions whose values the agent dropped and has not requested again.
+
+        Managers of older releases resend these values anyway.
+        """
         self._leftover: frozenset[VersionKey] = frozenset()
-        """The versions that were still staged after the last Apply."""
+        """The secret versions that were still buffered after the last update of the mounts."""
 
     def add(self, values: Mapping[VersionKey, SealedValue]) -> None:
-        """Stage values. Beyond the limit drop unwanted ones, then leftovers, then the largest."""
+        """Add `values` to the buffer, and drop values while it exceeds the memory limit.
+
+        Values that no service can use now are dropped first. Next come values left over from the
+        last update of the mounts, and then the largest values.
+        """
         for key, value in values.items():
             if key not in self.values:
                 self.values[key] = value
@@ -41,23 +52,26 @@ class StagedValues:
                 return
 
     def size_of(self, key: VersionKey) -> int:
-        """Return the size of a staged or dropped value; else 0."""
+        """Return the size in bytes of a version's buffered or dropped value, or 0 if unknown."""
         return len(self.values[key].sealed) if key in self.values else self.dropped.get(key, 0)
 
     def set_aside(self, keys: AbstractSet[VersionKey]) -> None:
-        """After an Apply, drop the values of the services that are not tried again soon."""
+        """Drop the values of the versions `keys`, whose services will not be retried soon.
+
+        Call this method after each update of the mounts.
+        """
         for key in self.values.keys() & keys:
             self._drop(key)
         self.unwanted, self._leftover = set(keys), frozenset(self.values)
 
     def want_again(self, keys: AbstractSet[VersionKey]) -> None:
-        """Forget that values were dropped, so that they count as missing and are requested."""
+        """Mark the dropped versions `keys` as missing, so that the agent requests them again."""
         for key in keys:
             self.dropped.pop(key, None)
             self.unwanted.discard(key)
 
     def discard(self, keys: Iterable[VersionKey]) -> None:
-        """Forget values completely."""
+        """Remove the values of the versions `keys` from the buffer, and forget their sizes."""
         for key in keys:
             self.dropped.pop(key, None)
             if (value := self.values.pop(key, None)) is not None:

@@ -1,1 +1,1 @@
-"""The local interfaces: a socket for each service, and one for root."""
+"""The agent's unix socket APIs: a socket for each service, and a control socket for root."""

@@ -1,13 +1,13 @@
-"""One connection to a local socket: reads a request, calls its handler, and sends the response.
+"""Serves one connection to a local socket: reads requests and sends the responses.
 
-Nothing here blocks or loops: `advance` does one step, and `agent.workload.server` decides whose
-turn it is. No response is cached, so a withdrawal or a rotation holds for the next request. The
-next request is read only after the last response has been sent.
+Nothing here blocks or loops. `advance` does one step, and `agent.workload.server` decides which
+connection advances next. Responses are not cached, so the next request already sees a rotated or
+withdrawn secret. A request is read only after the previous response has been sent.
 
-A connection ends with the response to the last request that has arrived. If it stayed open, the
-workers of a program that forks would inherit it, and read each other's responses. With
-`Endpoint.keep_alive` it does stay open, and without a timeout, because some clients (Python's
-`http.client`) fail on a connection that the server has closed.
+By default, the connection is closed once every request received so far has a response. Otherwise
+the workers of a forking program would inherit the connection and read each other's responses. With
+`Endpoint.keep_alive`, the connection stays open with no idle timeout, because some clients
+(Python's `http.client`) fail on a connection that the server has closed.
 """
 
 import json
@@ -30,7 +30,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 REQUEST_TIMEOUT_S = 5.0
 """The time that a client has to send a request and read the response."""
 _READ_SIZE: Final = 4_096
-"""The most bytes read in one step. It is small, to limit the parsing that a step does."""
+"""The maximum size of one socket read. It is small so that parsing never takes long."""
 _HTTP_HEAD: Final = (
     b"HTTP/1.1 %d \r\ncontent-type: application/json\r\ncontent-length: %d\r\n%b\r\n"
 )
@@ -40,25 +40,34 @@ _BLANK_LINES: Final = b"\r\n"
 _NOTHING: Final = memoryview(b"")
 
 RequestHandler = Callable[[Mapping[str, object]], SecretBytes]
-"""Takes a decoded request and returns the body. Raises ClusterError to refuse it."""
+"""A function that takes a decoded request and returns the response body.
+
+It raises ClusterError to refuse the request.
+"""
 HttpHandler = Callable[[str, str], tuple[int, SecretBytes]]
-"""Takes an HTTP method and target, and returns a status and JSON."""
+"""A function that takes an HTTP method and path, and returns a status and a JSON body."""
 
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """What the connections of one socket share. `peers`: the allowed uids; None: any."""
+    """The request handlers and settings shared by all connections to one socket.
+
+    `peers` is the set of uids that may connect, or None to allow every uid.
+    """
 
     log: BoundedLog
     peers: frozenset[int] | None
     handle: RequestHandler
     handle_http: HttpHandler | None
     keep_alive: bool
-    """Whether an HTTP connection may wait for a request that has not arrived yet."""
+    """Whether an idle HTTP connection stays open for further requests."""
 
 
 class Connection:
-    """An accepted connection. Its owner closes it once it `is_finished` or past its `deadline`."""
+    """A client's connection to one of the agent's unix sockets.
+
+    The server must close the connection when `is_finished` is true or `deadline` has passed.
+    """
 
     def __init__(
         self, accepted: socket.socket, endpoint: Endpoint, now: Callable[[], float]
@@ -73,7 +82,7 @@ class Connection:
         self.peer: Peer | None = None
         """The connected process. It is set only if the connection stays open after a response."""
         self.response_bytes = 0
-        """The size of the response that is not completely sent yet."""
+        """The total size of the response that is being sent, or 0 if there is none."""
         self._socket = accepted
         self._endpoint = endpoint
         self._reader = RequestReader(allows_http=endpoint.handle_http is not None)
@@ -89,9 +98,10 @@ class Connection:
         return select.EPOLLOUT if self._unsent or self._pipelined else select.EPOLLIN
 
     def advance(self, *, may_keep: bool) -> None:
-        """Handle at most one request. `may_keep`: whether another connection may stay open.
+        """Read, handle and respond to at most one request, without blocking.
 
-        Raises OSError if the connection is broken.
+        `may_keep` says whether the server has room for one more persistent connection. Raises
+        OSError if the connection is broken.
         """
         try:
             if not self._unsent:
@@ -106,7 +116,7 @@ class Connection:
         self.deadline = self._now() + REQUEST_TIMEOUT_S
 
     def close(self) -> None:
-        """Release the descriptors; what is not sent yet is lost."""
+        """Close the connection, and discard any unsent part of the response."""
         self._unsent = _NOTHING
         self._resources.close()
         self._socket.close()
@@ -168,7 +178,7 @@ class Connection:
             return b""
 
     def _refuse(self, error: ClusterError, request: object) -> bytes:
-        """Return the response that ends the connection."""
+        """Return the response for `error`, and mark the connection to be closed afterwards."""
         if not isinstance(error, ServiceNotFound):  # `exec` polls for its service, and says so
             self._endpoint.log.info("local.refused", code=error.code)
         self._stays_open = False

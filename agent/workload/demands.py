@@ -1,8 +1,9 @@
-"""Checks that a service has the labels which a volume or a command demands of it.
+"""Checks that a service has the labels required by a volume's options or by `--label`.
 
-Service names are global, and any team can take a free one. A label that gives rights is set only by
-those who have the rights, so it says whose service has the name. Unknown labels meet no demand.
-Standard library only, for `exec`.
+Service names are global, and any team can take an unused name. But a label that gives a team access
+can be set only by operators who have that access. So the label proves which team the service
+belongs to. If a service's labels are unknown, the check fails. Standard library only, because
+`exec` imports this module.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -29,7 +30,7 @@ def split_labels(text: str) -> tuple[str, ...]:
 
 
 def add_label_argument(parser: "ArgumentParser") -> None:
-    """Declare --label."""
+    """Add the option --label, which requires the service to have a label, to `parser`."""
     parser.add_argument(
         "--label",
         type=_label_flag,
@@ -51,7 +52,7 @@ def _label_flag(text: str) -> tuple[str, ...]:
 
 
 def explain_unmet(service: str, labels: Collection[str], demanded: Iterable[str]) -> str:
-    """Return which demanded labels a service lacks, with the next step; "" if it has all."""
+    """Return an error message if `labels` lacks any of the `demanded` labels, or else ""."""
     missing = ", ".join(label for label in demanded if label not in labels)
     if not missing:
         return ""

@@ -1,4 +1,10 @@
-"""Handles local requests: a service gets its own secrets, and root a description of a service.
+"""Handles socket requests: services read their secrets, and root looks up services.
+
+A program can request its secrets over a socket instead of reading the files. The socket must not
+give the program anything that its mount lacks. So each response is read directly from the service's
+mount, and no request is forwarded to a manager. A file whose lease has expired is refused even
+before it is wiped. A service with an image signing policy is refused entirely, because the agent
+cannot verify the container image of a socket's client.
 
 Besides reading its files, a program can ask the agent for them over a socket. That must give it
 nothing that its mount would not. So every response is read from the service's mount at that moment,
@@ -24,12 +30,15 @@ from strongroom.cluster.protocol.wire import FileSpec
 _UNREADABLE: Final = "the file cannot be read now; ask again"
 
 MayServe = Callable[[FileSpec], bool]
-"""Returns whether a service may get a file now, according to its lease."""
+"""A predicate that is true if a file has no lease, or if its lease has not expired."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceDescription:
-    """The data that `exec` needs about a service. `mounted`: its files are in place."""
+    """The data that `exec` needs to run a program as a service.
+
+    `mounted` is true if the service's files are mounted on this node.
+    """
 
     service: str
     uid: int
@@ -38,24 +47,33 @@ class ServiceDescription:
     workload_socket: str
     mounted: bool
     hidden: tuple[str, ...] = ()
-    """More directories that the service must not see."""
+    """Directories of the agent that `exec` must hide from the service's programs."""
     logs: bool = False
-    """Whether the last lines of its output are stored for `service logs`."""
+    """Whether the service's most recent output is retained for `service logs`."""
     service_id: str = ""
-    """The service's id, which distinguishes it from earlier and later ones of that name."""
+    """The service's id. Unlike the name, the id is never reused for another service."""
     complete: bool = True
-    """Whether a program may start: no file is left out because its lease has ended."""
+    """Whether the service has all its files, so that a program may start.
+
+    This is False if the lease of any file has expired.
+    """
     has_account: bool = False
-    """Whether its uid is that of an account of this machine."""
+    """Whether the service runs as an existing user account of this machine."""
     unisolated: bool = False
-    """Whether this is a node of `strongroom dev` that may not mount."""
+    """Whether services run without isolation, because `strongroom dev` cannot create mounts."""
     labels: tuple[str, ...] = ()
     """The service's labels, each as `KEY=VALUE`."""
     versions: dict[str, str] | None = None
-    """By target: a text that changes with the file's content, for `agent.programs.starts`."""
+    """For each file name, a version string that changes whenever the file's content does.
+
+    `agent.programs.starts` records these strings when a program starts.
+    """
     has_certificate: bool = False
     certificate_fault: str = ""
-    """Why its certificate is not renewed, and whether that is overdue or has expired."""
+    """Why the service's certificate could not be renewed, or "".
+
+    The message also says whether the renewal is overdue or the certificate has expired.
+    """
 
 
 @dataclass(eq=False, repr=False)
@@ -66,10 +84,10 @@ class LocalApi:
     table: MountTable
     may_serve: MayServe
     has_policy: Callable[[str], bool] = lambda _name: False
-    """Whether a service has a signing policy that its mount may not show yet."""
+    """Returns whether the named service has an image signing policy, even if not yet applied."""
 
     def explain_refusal(self, service: str) -> str:
-        """Return why a service gets nothing here, or "". `service`: its id."""
+        """Return why the service with the id `service` may not use its socket, or "" if it may."""
         mounted = self.table.get_mounted(service)
         if mounted is None or (mounted.signing is None and not self.has_policy(mounted.name)):
             return ""
@@ -79,7 +97,7 @@ class LocalApi:
         )
 
     def ls(self, service: str) -> Sequence[Mapping[str, object]]:
-        """Return a row for each file of the service. `service`: its id."""
+        """List the secret name, file name and version of each file of a service, given its id."""
         return [
             {"name": file.name, "target": file.target, "version": file.version}
             for file in self._mounted_files(service)
@@ -87,10 +105,11 @@ class LocalApi:
         ]
 
     def get(self, service: str, name: str) -> SecretBytes:
-        """Return the value with this target, or else of the secret or config with this name.
+        """Return the content of one file of the service with the id `service`.
 
-        Raises PermissionDenied if the service has no such file, so that it cannot find out whether
-        the secret exists. `service`: its id.
+        `name` is tried first as a file name, and then as the name of a secret or config. Raises
+        PermissionDenied if nothing matches, so that the service cannot learn whether the secret
+        exists.
         """
         try:
             return self.table.read(service, self.find(service, name))
@@ -98,7 +117,10 @@ class LocalApi:
             raise Unavailable(_UNREADABLE) from None
 
     def find(self, service: str, name: str) -> FileSpec:
-        """Return the file whose value `get` returns. Raises PermissionDenied as `get` does."""
+        """Return the service's file whose file name, secret name or config name is `name`.
+
+        Raises PermissionDenied if the service has no such file, or may not read it.
+        """
         files = self._mounted_files(service)
         for file in files:
             if file.target == name and self.may_serve(file):
@@ -118,9 +140,9 @@ class LocalApi:
         return datetime.fromtimestamp(modified_s, UTC)
 
     def describe(self, name: str, workload_socket: str) -> ServiceDescription | None:
-        """Return the data that `exec` needs about the service with this name, or None.
+        """Return the data that `exec` needs about service `name`, or None if it is not mounted.
 
-        Raises PermissionDenied under a signing policy.
+        Raises PermissionDenied if the service has an image signing policy.
         """
         for service_id, service in self.table.mounted.items():
             if service.name == name:
@@ -157,4 +179,8 @@ class LocalApi:
 
 
 ServiceHttpHandler = Callable[[LocalApi, str, str, str], tuple[int, SecretBytes]]
-"""Takes the files, a service's id, an HTTP method and a target; returns a status and JSON."""
+"""A function that handles an HTTP request on a service's socket.
+
+It takes the `LocalApi`, the service id, the method and the path, and returns the status code and a
+JSON body.
+"""

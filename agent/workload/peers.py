@@ -1,10 +1,10 @@
 """Identifies the process at the other end of a unix socket.
 
-A program that asks the agent for a secret has no credential yet: that is what it asks for. So the
-agent asks the kernel who has connected, which the caller cannot forge. But the kernel's information
-is about the moment of connecting, and a connection can outlive its process in a child. So the agent
-also takes a *pidfd*, a descriptor that stands for that one process, and refuses a connection whose
-process has ended. Source: unix(7), pidfd_open(2).
+A program that asks the agent for a secret has no credentials to authenticate with. So the agent
+asks the kernel which process has connected, and the client cannot forge this information. However,
+the process may since have exited and left the connection to a child. So the agent also obtains a
+*pidfd*, a file descriptor that refers to exactly that process, and refuses the connection once the
+process has exited. Source: unix(7), pidfd_open(2).
 """
 
 import os
@@ -24,7 +24,10 @@ _CREDENTIALS: Final = struct.Struct("3i")
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """The process that connected. `pidfd` becomes readable when it ends; None before Linux 6.5."""
+    """The client process of a unix socket connection.
+
+    `pidfd` becomes readable when the process exits. Before Linux 6.5, `pidfd` is None.
+    """
 
     uid: int
     gid: int
@@ -32,7 +35,7 @@ class Peer:
     pidfd: int | None
 
     def require_running(self) -> None:
-        """Raise PermissionDenied if the peer has ended, leaving the connection to a child."""
+        """Raise PermissionDenied if the process that opened the connection has exited."""
         if self.pidfd is not None:
             poller = select.poll()
             poller.register(self.pidfd, select.POLLIN)

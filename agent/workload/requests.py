@@ -1,9 +1,12 @@
-"""Splits the bytes of a local connection into requests: one line of JSON, or HTTP. No I/O.
+"""Parses the bytes from a local socket into JSON-line or HTTP requests, without doing I/O.
 
-h11 decides what is valid HTTP and where a request ends. It takes longer than all other work of a
-read, so a GET without a body that arrives in one piece is parsed by httptools. httptools cannot do
-all of it: it knows neither Vault's method LIST nor lines that end without CR. A body is read to its
-end and discarded, so it is never taken for the next request. Source: RFC 9112.
+The h11 library decides what is valid HTTP and where a request ends. But h11 takes longer than all
+the other work of serving a secret. So the faster httptools parses the common case: a GET without a
+body that arrives in one read. httptools cannot replace h11, because it supports neither Vault's
+LIST method nor lines that end without CR.
+
+A request's body is read completely and discarded, so that it is never mistaken for the next
+request. Source: RFC 9112.
 """
 
 import json
@@ -44,9 +47,10 @@ class RequestReader:
         self._partial: _AnyRequest | None = None
 
     def feed(self, received: bytes) -> HttpRequest | Mapping[str, object] | None:
-        """Return the request that these bytes complete, or None. No bytes: the input has ended.
+        """Parse `received`; return a request if it is now complete, or else None.
 
-        The caller feeds an HTTP request's `rest` next. Raises MalformedMessage.
+        Empty `received` means end of input. After an `HttpRequest` is returned, pass its `rest`
+        field to the next call. Raises MalformedMessage.
         """
         if not self.is_http:
             line = self._line + received
@@ -69,17 +73,20 @@ class RequestReader:
         return request
 
     def take_expectation(self) -> bool:
-        """Return True once if the client waits for `100 Continue` (RFC 9110 §10.1.1)."""
+        """Return whether the client waits for `100 Continue` (RFC 9110 §10.1.1).
+
+        The result is True at most once per request.
+        """
         return self._partial is not None and self._partial.take_expectation()
 
 
 def starts_with_head(received: bytes) -> bool:
-    """Return whether these bytes begin like an HTTP request, and have the end of its headers."""
+    """Return whether `received` starts with an HTTP request whose headers are complete."""
     return bool(_HTTP_START.match(received) and _ANY_HEAD_END.search(received))
 
 
 def decode_line(line: bytes) -> Mapping[str, object]:
-    """Return a request of the local protocol. Raises MalformedMessage."""
+    """Decode a request that consists of one line of JSON. Raises MalformedMessage."""
     try:
         request = json.loads(line) if line.endswith(b"\n") else None
     except (ValueError, RecursionError):
@@ -97,7 +104,7 @@ class _PlainGet:
         self._headers: list[tuple[bytes, bytes]] = []
 
     def parse(self, received: bytes) -> HttpRequest | None:
-        """Return the request at the start of `received`; None leaves the decision to h11."""
+        """Return the simple GET at the start of `received`, or None if h11 must parse the data."""
         head, end, rest = received.partition(_HEAD_END)
         if not (end and head.startswith(b"GET /") and head.isascii()):
             return None
@@ -124,7 +131,7 @@ class _PlainGet:
 
 
 class _AnyRequest:
-    """Parses one request in any number of pieces."""
+    """Parses one HTTP request incrementally, using the h11 library."""
 
     def __init__(self) -> None:
         self._http = server_side()
@@ -154,7 +161,7 @@ class _AnyRequest:
         return None
 
     def take_expectation(self) -> bool:
-        """Return whether the client waits for a 100, and record it as sent."""
+        """Return whether the client waits for `100 Continue`, and mark that response as sent."""
         is_waiting = self._http.they_are_waiting_for_100_continue
         if is_waiting:
             self._http.send(h11.InformationalResponse(status_code=100, headers=[]))

@@ -1,19 +1,19 @@
-"""A server for a unix socket: sets its permissions, and shares time and memory among its callers.
+"""A server for a unix socket: sets its permissions, and shares time and memory among its clients.
 
 One process and one event loop serve all services of a node, and also carry out rotations and wipes.
-A service that floods its socket, or never reads its responses, must not hold up the rest. So it can
-exhaust only its own socket:
+A service that floods its socket, or never reads its responses, must not delay any other work. These
+limits confine the effect to the service's own socket:
 
-- Callers beyond MAX_CONNECTIONS wait in the kernel's queue, where they cost the agent nothing.
+- Clients beyond MAX_CONNECTIONS wait in the kernel's queue, where they cost the agent nothing.
 - Only MAX_PERSISTENT connections stay open after a response, for pipelined requests or with
   `keep_alive`. So the queue always moves, and no idle connection has to be closed while its client
   begins a request.
-- The connections of a socket are in an epoll set of their own, which returns them in rotation, one
-  step each. The event loop sees one descriptor, and gives it TURN_S however many callers it has.
-- While MAX_UNSENT_BYTES of responses wait for their readers, further requests wait too.
+- Each socket has its own epoll set, whose connections are served round-robin. The event loop spends
+  TURN_S at a time on a socket, however many clients the socket has.
+- While unsent responses total MAX_UNSENT_BYTES or more, further requests wait.
 
-Whoever creates a `LocalServer` supplies its operations as `handle`. `agent.workload.connection`
-checks each caller's uid, and `agent.workload.call` has the message format.
+The `handle` argument of `LocalServer` implements the operations. `agent.workload.connection`
+checks each client's uid, and `agent.workload.call` has the message format.
 """
 
 import asyncio
@@ -35,19 +35,22 @@ from strongroom.cluster.protocol.errors import AlreadyExists, InvalidReference, 
 MAX_CONNECTIONS = 96
 MAX_PERSISTENT = 64
 MAX_WAITING: Final = 1_024
-"""The length of the kernel's queue of callers."""
+"""The listen backlog: how many connections may wait in the kernel to be accepted."""
 MAX_UNSENT_BYTES = 4 * 1024 * 1024
-"""While responses of this size wait for their readers, no further request is served."""
+"""The total size of unsent responses at which a socket pauses handling new requests."""
 TURN_S = 0.001
 """How long one socket is served before the event loop goes on to other work."""
 _TIMEOUT_CHECK_S: Final = 0.1
 _IDLE_DESCRIPTOR_SHARE: Final = 4
-"""Idle connections of all sockets together stay within a quarter of the agent's open files."""
+"""Idle connections together may use at most 1/N of the agent's file descriptor limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Who may connect. `uid` and `gid` own the socket. `peers`: allowed uids; None: any."""
+    """The owner, group and mode of a socket file, and the users who may connect to it.
+
+    `peers` is the set of allowed uids, or None to allow every uid.
+    """
 
     uid: int
     gid: int
@@ -56,7 +59,7 @@ class Access:
 
 
 class LocalServer:
-    """Serves one socket until closed. The caller owns it and closes it."""
+    """Serves requests on one unix socket. The code that starts the server must close it."""
 
     def __init__(
         self,
@@ -87,21 +90,24 @@ class LocalServer:
 
 
 class _Listener:
-    """Accepts the connections of one socket, and gives them their turns."""
+    """Accepts the connections of one socket, and serves them round-robin."""
 
     def __init__(self, listening: socket.socket, endpoint: Endpoint) -> None:
         self._loop = asyncio.get_running_loop()
         self._listening = listening
         self._endpoint = endpoint
         self._poller: select.epoll | None = None
-        """Exists only while there are callers, so that a quiet socket needs one descriptor."""
+        """The epoll set of the open connections, or None while idle, to save a file descriptor."""
         self._open: dict[Connection, int] = {}
-        """The open connections, each with the events that the poller watches for; 0: none."""
+        """Maps each open connection to its registered epoll events, or to 0 if unregistered."""
         self._by_descriptor: dict[int, Connection] = {}
-        """The connections by descriptor, and the persistent ones also by the peer's pidfd."""
+        """Maps socket file descriptors to their connections.
+
+        A persistent connection has a second entry, under the pidfd of its client.
+        """
         self._persistent: set[Connection] = set()
         self._postponed: dict[Connection, None] = {}
-        """The connections that wait until fewer bytes are unsent, in the order of arrival."""
+        """The connections paused because too much response data is unsent, oldest first."""
         self._unsent_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
         self._is_accepting = False
@@ -161,7 +167,7 @@ class _Listener:
                 return
 
     def _advance(self, connection: Connection) -> None:
-        """Let a connection take one step, unless it must wait for others' responses to be read."""
+        """Serve `connection` for one step, or pause it if too much response data is unsent."""
         if self._unsent_bytes >= MAX_UNSENT_BYTES and not connection.response_bytes:
             self._watch(connection, 0)
             self._postponed[connection] = None
