@@ -1,7 +1,8 @@
-"""Copies a service's files into a volume, and erases those that the service no longer has.
+"""Copies a service's files into a Docker volume, and erases files that the service no longer has.
 
-A volume's manifest says which secrets are in each file, so that a detached one can be found in the
-older sets too. Every user of a container can read it, so it has none of the service's settings.
+Each set of files in the volume has a manifest that says which secrets each file contains. When a
+secret is removed from the service, the manifests let the agent erase it from older sets as well.
+Every user in a container can read the manifests, so they omit the service's settings.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -17,7 +18,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import ServiceAssignment
 
 DIRECTORY_MODE: Final = 0o755
-"""The mode of a volume's directory: open, because a container's users need not own the files."""
+"""The mode of a volume's directory: world-readable, as a container may run as any user."""
 _NOTHING: Final = ServiceAssignment("", "", 0, 0, 0, ())
 _Files = dict[str, SecretBytes]
 
@@ -31,7 +32,10 @@ class Copy(NamedTuple):
     mode: int
 
     def update(self, source: ServiceMount, service: ServiceAssignment) -> bool:
-        """Copy the files that differ; return whether any did. Raises ClusterError or OSError."""
+        """Copy changed files from the service's tmpfs `source` into the volume.
+
+        Returns whether the volume's files changed. Raises ClusterError or OSError.
+        """
         earlier, held = removal.load_contents(self.mount), set(self.mount.held())
         # An unchanged file is not read, so it does not matter if a program keeps it busy.
         same = set(service.files).intersection(earlier.files if earlier else ())
@@ -43,10 +47,12 @@ class Copy(NamedTuple):
         return changed
 
     def reduce(self, service: ServiceAssignment | None, swapped: frozenset[str]) -> bool:
-        """Erase the files that the service no longer has; return whether a current one was erased.
+        """Erase the files that `service` no longer has from the volume, including old copies.
 
-        `swapped`: the ids of the secrets that its mount still has for their minute. They stay here
-        no longer than there, where their leases apply.
+        Returns whether any current file was erased. `swapped` contains the ids of secrets that were
+        replaced by other secrets, but remain in the service's tmpfs for a one-minute grace period.
+        The volume must not retain them longer, because leases are enforced only on the service's
+        tmpfs.
         """
         service = service or _NOTHING
         generations, held = self.mount.generations, set(self.mount.held())
@@ -59,7 +65,7 @@ class Copy(NamedTuple):
         return retained != held
 
     def rewrite(self) -> None:
-        """Write the same files again, for another owner."""
+        """Write the volume's files again with the same content, to change their owner."""
         with _read(self.mount, self.mount.held()) as files:
             file_set = self._build(files, removal.load_contents(self.mount), ())
             file_sets.write_set(self.mount, file_set, complete=True)
@@ -67,7 +73,10 @@ class Copy(NamedTuple):
     def _find_lost(
         self, name: str | None, service: ServiceAssignment, swapped: frozenset[str]
     ) -> set[str]:
-        """Return the targets to erase from generation `name`; None means the published one."""
+        """Return the names of the volume's files that `service` may no longer have.
+
+        `name` is the directory of the file set to examine, or None for the current files.
+        """
         earlier, held = (
             removal.load_contents(self.mount, name),
             set(self.mount.generations.held(name)),
@@ -102,13 +111,19 @@ class Copy(NamedTuple):
 
 
 def _has_other_sources(earlier: ServiceAssignment, service: ServiceAssignment) -> bool:
-    """Return whether a manifest is outdated, although the content of its files may be the same."""
+    """Return whether `service` has a different id than `earlier`, or has lost any file.
+
+    The volume's manifest must then be rewritten, even if the files' contents are unchanged.
+    """
     return earlier.service_id != service.service_id or detached.loses_files(earlier, service)
 
 
 @contextmanager
 def _read(mount: ServiceMount, targets: Iterable[str]) -> Iterator[_Files]:
-    """Yield published files by target; they are wiped at the end of the block."""
+    """Read the files `targets` from `mount`, and yield their contents keyed by file name.
+
+    The contents are wiped from memory when the `with` block ends.
+    """
     files: _Files = {}
     try:
         for target in targets:

@@ -1,4 +1,4 @@
-"""Finds out whether a service has all its files on this node, and explains why not."""
+"""Checks whether a service has all its files on this node, and explains why any are missing."""
 
 from collections.abc import Callable, Iterable
 
@@ -9,7 +9,7 @@ from strongroom.cluster.protocol import wire
 
 
 class Deliveries:
-    """What the managers have assigned to this node, compared with what is mounted."""
+    """Compares the files that the managers assigned to this node with the mounted files."""
 
     def __init__(
         self,
@@ -18,7 +18,11 @@ class Deliveries:
         may_serve: Callable[[wire.FileSpec], bool],
         get_connection_failure: Callable[[], str],
     ) -> None:
-        """`get_connection_failure`: why the last attempt to reach a manager failed, or ""."""
+        """Set up the comparison of assigned and mounted files.
+
+        `get_connection_failure` returns why the last attempt to reach a manager failed, or an empty
+        string.
+        """
         self._table = table
         self._session = session
         self.may_serve = may_serve
@@ -27,26 +31,32 @@ class Deliveries:
 
     @property
     def is_in_session(self) -> bool:
-        """Whether a manager can deliver files now."""
+        """Whether the agent is connected to a manager, and so can receive files."""
         return self._session.is_synced
 
     @property
     def is_connecting(self) -> bool:
-        """Whether there is no session, but no attempt to open one has failed either."""
+        """Whether the agent is still connecting to a manager, with no failed attempt so far."""
         return not self.is_in_session and not self._get_connection_failure()
 
     def find_assignment(self, name: str) -> wire.ServiceAssignment | None:
-        """Return the newest assignment of a service, which may not be mounted yet."""
+        """Return the latest assignment received for the service `name`, or None.
+
+        The assignment's files may not be mounted yet.
+        """
         return next(
             (service for service in self._session.assigned.values() if service.name == name), None
         )
 
     def record_results(self, results: Iterable[wire.ServiceResult]) -> None:
-        """Remember why services failed when the assignments were last applied."""
+        """Remember each service's error, if any, from the latest update of the services' files."""
         self._errors = {result.service_id: result.error for result in results if result.error}
 
     def explain_missing(self, name: str) -> str:
-        """Return why a service lacks files on this node, with the next step; "" if it has all."""
+        """Return why the service `name` lacks files on this node, and what the user can do.
+
+        Returns an empty string if no file is missing.
+        """
         assigned = self.find_assignment(name)
         if assigned is not None and self._has_all_files(assigned):
             return ""

@@ -1,7 +1,8 @@
 """Reports an empty local volume that Docker has created in place of one of the agent's volumes.
 
-Docker creates it for `-v NAME:PATH` while it cannot reach the plugin, and from then on no longer
-asks the plugin about that name. The agent never removes it: a container may have written to it.
+This happens when a container is created with `-v NAME:PATH` while Docker cannot reach the plugin.
+From then on, Docker no longer asks the plugin for the volume NAME. The agent never removes the
+local volume, because a container may have written data there.
 """
 
 from collections.abc import Iterable
@@ -13,16 +14,18 @@ from strongroom.cluster.protocol.wire import BlockedContainer
 
 _SERVICE_LABEL: Final = "com.docker.compose.service"
 _LONGEST_COMMANDS: Final = 250
-"""The most characters of repair commands in a reason.
+"""The maximum length of the repair commands that are suggested in an error message.
 
-Managers store 400 characters of a reason, and a truncated name may be another volume's.
+Managers truncate the message to 400 characters, and a truncated `docker volume rm NAME` could
+remove the wrong volume.
 """
 
 
 def describe_replaced(volume: Volume, listed: Iterable[ListedContainer]) -> list[BlockedContainer]:
-    """Return a report with repair commands for each container of a replaced volume.
+    """Return error reports for `volume`, which Docker has replaced with an empty local volume.
 
-    Without containers, there is one report for the volume itself.
+    There is one report for each container in `listed` that uses the volume, or a single report if
+    no container does. Each report includes the commands that repair the problem.
     """
     users = [
         container
@@ -46,7 +49,10 @@ def describe_replaced(volume: Volume, listed: Iterable[ListedContainer]) -> list
 
 
 def _get_compose_service(container: ListedContainer) -> str:
-    """Return the name by which `docker compose rm` removes a container, or ""."""
+    """Return the container's Compose service name, for use with `docker compose rm`.
+
+    The result is empty for a one-off container, or a container that Compose did not create.
+    """
     labels = container.labels or {}
     # An image that compose has built gives the service's label to any container.
     return labels.get(_SERVICE_LABEL, "") if labels.get(ONE_OFF_LABEL) == "False" else ""

@@ -1,6 +1,7 @@
-"""Watches containers after `on-change-restart` for failures, by the same rules as `exec`.
+"""Detects containers that crash soon after the agent restarted them because their files changed.
 
-The agent never starts a failed container again: that is left to its restart policy. Source:
+The time limits are the same as for `strongroom-agent exec --restart-on-change`. The agent never
+starts a crashed container again, but leaves that to Docker's restart policy. Source:
 docs/design/internals.md#restarts.
 """
 
@@ -19,24 +20,30 @@ from strongroom.cluster.protocol.notices import RESTART_FAILED, RESTARTING, UNPR
 PERIOD_S: Final = 1.0
 _KILLED: Final = 128 + signal.SIGKILL
 _ORDERLY: Final = frozenset({0, 128 + signal.SIGTERM, _KILLED})
-"""The exit codes of a container that has finished, or that somebody has stopped."""
+"""The container exit codes that do not count as a crash: success, SIGTERM and SIGKILL."""
 
 
 @dataclass(slots=True)
 class _Probation:
-    """The observed state of one container since the last change of its files."""
+    """The state of a container that is being watched for crashes after a restart."""
 
     volume: str
     is_sidecar: bool
     has_started: bool
     is_down: bool = False
-    """Whether its restart has left it stopped. That lasts until it runs or is removed."""
+    """Whether the container is stopped because it failed to restart, or crashed afterwards.
+
+    This stays True until the container runs again or is removed.
+    """
     notice: str = UNPROVEN
     running_s: float = 0.0
     restart_count: int | None = None
 
     def judge(self, container: InspectedContainer) -> bool:
-        """Update the notice after another period; return whether to go on watching."""
+        """Update a restarted container's status from the latest `docker inspect` result.
+
+        Call this every `PERIOD_S` seconds. Returns whether the container must still be watched.
+        """
         state, count = container.state, container.restart_count
         has_crashed = self.restart_count is not None and count > self.restart_count
         self.restart_count = count
@@ -61,21 +68,24 @@ class _Probation:
 
 
 class RestartedContainers:
-    """The containers that were restarted lately, or have failed since."""
+    """Watches recently restarted containers, and remembers which of them have failed."""
 
     def __init__(self, group: asyncio.TaskGroup, on_change: Callable[[], None]) -> None:
-        """`on_change`: called when the result of `list_down` has changed."""
+        """Set up the watcher. `on_change` is called when a container fails or recovers."""
         self._on_change = on_change
         self._group = group
         self._watched: dict[tuple[str, str], _Probation] = {}
-        """By the service's name and the container's id."""
+        """The state of each restarted container, keyed by (service name, container id)."""
         self._files: Mapping[str, object] = {}
         self._task: asyncio.Task[None] | None = None
 
     def watch(
         self, engine: Engine, volume: Volume, container_id: str, *, is_sidecar: bool, is_down: bool
     ) -> None:
-        """Begin to watch a container. `is_down`: the engine stopped it, but did not start it."""
+        """Start watching a restarted container for crashes.
+
+        `is_down` means that Docker stopped the container, but failed to start it again.
+        """
         self._watched[volume.service, container_id] = _Probation(
             volume.name,
             is_sidecar,
@@ -87,9 +97,9 @@ class RestartedContainers:
             self._task = self._group.create_task(self._poll(engine))
 
     def follow(self, files: Mapping[str, object]) -> None:
-        """Forget the failures of services whose files have changed since.
+        """Clear the recorded restart failures of each service whose files have changed again.
 
-        `files`: a value that identifies each service's present files, by service name.
+        `files` maps each service's name to a value that changes when the service's files change.
         """
         for (service, container_id), probation in list(self._watched.items()):
             if service not in files:
@@ -101,12 +111,15 @@ class RestartedContainers:
         self._files = files
 
     def list_notices(self) -> Iterator[tuple[str, str]]:
-        """Yield the service's name and the notice of each container."""
+        """Yield (service name, status message) for each recently restarted container."""
         for (service, _), probation in self._watched.items():
             yield service, probation.notice
 
     def list_down(self, volume_name: str) -> list[str]:
-        """Return the containers that a volume's restart has left stopped, in restart order."""
+        """Return the ids of a volume's containers that are stopped after a failed restart.
+
+        The ids are in the order in which the containers were restarted.
+        """
         return [
             container_id
             for (_, container_id), probation in self._watched.items()
@@ -114,7 +127,7 @@ class RestartedContainers:
         ]
 
     def cancel(self) -> None:
-        """Stop watching."""
+        """Stop watching the restarted containers."""
         if self._task is not None:
             self._task.cancel()
 

@@ -1,7 +1,8 @@
-"""Restarts containers for `on-change-restart`, and retries until the engine has done so.
+"""Restarts containers whose files changed (volume option `on-change-restart`), with retries.
 
-A restart is owed to one run of a container, and ends with that run: the engine's restart would also
-start a container that has stopped. Source: docs/design/internals.md#notifications.
+A pending restart is dropped as soon as the container stops or is restarted by somebody else.
+Otherwise Docker's restart request would start a container that was deliberately stopped. Source:
+docs/design/internals.md#notifications.
 """
 
 import asyncio
@@ -36,7 +37,7 @@ class _Retry(NamedTuple):
 
 
 class Restarts:
-    """Tracks and carries out pending restarts of containers, by volume name."""
+    """Tracks and performs the container restarts that are needed after a volume's files change."""
 
     def __init__(
         self,
@@ -47,9 +48,10 @@ class Restarts:
         on_change: Callable[[], None],
         file: Path,
     ) -> None:
-        """`on_change`: called after each attempt, and when a container goes down or comes back.
+        """Load the pending container restarts from `file`, which preserves them across runs.
 
-        `file`: stores the pending restarts, for the agent's next process.
+        `on_change` is called after each restart attempt, and when a restarted container fails or
+        recovers.
         """
         self._volumes = volumes
         self._engine = engine
@@ -63,23 +65,26 @@ class Restarts:
         self.on_probation = RestartedContainers(group, on_change)
 
     def get_owed(self, name: str) -> set[Run]:
-        """Return the running containers that still need a restart for a volume."""
+        """Return the containers that must still be restarted because volume `name` changed."""
         return self._owed.get(name, set())
 
     def add(self, name: str, runs: Collection[Run]) -> None:
-        """Record that these runs have outdated files of a volume, and begin to restart them."""
+        """Schedule a restart of the containers `runs`, because volume `name` has changed."""
         self._retries.pop(name, None)
         self._set_owed(name, self.get_owed(name).union(runs))
         self.start_due()
 
     def start_due(self) -> None:
-        """Begin the attempts that are due, in separate tasks."""
+        """Start a background task for each volume whose container restarts are due."""
         for name in self._owed.keys() - self._tasks.keys():
             if name not in self._retries or self._now_s() >= self._retries[name].due_s:
                 self._tasks[name] = self._group.create_task(self._attempt(name))
 
     def note_running(self, name: str, runs: Collection[Run]) -> None:
-        """Drop a volume's pending restarts for containers that are not among `runs`."""
+        """Drop the pending restarts of stopped containers that used volume `name`.
+
+        `runs` lists the volume's containers that are still running.
+        """
         self._set_owed(name, self.get_owed(name).intersection(runs))
 
     def is_under_way(self, name: str) -> bool:
@@ -87,7 +92,10 @@ class Restarts:
         return name in self._tasks and name not in self._retries
 
     def explain_failure(self, name: str) -> str:
-        """Return which of a volume's containers were not restarted, and why; or ""."""
+        """Return a message about the containers of volume `name` that failed to restart.
+
+        Returns an empty string if there was no failure.
+        """
         if name in self._retries:
             owed = sorted(container_id[:SHORT_ID] for container_id, _ in self._owed[name])
             reason = self._retries[name].reason
@@ -100,7 +108,7 @@ class Restarts:
         )
 
     def list_notices(self) -> Iterator[tuple[str, str]]:
-        """Yield a service's name and a notice for each restart that has not succeeded yet."""
+        """Yield (service name, status message) for each unfinished or failed container restart."""
         known = self._volumes.known
         restarting = {known[name].service for name in known if self.is_under_way(name)}
         yield from ((service, RESTARTING) for service in restarting)
@@ -111,13 +119,16 @@ class Restarts:
         yield from ((known[name].service, NOT_RESTARTED) for name in self._retries if name in known)
 
     def cancel(self) -> None:
-        """Cancel all attempts. Their restarts stay pending."""
+        """Cancel the tasks that restart containers. Unfinished restarts remain pending."""
         self.on_probation.cancel()
         for task in self._tasks.values():
             task.cancel()
 
     async def _attempt(self, name: str) -> None:
-        """Try each pending restart once, including those that are added meanwhile."""
+        """Try once to restart each container of volume `name` that has a pending restart.
+
+        Restarts that become pending during this call are included.
+        """
         failed: set[Run] = set()
         reason = ""
         try:
@@ -142,9 +153,10 @@ class Restarts:
         self._on_change()
 
     async def _reach_engine(self, run: Run) -> Engine:
-        """Return the engine once it has said that a container runs, or raise ClusterError.
+        """Confirm with Docker that the container `run` is running; return the Docker client.
 
-        An engine that hangs would carry out a restart later, when the container may have stopped.
+        Raises ClusterError otherwise. The check avoids sending a restart request to a hung Docker
+        daemon, which would execute it later, when the container may have been stopped.
         """
         if self._engine is None:
             raise Unavailable(_NO_ENGINE_SOCKET)
@@ -179,7 +191,10 @@ class Restarts:
         return [container.run for container in self._volumes.containers(name)]
 
     def _find_owed(self, name: str) -> list[Run]:
-        """Return the running containers that need a restart, each before its sidecars."""
+        """Return the running containers of volume `name` that need a restart, oldest first.
+
+        In this order, a container comes before the sidecars that share its pid namespace.
+        """
         runs = self._find_runs(name)
         self.note_running(name, runs)
         return [run for run in runs if run in self.get_owed(name)]

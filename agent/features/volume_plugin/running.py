@@ -1,8 +1,9 @@
-"""Finds the running containers that mount a volume, in /proc and without the engine.
+"""Finds the running containers that mount a volume, by reading /proc instead of asking Docker.
 
-A container's *first process* is number 1 of a pid namespace. With `pid: host` or
-`pid: service:NAME` it has no namespace of its own, and is the oldest process of the container's
-cgroup. Source: proc_pid_status(5), cgroups(7).
+Each container is represented by its main process, which the code calls its *first process*.
+Normally that is pid 1 of the container's pid namespace. A container with `pid: host` or `pid:
+service:NAME` has no pid namespace of its own, so the oldest process in its cgroup is used. Source:
+proc_pid_status(5), cgroups(7).
 """
 
 import re
@@ -19,23 +20,26 @@ from strongroom.cluster.host.system_calls import open_pidfd
 _CONTAINER_ID: Final = re.compile(rb"[0-9a-f]{64}")
 """Matches a container's id in the name of its cgroup."""
 _ENGINE_PLACE: Final = re.compile(r"/safe-mount[0-9]+$|/[0-9a-f]{64}/merged/")
-"""Where the engine briefly mounts a volume on the machine, for `subpath` and for `docker cp`."""
+"""Matches the host paths where Docker temporarily mounts a volume for `subpath` or `docker cp`."""
 _RUNTIME: Final = ["runc:[2:INIT]"]
-"""The name of a container's first process until it executes the program.
+"""The name of a container's main process while runc has not yet executed the program.
 
-That process catches signals, but then exits.
+At that stage the process has signal handlers, but a signal still makes it exit.
 """
 
 Run = tuple[str, str]
-"""Identifies one run of a container: its id, and its first process's root path in /proc."""
+"""Identifies a container from one start until it stops: (container id, `/proc/PID/root`)."""
 
 
 class Container(NamedTuple):
-    """A running container. `pidfd` is its first process's, valid until the iteration continues."""
+    """A running container, as found in /proc by the generator `containers_with`.
+
+    `pidfd` refers to the container's main process, and is closed when the generator is resumed.
+    """
 
     pidfd: int
     container_id: str
-    """64 hexadecimal digits; "" if its cgroup has no such name."""
+    """The container's id (64 hex digits), or an empty string if its cgroup path contains no id."""
     handled: int
     mounts: tuple[linux.MountEntry, ...]
     root: Path
@@ -43,11 +47,11 @@ class Container(NamedTuple):
 
     @property
     def run(self) -> Run:
-        """The identity of this run of the container, which changes with each start."""
+        """An identifier for the container that changes each time the container is started."""
         return self.container_id, str(self.root)
 
     def handles(self, number: signal.Signals) -> bool:
-        """Return whether a signal reaches the program's own code instead of ending it."""
+        """Return whether the container's main process handles the signal `number`."""
         return bool(self.handled >> (number - 1) & 1)
 
 
@@ -56,7 +60,7 @@ class _Process(NamedTuple):
     pid: int
     container_id: str
     is_init: bool
-    """Whether it is number 1 of a pid namespace below the agent's."""
+    """Whether the process is pid 1 of a pid namespace nested inside the agent's pid namespace."""
 
     @property
     def directory(self) -> Path:
@@ -64,7 +68,10 @@ class _Process(NamedTuple):
 
 
 def containers_with(device: int, path: Path) -> Iterator[Container]:
-    """Yield the containers that mount the volume at `path` or a part of it, oldest first."""
+    """Yield the running containers that mount all or part of a volume, oldest first.
+
+    `device` and `path` are the device number and the mount point of the volume's tmpfs.
+    """
     found: set[str] = set()
     for process in _list_first_processes():
         container_id, directory = process.container_id, process.directory
@@ -84,7 +91,10 @@ def containers_with(device: int, path: Path) -> Iterator[Container]:
 
 
 def find_sidecars(container_id: str) -> list[str]:
-    """Return the ids of the other containers in a container's pid namespace, which end with it."""
+    """Return the ids of the containers that have joined the pid namespace of `container_id`.
+
+    The kernel kills these sidecars when the namespace's owner stops.
+    """
     members: dict[Path, list[_Process]] = {}
     for process in _list_first_processes():
         with suppress(OSError):
@@ -96,16 +106,17 @@ def find_sidecars(container_id: str) -> list[str]:
 
 
 def _is_inherited(mount: linux.MountEntry, volume: Path) -> bool:
-    """Return whether a mount is only part of a bound host directory, as with `-v /:/hostfs`.
+    """Return whether a container has `mount` only because it bind-mounts a parent directory.
 
-    The volume then has the name of its own directory, which is a digest.
+    For example, `-v /:/hostfs` brings in all of the host's mounts, including `volume`. Such a mount
+    point is recognised by its name, which is the same hash as on the host.
     """
     place = mount.mount_point
     return place.endswith(f"/{volume.name}") or _ENGINE_PLACE.search(place) is not None
 
 
 def _list_first_processes() -> list[_Process]:
-    """Return the first process of each container and of each pid namespace, oldest first."""
+    """Return the main process of each container and pid 1 of each pid namespace, oldest first."""
     processes = []
     for directory in Path("/proc").glob("[0-9]*"):
         with suppress(OSError, LookupError):

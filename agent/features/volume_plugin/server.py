@@ -1,8 +1,9 @@
-"""Serves the Docker plugin's socket: the volume driver, and the secret driver of a Swarm.
+"""The HTTP server of the Docker plugin, which is a volume driver and a Swarm secret driver.
 
-Every call but Mount is served at once, without a manager: an engine that starts asks for each
-volume before it runs any container. Mount may wait for the service's files, and is refused without
-them (`admission.py`). An engine never repeats a refused start, so the agent does. Source:
+All requests except `VolumeDriver.Mount` are handled immediately, without a manager, because on
+startup Docker queries every volume before it runs any container. A mount request may wait for the
+service's files, and is refused if they do not arrive (see `admission.py`). Docker never retries
+starting a container after a refused mount, so the agent starts the container later. Source:
 Docker's volume plugin protocol; RFC 9112, implemented by h11.
 """
 
@@ -37,22 +38,25 @@ REQUEST_TIMEOUT_S: Final = 10.0
 """The timeout for reading a request, and for sending its response."""
 BACKLOG: Final = 128
 _RECHECK_S: Final = 0.25
-"""How often a waiting Mount checks whether a manager can still deliver."""
+"""How often a mount request that waits for files checks that a manager is still reachable."""
 _CONTENT_TYPE: Final = "application/vnd.docker.plugins.v1.2+json"
 _CREDENTIALS: Final = struct.Struct("3i")
 _REMAPPED: Final = re.compile(r"/([0-9]{5,10})\.([0-9]{5,10})/volumes/metadata\.db$")
-"""Matches the path of the engine's volume database, which shows the `userns-remap` ids."""
+"""Matches the path of Docker's volume database, and captures the `userns-remap` uid and gid."""
 _SERVICE_LABEL: Final = "strongroom.service"
 _DEMAND_LABEL: Final = "strongroom.label"
 
 _Request = Mapping[str, object]
 _Response = Mapping[str, object]
 ReadSecret = Callable[[str, str, tuple[str, ...]], SecretBytes]
-"""Returns a value, given a service's name, a secret's name and the labels to demand."""
+"""A function that returns a secret's value.
+
+The arguments are the service's name, the secret's name, and labels that the service must have.
+"""
 
 
 class PluginServer:
-    """Serves the container engine's plugin requests. The caller must close it."""
+    """The HTTP server for Docker's plugin requests. Call `close` to shut it down."""
 
     def __init__(
         self,
@@ -92,19 +96,20 @@ class PluginServer:
         self._changed = asyncio.Event()
 
     async def start(self, listening: socket.socket) -> None:
-        """Serve on a socket that is bound and listens."""
+        """Start serving Docker's plugin requests on the socket `listening`."""
         self._server = await asyncio.start_unix_server(
             self._on_connection, sock=listening, limit=REQUEST_LIMIT
         )
 
     def files_changed(self) -> None:
-        """Wake the Mount requests that wait for files."""
+        """Wake up Docker's mount requests that are waiting for a service's files."""
         self._changed.set()
 
     async def close(self) -> None:
-        """Refuse the mounts that wait for files, then stop.
+        """Refuse the mount requests that are still waiting for files, then stop the server.
 
-        Without a response, an engine repeats a Mount with an empty body, which no plugin can serve.
+        If a mount request got no response, Docker would repeat it with an empty body, which no
+        plugin can handle.
         """
         if self._server is None:
             return
@@ -218,7 +223,10 @@ class PluginServer:
         return {"Value": b64encode(self._read_secret(service, secret, demanded).reveal()).decode()}
 
     async def _mount(self, name: str, writer: asyncio.StreamWriter) -> _Response:
-        """Return the volume's path. Raises Unavailable if no container may start with it now."""
+        """Handle Docker's request to mount volume `name`, and respond with the volume's path.
+
+        Raises Unavailable if containers may not start with the volume now.
+        """
         _require_visible(self._run_dir, writer)
         volume, path = self._volumes.find(name), self._volumes.mount(name, _first_ids(writer))
         await self._sockets.open(name)
@@ -264,7 +272,7 @@ class PluginServer:
 
 
 def listen(path: Path) -> socket.socket:
-    """Return a socket at `path` that only root can reach, in place of an earlier agent's."""
+    """Create a listening Unix socket at `path` for root only, replacing any existing file."""
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     path.unlink(missing_ok=True)
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -302,9 +310,10 @@ def _get_volume_name(request: Mapping[str, object]) -> str:
 
 
 def _require_visible(run_dir: Path, writer: asyncio.StreamWriter) -> None:
-    """Raise MountRefused if the engine would not see what is mounted here.
+    """Raise MountRefused if the agent's mounts under `run_dir` are not visible to Docker.
 
-    A container would then start with an empty directory that it can write to.
+    Without this check, a container would start with an empty, writable directory instead of its
+    secrets.
     """
     if _shares_mounts(writer) or _propagates(run_dir):
         return
@@ -315,7 +324,7 @@ def _require_visible(run_dir: Path, writer: asyncio.StreamWriter) -> None:
 
 
 def _shares_mounts(writer: asyncio.StreamWriter) -> bool:
-    """Return whether the engine is in this process's mount namespace."""
+    """Return whether Docker, the peer of `writer`, is in this process's mount namespace."""
     with suppress(OSError):
         own = Path("/proc/self/ns/mnt").stat().st_ino
         return (_find_engine(writer) / "ns/mnt").stat().st_ino == own
@@ -323,9 +332,10 @@ def _shares_mounts(writer: asyncio.StreamWriter) -> bool:
 
 
 def _first_ids(writer: asyncio.StreamWriter) -> tuple[int, int]:
-    """Return the uid and gid that root of the engine's containers has on this machine.
+    """Return the host uid and gid to which Docker maps a container's root user.
 
-    With `userns-remap`, an engine keeps its data in a directory named after them.
+    With `userns-remap`, the ids are read from the name of Docker's data directory. Otherwise they
+    are (0, 0).
     """
     with suppress(OSError):
         for descriptor in (_find_engine(writer) / "fd").iterdir():
@@ -337,7 +347,10 @@ def _first_ids(writer: asyncio.StreamWriter) -> tuple[int, int]:
 
 
 def _find_engine(writer: asyncio.StreamWriter) -> Path:
-    """Return the directory in /proc of the process that called. Only root can connect."""
+    """Return the /proc/PID directory of the Docker daemon, the peer of `writer`.
+
+    The peer is trusted, because only root can connect to the plugin's socket.
+    """
     connection: socket.socket = writer.get_extra_info("socket")
     raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     return Path("/proc") / str(_CREDENTIALS.unpack(raw)[0])

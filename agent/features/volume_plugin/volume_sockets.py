@@ -1,9 +1,12 @@
-"""The workload socket in each volume that has the option `socket`.
+"""Serves the agent's local API on a socket inside each Docker volume with the option `socket`.
 
-It is in the volume's own tmpfs, so exactly the containers that mount the volume reach it, and a
-running container sees the socket of a restarted agent. It gives no more than the volume's files: it
-has their owner, is open to those who may read them, and responds only while the volume holds its
-service's present files. So whatever restricts a volume, such as a signing policy, restricts it too.
+The socket is in the volume's tmpfs. Only containers that mount the volume can connect, and they see
+the new socket after the agent restarts.
+
+The socket gives no more access than the volume's files do. It has the same owner as the files, and
+only users who may read the files can connect. Requests succeed only while the volume contains its
+service's current files. Any restriction on the volume, such as a signing policy, therefore also
+applies to the socket.
 """
 
 import asyncio
@@ -28,10 +31,13 @@ log = structlog.get_logger(__name__)
 
 
 class VolumeApi(LocalApi):
-    """The local API for callers on a volume's socket."""
+    """The agent's API for reading secrets, as served on the socket inside a Docker volume."""
 
     def explain_refusal(self, service: str) -> str:
-        """Refuse nobody: under a signing policy, only signed images can mount the volume."""
+        """Return an empty string, which means that the request is allowed.
+
+        Any signing policy was already enforced when the container mounted the volume.
+        """
         del service
         return ""
 
@@ -39,13 +45,13 @@ class VolumeApi(LocalApi):
 class _Listening(NamedTuple):
     server: LocalServer
     directory: int
-    """An open descriptor of the volume's directory, through which the socket's path leads."""
+    """A file descriptor of the volume's directory, used in the socket's /proc/self/fd path."""
     access: Access
     keep_alive: bool
 
 
 class VolumeSockets:
-    """The sockets of this agent's volumes, by volume name."""
+    """Manages the sockets inside Docker volumes on which containers can request secrets."""
 
     def __init__(
         self,
@@ -54,7 +60,7 @@ class VolumeSockets:
         keep_alive: Collection[str],
         handle_http: ServiceHttpHandler | None,
     ) -> None:
-        """`keep_alive`: the names of the services whose connections stay open."""
+        """Start with no sockets. `keep_alive` names the services that use HTTP keep-alive."""
         self._keep_alive = keep_alive
         self._volumes = volumes
         self._api = api
@@ -63,7 +69,7 @@ class VolumeSockets:
         self._changing = asyncio.Lock()
 
     async def start(self) -> None:
-        """Listen in the volumes that an earlier agent mounted."""
+        """Reopen the sockets in the volumes that are still mounted from the agent's last run."""
         for name in list(self._volumes.known):
             try:
                 await self.open(name)
@@ -71,7 +77,10 @@ class VolumeSockets:
                 log.warning("volume.no_socket", volume=name, reason=str(error))
 
     async def open(self, name: str) -> None:
-        """Listen in a volume, if it is mounted and has the option. Raises OSError."""
+        """Create the socket in volume `name`, if that is mounted and has the option `socket`.
+
+        Raises OSError if the socket cannot be created.
+        """
         async with self._changing:
             volume = self._volumes.find(name)
             if not volume.socket:
@@ -87,12 +96,12 @@ class VolumeSockets:
                 await self._listen(name, directory, access, keep_alive=keep_alive)
 
     async def close(self, name: str) -> None:
-        """Stop listening in a volume."""
+        """Close the socket inside volume `name`, if there is one."""
         async with self._changing:
             await self._close(name)
 
     async def close_all(self) -> None:
-        """Stop listening in every volume."""
+        """Close the sockets inside all Docker volumes."""
         for name in list(self._open):
             await self.close(name)
 
@@ -125,7 +134,10 @@ class VolumeSockets:
                 os.close(listening.directory)
 
     def _find_service(self, name: str) -> str:
-        """Return the id of the service whose files a volume holds. Raises Unavailable."""
+        """Return the id of the service whose files are in volume `name`.
+
+        Raises Unavailable if the volume does not contain the service's current files.
+        """
         service_id = self._volumes.find_copied_service(name)
         if service_id is None:
             raise Unavailable(

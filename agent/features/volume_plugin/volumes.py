@@ -1,12 +1,13 @@
-"""The volumes of this machine: their names on disk, and a tmpfs for each that is in use.
+"""Manages the plugin's Docker volumes: their saved options, and a tmpfs for each volume in use.
 
-A volume holds a copy of the files that its service has on this node. `follow` compares the two
-after every change of the services' mounts, so whatever wipes a service's files wipes the copy as
-well. The copy has its own tmpfs because the service's is replaced with the service, and a running
-container would keep the old one.
+A volume contains a copy of one service's files. `Volumes.follow` updates the copy after every
+change, so wiping the service's files also wipes the copy. A volume cannot simply share the
+service's tmpfs: that tmpfs is replaced when the service is recreated, and a running container would
+keep the old tmpfs.
 
-A mounted volume always holds a published set, even an empty one: an engine fills a bare tmpfs with
-files of the image. Volumes lie below a directory that only root can enter.
+A mounted volume always has a `..data` directory, even without any files, because Docker would fill
+an empty volume with files from the container's image. All volumes are mounted under a directory
+that only root can enter.
 """
 
 import hashlib
@@ -59,62 +60,64 @@ OPTIONS: Final = (
 )
 DEFAULT_WAIT_S: Final = 20.0
 LONGEST_WAIT_S: Final = 60.0
-"""The largest value of the option `wait`. The engine cancels a Mount after 120 s."""
+"""The maximum value of the volume option `wait`. Docker cancels a mount request after 120 s."""
 _HIGHEST_ID: Final = 2**32 - 2
 _MODE: Final = re.compile(r"0[0-7]{3}")
 _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
 _BOOLEANS: Final = {"true": True, "false": False}
 _DEMANDS: Final = "?"
-"""A suffix for the stored service name of a volume that demands labels.
+"""A suffix added to the saved service name of a volume that has the option `label`.
 
-An earlier release ignores the labels, but then finds no service of that name.
+The suffix makes a downgrade safe. An older agent would skip the label check, but finds no service
+with the suffixed name, and so delivers no files.
 """
 
 
 class Volume(msgspec.Struct, frozen=True, kw_only=True):
-    """A volume that the engine knows."""
+    """The name and options of a Docker volume that was created with this plugin."""
 
     name: str
     service: str
     uid: int = 0
     gid: int = 0
     mode: int = 0o444
-    """The files' mode. By default all can read them.
+    """The permission bits of the volume's files.
 
-    Stock images read as users of their own, and as root without the right to read all files.
+    The default is world-readable, because standard images often run as a non-root user, or as root
+    without the capability to read other users' files.
     """
     wait_s: float = DEFAULT_WAIT_S
     signal: str = ""
-    """Sent to the container's first process after a change, such as "HUP"; "": none."""
+    """The signal to send to containers when the files change, such as "HUP". Empty for none."""
     restart: bool = False
-    """Whether the container is restarted after a change."""
+    """Whether the volume's containers are restarted when its files change."""
     created_at: str = ""
     first_ids: tuple[int, int] = (0, 0)
-    """The uid and gid that root of the engine's containers has on this machine: `userns-remap`."""
+    """The host uid and gid of a container's root user. Non-zero with Docker's `userns-remap`."""
     allow_empty: bool = False
-    """Whether a container may start without the files."""
+    """Whether a container may start while the volume still lacks its service's files."""
     is_wait_given: bool = False
-    """Whether `wait` was among the options. Earlier releases did not record it."""
+    """Whether the volume option `wait` was set explicitly. Older releases did not save this."""
     labels: tuple[str, ...] = ()
-    """The labels that the service must have, each as `KEY=VALUE`."""
+    """The `KEY=VALUE` labels that the service must have for the volume to receive its files."""
     socket: bool = False
-    """Whether the volume also holds the service's workload socket."""
+    """Whether the volume also contains a socket on which containers can request secrets."""
 
     @property
     def owner(self) -> tuple[int, int]:
-        """The uid and gid of the files on this machine."""
+        """The uid and gid that own the volume's files, as seen from the host."""
         first_uid, first_gid = self.first_ids
         return first_uid + self.uid, first_gid + self.gid
 
     @property
     def has_own_wait(self) -> bool:
-        """Whether the user chose how long a start waits."""
+        """Whether the user set the option `wait`: how long a container's start waits for files."""
         return self.is_wait_given or self.wait_s != DEFAULT_WAIT_S
 
 
 def parse(name: str, options: Mapping[str, str]) -> Volume:
-    """Return the volume that `driver_opts` describe, or raise InvalidRequest."""
+    """Build a `Volume` from Docker's driver options. Raises InvalidRequest for a bad option."""
     unknown = sorted(set(options) - set(OPTIONS))
     if unknown:
         raise errors.InvalidRequest(
@@ -137,7 +140,10 @@ def parse(name: str, options: Mapping[str, str]) -> Volume:
 
 
 def demanded_labels(option: str, text: object) -> tuple[str, ...]:
-    """Parse the labels in an option's `text`, which may be None. Raises InvalidRequest."""
+    """Parse `text` as the `KEY=VALUE` labels that a service must have. None gives no labels.
+
+    Raises InvalidRequest if `text` is malformed. `option` is the name to use in that error.
+    """
     try:
         return () if text is None else split_labels(str(text))
     except ValueError as error:
@@ -205,11 +211,14 @@ def _parse_boolean(option: str, options: Mapping[str, str]) -> bool:
 log = structlog.get_logger(__name__)
 
 _RETRY_S: Final = 2.0
-"""How often a copy that failed is tried again."""
+"""The retry interval after copying a service's files into a volume has failed."""
 
 
 class Volumes:
-    """The volumes of one agent. Used on its event loop only."""
+    """Creates, mounts, updates and removes the agent's Docker volumes.
+
+    Use this class only from the agent's event loop.
+    """
 
     def __init__(
         self,
@@ -218,7 +227,7 @@ class Volumes:
         may_serve: Callable[[FileSpec], bool],
         gate: "ImageGate",
     ) -> None:
-        """`may_serve`: whether a service may get a file now, according to its lease."""
+        """Start with no volumes. `may_serve` returns whether a file's lease is still valid."""
         self._gate = gate
         self._config = config
         self._table = table
@@ -228,20 +237,23 @@ class Volumes:
         self._known: dict[str, Volume] = {}
         self._mounts: dict[str, ServiceMount] = {}
         self._copied: dict[str, tuple[ServiceAssignment, ServiceMount, str]] = {}
-        """By volume name: the service, its mount, and its published set in the volume."""
+        """For each volume name, the source of the last copy into the volume.
+
+        A value consists of the service, its tmpfs, and the name of the copied directory.
+        """
         self._swapped: dict[str, frozenset[str]] = {}
-        """By service id: the swapped secrets that its volumes may still have."""
+        """For each service id, the replaced secrets whose old files may still be in its volumes."""
         self._must_retry = False
         self._retry_at_s = 0.0
         self._eraser = Eraser()
-        """Empties the files of removed volumes that were still busy."""
+        """Retries erasing the files that a program had locked when their volume was removed."""
         self.faults: dict[str, str] = {}
-        """Why a volume lacks its service's present files, by volume name."""
+        """For each volume name, the reason why the volume lacks its service's current files."""
 
     def load(self) -> None:
-        """Read the names, and take over the mounts of an earlier agent.
+        """Load the saved list of volumes, and take over the mounts from the agent's last run.
 
-        Raises IntegrityError if the file of names is damaged.
+        Raises IntegrityError if the saved list is damaged.
         """
         content = durable.read(self._file)
         if content is not None:
@@ -262,7 +274,7 @@ class Volumes:
                 mount.revoke(self._eraser)
 
     def close(self) -> None:
-        """Close the descriptors; the mounts stay for the containers."""
+        """Close the volumes' file descriptors. The volumes stay mounted for their containers."""
         for mount in self._mounts.values():
             mount.close()
         self._mounts.clear()
@@ -282,9 +294,10 @@ class Volumes:
         return self._known[name]
 
     def create(self, volume: Volume, now: datetime) -> None:
-        """Remember a volume; it is on disk on return.
+        """Register a new volume, and save its name and options to disk before returning.
 
-        Raises AlreadyExists for a known name with other options, which would otherwise be dropped.
+        Raises AlreadyExists if a volume has the same name but different options, so that the new
+        options are not silently ignored.
         """
         volume = msgspec.structs.replace(volume, created_at=now.isoformat(timespec="seconds"))
         old = self._known.get(volume.name)
@@ -297,7 +310,7 @@ class Volumes:
             )
 
     def remove(self, name: str) -> None:
-        """Wipe and forget a volume."""
+        """Erase the files of volume `name`, unmount it, and delete it from the saved list."""
         self.find(name)
         self._copied.pop(name, None)
         self.faults.pop(name, None)
@@ -312,9 +325,10 @@ class Volumes:
         return self._mounts[name].path if name in self._mounts else None
 
     def mount(self, name: str, first_ids: tuple[int, int] = (0, 0)) -> Path:
-        """Mount a volume if necessary, fill it with its service's files, and return its path.
+        """Mount volume `name` if necessary, copy in the service's files, and return the path.
 
-        `first_ids`: as in Volume. Raises MountRefused if this machine cannot mount it.
+        `first_ids` is the host uid and gid of a container's root user. Raises MountRefused if the
+        tmpfs cannot be mounted on this machine.
         """
         volume = self.find(name)
         if volume.first_ids != first_ids:
@@ -344,13 +358,16 @@ class Volumes:
         return list(self._mounts[name].held()) if name in self._mounts else []
 
     def open_directory(self, name: str) -> int | None:
-        """Return a new descriptor by which the agent can write to a volume, if it is mounted."""
+        """Return a new file descriptor for creating files in the directory of volume `name`.
+
+        Returns None if the volume is not mounted.
+        """
         if name not in self._mounts:
             return None
         return os.open(self._mounts[name].files, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
 
     def find_copied_service(self, name: str) -> str | None:
-        """Return the id of the service whose present files a volume holds, or None."""
+        """Return the id of the service of volume `name`, or None unless the volume is current."""
         if name not in self._copied or name in self.faults:
             return None
         service, copied, published = self._copied[name]
@@ -361,7 +378,10 @@ class Volumes:
         return service_id if source is copied and source.published == published else None
 
     def explain_foreign(self, volume: Volume) -> str:
-        """Return which demanded labels a volume's service lacks, or ""."""
+        """Return an error message if the service lacks a label that `volume` requires.
+
+        Otherwise the result is an empty string.
+        """
         named = (
             mounted for mounted in self._table.mounted.values() if mounted.name == volume.service
         )
@@ -382,9 +402,9 @@ class Volumes:
     # --- what the services' mounts change -------------------------------------------------------
 
     def follow(self) -> tuple[Volume, ...]:
-        """Update each mounted volume to its service's files; return the volumes that changed.
+        """Copy each service's current files into its volumes; return the volumes that changed.
 
-        Call it after each change of the services' mounts, before anything else runs.
+        Call this immediately after any service's files change, before other asyncio tasks can run.
         """
         services = {service.name: service for service in self._table.mounted.values()}
         changed = []
@@ -401,9 +421,10 @@ class Volumes:
         return tuple(changed)
 
     def sweep(self, now_s: float) -> bool:
-        """Drop files superseded a minute ago; return whether to `follow` again.
+        """Delete the volumes' files that were replaced over a minute ago.
 
-        `now_s`: seconds of a monotonic clock.
+        Returns True if the caller should now update the volumes by calling `follow`. `now_s` is a
+        monotonic time in seconds.
         """
         self._eraser.retry()
         for mount in self._mounts.values():
@@ -454,7 +475,7 @@ class Volumes:
     def _update(
         self, name: str, copy: Copy, source: ServiceMount, service: ServiceAssignment
     ) -> bool:
-        """Give a volume the files of its service; return whether its files changed."""
+        """Copy the service's files from `source` into a volume; return whether any changed."""
         published = service, source, source.published
         if self._copied.get(name) == published:
             return False
@@ -473,7 +494,10 @@ class Volumes:
         return changed
 
     def _reduce(self, name: str, copy: Copy, service: ServiceAssignment | None) -> bool:
-        """Erase from a volume what `service` has lost; return whether its files changed."""
+        """Erase the files that `service` no longer has from volume `name`.
+
+        Returns whether the volume's current files changed.
+        """
         swapped = self._table.list_swapped(service.service_id if service else "")
         try:
             return copy.reduce(service, swapped)
@@ -502,7 +526,10 @@ class Volumes:
 def _service_of(
     volume: Volume, services: Mapping[str, ServiceAssignment]
 ) -> ServiceAssignment | None:
-    """Return the service whose files a volume gets. `services`: the mounted ones, by name."""
+    """Look up the volume's service in `services`, which is keyed by service name.
+
+    Returns None if the service is missing, or lacks a label that the volume requires.
+    """
     service = services.get(volume.service)
     return service if service is not None and set(volume.labels) <= set(service.labels) else None
 
@@ -528,7 +555,7 @@ def _decode_volumes(content: bytes, file: Path) -> list[Volume]:
 
 
 def _directory(name: str) -> str:
-    """Return the name of a volume's directory; a volume's own name may be long."""
+    """Return the directory name for volume `name`: a hash, because `name` may be too long."""
     return hashlib.sha256(name.encode()).hexdigest()[:32]
 
 
