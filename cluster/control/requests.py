@@ -74,8 +74,7 @@ class Decision(Generic[Response_co]):
     response: Response_co
     status: int = 200
     shown_once: Mapping[str, object] = field(default_factory=dict)
-    """Response fields that are never stored, such as a token. They are null in a retry's response.
-    """
+    """Response fields that are never stored, such as a token. A retry gets null for them."""
     detail: str = ""
     """Extra text for the audit entry, if action and resource do not say what was done."""
     further_details: Sequence[str] = ()
