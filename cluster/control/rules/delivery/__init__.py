@@ -1,4 +1,4 @@
-"""Least privilege: which node gets which secret, and the record of what it got.
+"""Rules for which node may get which secret, and the records of past deliveries.
 
 A stolen node gives away whatever it was sent. So a node gets only the secrets of the services that
 are placed on it, and each delivery is recorded before the value leaves the manager.

@@ -1,11 +1,11 @@
 """Decides whether a node may have a service's files, and if not, why. Pure.
 
-A node gets files only through a *task*, the record that places a service on it. But a task alone
-proves too little. When an operator forbids a node a secret, its task stays in the store until
-placement has moved it. And while a rollout is under way, a task may keep the service's earlier
-settings (its *spec*), which refer to other secrets.
+A node gets files only through a *task*, the record that places a service on the node. But having
+a task is not enough. After an operator has banned a secret from a node, the task still exists
+until the manager moves it to another node. And during a rollout, a task may still have the
+service's earlier settings (its *spec*), which refer to other secrets.
 
-So all code that hands out files or places a task asks one list, `RULES`. The first refusal counts:
+So all code that delivers files or places a task checks the list `RULES`. The first refusal wins:
 
     rule          refuses if                                            the files on the node
     _Evicted      the node was removed from the cluster                 are removed
@@ -13,16 +13,16 @@ So all code that hands out files or places a task asks one list, `RULES`. The fi
     _Confined     a secret of the service is confined to other nodes    are removed
     _Signed       only signed images may have the files, and the        are removed
                   agent cannot check images
-    _LostPolicy   the same, by a signing policy that a restore lost     are removed
+    _LostPolicy   as _Signed, for a signing policy lost in a restore    are removed
     _Waiting      an operator has yet to admit the node again           stay as they are
     _Damaged      a record that the service needs cannot be read        stay as they are
 
-Begin with `find_refusals`. A caller names itself with a `Path`, and where a rule treats one caller
-differently, the rule says so. A node without a task meets no refusal here: `running_tasks` finds
-nothing for it, so there is nothing to refuse or to deliver.
+Begin with `find_refusals`. Its `Path` argument says why the rules are being checked, because some
+rules have exceptions, for example for reports. Only a node's `running_tasks` are checked, so a node
+without tasks gets neither refusals nor files.
 
-A reason names no label and no constraint, because an operator who may see a service may not see
-those. Source: docs/design/internals.md#delivery-rules.
+The message of a refusal quotes no labels or constraints, because its reader might not be allowed
+to see them. Source: docs/design/internals.md#delivery-rules.
 """
 
 # ruff: noqa: ARG002  # all rules have the same parameters
@@ -56,15 +56,18 @@ DAMAGED: Final = (
 
 
 class Path(Enum):
-    """The part of the manager that asks the rules."""
+    """The purpose for which the delivery rules are checked, such as placement or reporting."""
 
     PLACEMENT = auto()
-    """Choosing the nodes of a service. Also for the former task of a node that returns, and for the
-    preview of a change."""
+    """Choosing the nodes on which a service runs.
+
+    This includes previewing a change, and deciding whether a reconnected node may keep the files of
+    a task that has moved.
+    """
     SESSION = auto()
     """Sending files to a connected agent; this is how files are normally delivered."""
     ISSUE = auto()
-    """Responding to a node that requests one of its assigned values with `POST /v1/issue`."""
+    """Responding to `POST /v1/issue`, with which a node requests a secret value directly."""
     CERTIFICATE = auto()
     """Signing a service's certificate for a node."""
     REPORT = auto()
@@ -73,7 +76,7 @@ class Path(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """What a service requires of a node: all that the rules know of the service."""
+    """The properties of a service that determine which nodes may receive its files."""
 
     name: str = ""
     labels: Mapping[str, str] | None = None
@@ -81,59 +84,64 @@ class Needs:
     confined: Sequence[SecretRecord] = ()
     """The service's secrets that only certain nodes may have."""
     has_policy: bool | None = False
-    """Whether a signing policy applies to it; None: the policy's record is damaged."""
+    """Whether a signing policy applies to the service, or None if the policy is unreadable."""
     is_damaged: bool = False
     """Whether the service's record, or a secret, config or policy that it needs, is unreadable."""
 
 
 @dataclass(slots=True)
 class AgentFacts:
-    """What the rules know of a node's agent, mostly from its session."""
+    """The information about a node's agent that the delivery rules need.
+
+    Most of it comes from the agent's session.
+    """
 
     checks_images: bool | None = None
-    """Whether it can check the signature of a container's image; None: not known."""
+    """Whether the agent can verify the signatures of container images, or None if unknown."""
     lost_policies: Collection[str] = ()
     """The names of the services whose signing policy the agent has but the store has lost."""
     sent: Mapping[str, ServiceAssignment] = field(default_factory=dict)
-    """The assignments that were sent to the agent, by service id."""
+    """The assignments that were sent to the agent, keyed by service id."""
     present: Container[str] | None = None
-    """The ids of the services in the last manifest that it acknowledged; None: not known."""
+    """The ids of the services in the agent's last acknowledged manifest, or None if unknown."""
 
     def may_hold(self, service_id: str) -> bool:
-        """Return whether to assume that the node has the files in a service's receipts.
+        """Return whether the node may still have files that were delivered for a service.
 
-        If so, the signing policies of those secrets apply to the service. But a receipt can outlive
-        its file, and only an acknowledgement of the service closes it. An agent that checks no
-        images would be refused the service because of such a receipt, and so could never close it.
-        Its receipts therefore stop counting once it has acknowledged a manifest without the
-        service.
+        If so, the signing policies of the secrets in the service's receipts still apply.
+
+        The result is False only if the agent does not check images and has acknowledged a manifest
+        without the service. This exception prevents a deadlock. A receipt is marked as dropped only
+        when the agent acknowledges the service, but an outdated receipt would keep the service from
+        being sent to such an agent.
         """
         return self.checks_images or self.present is None or service_id in self.present
 
 
 class Refusal(NamedTuple):
-    """The reason why a node may not get a service's files, and what happens to those it has."""
+    """The reason why a node may not get a service's files, and whether existing files stay."""
 
     reason: str
     keeps_files: bool = False
-    """Whether task and files stay as they are; otherwise the node loses them."""
+    """True if the node keeps the task and its existing files, False if they are removed."""
 
 
 class Rule(ABC):
-    """One reason to refuse a node the files of a service.
+    """A rule that can forbid delivering a service's files to a node.
 
-    `explain` is the rule itself. The other two methods are short cuts for large clusters: they give
-    the results of `explain` for all services of a node, and for many nodes, at once.
+    `explain` checks one service on one node. The other methods are optimisations for large
+    clusters, and must agree with `explain`. `may_refuse` covers all services of a node at once, and
+    `select` checks one service against many nodes.
     """
 
     keeps_files = False
     """Whether a refused node retains its task and the files that it already has."""
     exempt: tuple[Path, ...] = ()
-    """The paths on which the rule does not apply."""
+    """The purposes, such as `Path.REPORT`, for which this rule is skipped."""
 
     @abstractmethod
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
-        """Return why the node may not have the service, or ""."""
+        """Return why this rule forbids the service on `node`, or "" if the rule allows it."""
 
     @abstractmethod
     def may_refuse(self, view: View, node: NodeRecord, agent: AgentFacts) -> bool:
@@ -141,11 +149,11 @@ class Rule(ABC):
 
     @abstractmethod
     def select(self, needs: Needs, pool: NodePool, node_ids: set[str]) -> set[str]:
-        """Return those of a pool's nodes that may get a new task of the service."""
+        """Return the subset of `node_ids` on which this rule allows a new task of the service."""
 
 
 class _Evicted(Rule):
-    """A node that was removed from the cluster gets nothing. Reports still show what it had."""
+    """The rule that a removed node gets no files. Reports still show the node's former files."""
 
     exempt = (Path.REPORT,)
 
@@ -160,7 +168,7 @@ class _Evicted(Rule):
 
 
 class _Reserved(Rule):
-    """A reserved node gets only services that have one of the labels that it is reserved for."""
+    """The rule that a reserved node gets only services with a label from its reservation."""
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
         if needs.labels is None or restrictions.accepts(node, needs.labels):
@@ -177,7 +185,7 @@ class _Reserved(Rule):
 
 
 class _Confined(Rule):
-    """A confined secret goes only to nodes that satisfy its constraints."""
+    """The rule that a secret goes only to nodes that satisfy the secret's constraints."""
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
         for secret in needs.confined:
@@ -195,20 +203,21 @@ class _Confined(Rule):
 
 
 def _cannot_move(path: Path, needs: Needs) -> bool:
-    """Return whether a restriction would remove files that no other node can get.
+    """Return whether a damaged service's files should stay on a node despite a restriction.
 
-    A service with a damaged record cannot be delivered anywhere else, so a session leaves it to
-    `_Damaged`, which keeps the files.
+    A service with a damaged record cannot be delivered to any other node. So when files are sent to
+    an agent, reservations and confinements are ignored for such a service. The rule `_Damaged` then
+    leaves the existing files in place.
     """
     return needs.is_damaged and path is Path.SESSION
 
 
 class _Signed(Rule):
-    """A service under a signing policy goes only to agents that check images.
+    """The rule that a service with a signing policy goes only to agents that check images.
 
-    The policy gives the files only to containers with a signed image. A caller of `/v1/issue` shows
-    no image, so it is always refused. If it is not known whether an agent checks images, its tasks
-    stay, but it gets no new one.
+    A signing policy allows the files only in containers with a signed image. A request to
+    `/v1/issue` involves no image, so it is always refused. If it is unknown whether an agent checks
+    images, its node keeps its existing tasks but gets no new tasks of such services.
     """
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
@@ -224,9 +233,10 @@ class _Signed(Rule):
 
 
 class _LostPolicy(Rule):
-    """Like `_Signed`, for a policy that a node still has and that a restored store lacks.
+    """The rule that enforces a signing policy which a node has but the restored store lacks.
 
-    Only the manager of the node's session knows such a policy, from the agent's report.
+    The service goes only to an agent that checks images. The agent reports such policies, so they
+    are known only to the manager that the agent is connected to.
     """
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
@@ -242,11 +252,11 @@ class _LostPolicy(Rule):
 
 
 class _Waiting(Rule):
-    """A node that waits for admission, as after a restore, neither gets nor loses anything.
+    """The rule that a node awaiting admission, as after a restore, neither gets nor loses files.
 
-    The store may be out of date about the node, so an operator has to compare the two first.
-    Reports show what the node would get. Its own requests fail before they come here, because its
-    record names no certificate.
+    The store's records of the node may be outdated, so an operator must first compare them with the
+    node's actual state. Reports still show the files that the node would get. The node's own
+    requests never reach this rule, because its certificate is not accepted yet.
     """
 
     keeps_files = True
@@ -263,10 +273,13 @@ class _Waiting(Rule):
 
 
 class _Damaged(Rule):
-    """A service that needs a damaged record stays where it is, with the files that it has.
+    """The rule that freezes the tasks and files of a service that needs a damaged record.
 
-    Three paths are exempt. The service's certificate is still renewed. `/v1/issue` fails by itself
-    if it reads such a record. And `service ps` has the reason from the agent's acknowledgement.
+    The rule does not apply to:
+
+    - certificates, which are still renewed;
+    - `/v1/issue`, which fails anyway if it reads a damaged record;
+    - reports, because `service ps` already shows the error that the agent has reported.
     """
 
     keeps_files = True
@@ -293,8 +306,8 @@ RULES: Final = (
 )
 """All delivery rules, in the order in which they are checked.
 
-The first refusal counts, so the rules that remove files come before those that leave them: a
-damaged record must not let an evicted node retain a secret.
+The first refusal wins, so rules that remove files come before rules that leave files in place.
+Otherwise a damaged record could let an evicted node retain a secret.
 """
 
 _ANY_SERVICE: Final = Needs()
@@ -310,9 +323,10 @@ def find_refusals(
     agent: AgentFacts = _ANY_AGENT,
     tasks: Sequence[services.TaskRecord] = (),
 ) -> dict[str, Refusal]:
-    """Return the services that a node is refused although it has their tasks, by service id.
+    """Check a node's tasks against the delivery rules, and return the refusals.
 
-    `tasks`: the tasks to judge; by default, the node's running tasks. The result is usually empty.
+    The result maps service ids to refusals, and is usually empty. `tasks` defaults to the node's
+    running tasks.
     """
     stored = view.nodes.get(node_id)
     if stored is None:
@@ -337,7 +351,7 @@ def find_refusals(
 
 
 def running_tasks(view: View, node_id: NodeId) -> list[services.TaskRecord]:
-    """Return the tasks through which a node can get files: those that are placed on it now.
+    """Return the tasks currently placed on a node. The node gets files only for these tasks.
 
     "Running" is the state of the task's record. It says nothing about the service's program.
     """
@@ -346,7 +360,7 @@ def running_tasks(view: View, node_id: NodeId) -> list[services.TaskRecord]:
 
 
 def find_node_refusal(view: View, path: Path, node_id: str) -> Refusal | None:
-    """Return the refusal that applies to every service on a node, such as its eviction, or None."""
+    """Return the reason why a node may get no files at all, such as an eviction, or None."""
     node = view.nodes.get(node_id)
     return (
         _NODE_GONE
@@ -356,20 +370,23 @@ def find_node_refusal(view: View, path: Path, node_id: str) -> Refusal | None:
 
 
 def explain_unplaceable(needs: Needs, node: NodeRecord, checks_images: bool | None = None) -> str:
-    """Return why placement must take a service from a node, or ""."""
+    """Return why a service's task must be removed from `node`, or "" if the task may stay."""
     refusal = _find_first_refusal(RULES, Path.PLACEMENT, needs, node, AgentFacts(checks_images))
     return "" if refusal is None or refusal.keeps_files else refusal.reason
 
 
 def select_nodes(needs: Needs, pool: NodePool, node_ids: set[str]) -> set[str]:
-    """Return those of a pool's nodes that may get a new task, without a call for each of them."""
+    """Return the subset of `node_ids` on which all rules allow a new task of the service.
+
+    This is faster than checking each node separately.
+    """
     for rule in RULES:
         node_ids = rule.select(needs, pool, node_ids)
     return node_ids
 
 
 def is_service_frozen(view: View, service_id: str) -> bool:
-    """Return whether a service is damaged, so that placement must leave its tasks as they are."""
+    """Return whether a service needs a damaged record, so that its tasks must not be changed."""
     needs = Needs(is_damaged=_is_damaged(view, service_id))
     return _find_first_refusal(RULES, Path.PLACEMENT, needs, _ANY_NODE, _ANY_AGENT) is not None
 
@@ -386,9 +403,10 @@ def _find_first_refusal(
 def needs_of(
     view: View, service: services.ServiceRecord, task: services.TaskRecord | None = None
 ) -> Needs:
-    """Return the needs of a service's present spec, for placement.
+    """Return a service's requirements for nodes, based on the service's current spec.
 
-    `task`: if a rollout keeps this task at an earlier spec, that spec's confined secrets count too.
+    If `task` is given and a rollout has not updated it yet, the confined secrets of the task's
+    older spec are included.
     """
     confined = restrictions.confined_secrets(view, service.spec)
     if task is not None and (earlier := view.holds.spec(task)) is not None:
@@ -401,10 +419,11 @@ def needs_of(
 
 
 def _needs_of_task(view: View, task: services.TaskRecord, agent: AgentFacts) -> Needs:
-    """Return the needs of the spec that the task would be sent.
+    """Return the requirements that a node must meet to receive the files of `task`.
 
-    A rollout may keep the task at an earlier spec. Even then the service's present labels count,
-    because labels are rights, and the loss of a right does not wait for a rollout.
+    During a rollout, the secrets may come from the service's older spec. The labels always come
+    from the current spec, because labels grant rights, and a right must end without waiting for a
+    rollout.
     """
     is_damaged = _is_damaged(view, task.service_id)
     stored = view.services.get_intact(task.service_id)
@@ -428,7 +447,10 @@ def _needs_of_task(view: View, task: services.TaskRecord, agent: AgentFacts) -> 
 
 
 def _has_policy(view: View, service: str, secrets: Iterable[str]) -> bool | None:
-    """Return whether a signing policy names the service or one of the secrets; None: damaged."""
+    """Return whether a signing policy applies to `service` or to any of `secrets`.
+
+    Returns None if a policy's record is damaged.
+    """
     try:
         return bool(signing.policies_for(view, service, secrets))
     except IntegrityError:

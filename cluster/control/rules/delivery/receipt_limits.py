@@ -1,8 +1,8 @@
 """Chooses which receipts to include in a response of limited size. Pure.
 
-An old cluster can have more receipts than a client accepts. If they do not all fit, the response
-always has those that the reader needs, even beyond the limit. The remaining room goes first to
-files that nodes still hold, and then to the newest receipts.
+A long-running cluster can have more receipts than fit in a response. Essential receipts are always
+included, even if they exceed the limit. The remaining space goes first to receipts for files that
+nodes still hold, and then to the newest receipts.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
@@ -25,7 +25,7 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View
 
 COUNTS_BYTES: Final = 128
-"""Room for the fields that say how much a response leaves out."""
+"""The bytes reserved in a shortened response for the fields that count the omitted rows."""
 
 
 def json_size(content: object) -> int:
@@ -42,10 +42,10 @@ def fitting_rows(
     needed: Collection[str] = (),
     principal: Principal | None = None,
 ) -> list[Receipt]:
-    """Return response rows for all receipts in `needed`, and for as many others as fit.
+    """Return response rows for as many `receipts` as fit in `room` bytes of JSON.
 
-    `room`: the bytes that the rows may add to an empty list. Unless all fit, `reserve` of these
-    and `COUNTS_BYTES` stay free.
+    Receipts whose ids are in `needed` are always included. If any receipt has to be omitted,
+    `reserve + COUNTS_BYTES` bytes are left free for describing the omissions.
     """
     ranked = sorted(receipts, key=lambda receipt: receipt.issued_at, reverse=True)
     ranked.sort(
@@ -68,7 +68,10 @@ def fitting_rows(
 def newest_of_each(
     receipts: Iterable[ReceiptRecord], key: Callable[[ReceiptRecord], Hashable]
 ) -> set[str]:
-    """Return the id of one receipt for each key: one that is held, or else the newest."""
+    """Group `receipts` by `key`, and return the id of the newest receipt in each group.
+
+    A receipt for a file that the node still holds takes priority over newer receipts.
+    """
     ordered = sorted(receipts, key=lambda receipt: (receipt.dropped_at is None, receipt.issued_at))
     return set({key(receipt): receipt.id for receipt in ordered}.values())
 
@@ -78,10 +81,14 @@ def needed_of_node(
     receipts: Sequence[ReceiptRecord],
     reused: Collection[tuple[SecretId, VersionNumber]],
 ) -> set[str]:
-    """Return the ids of the receipts that decide what to do after a node's eviction.
+    """Return the ids of a node's receipts that a shortened response must not omit.
 
-    These are one for each secret or config that exists and for each version that may work, those
-    that only the node reported, and the last one that it dropped, which shows its wipe.
+    To act on the node's eviction, an operator needs:
+
+    - one receipt for each secret or config that still exists;
+    - one receipt for each version that may still be a valid credential;
+    - all receipts that were derived from the node's own report after a restore;
+    - the receipt of the file deleted last, which shows when the node wiped its files.
     """
     existing, working = set[SecretId](), set(reused)
     for secret_id in {receipt.secret_id for receipt in receipts}:

@@ -1,7 +1,7 @@
-"""Reads receipts: which node may have which version, since when, and whether it is still in use.
+"""Queries receipts, which show which nodes may have which secret versions, and since when. Pure.
 
-Pure. A receipt means that a node may have had a version. Later reports of the node (written,
-dropped) are shown, but never remove the receipt: a compromised node can report anything. Source:
+A node later reports when it has written or deleted the file. These reports are displayed, but never
+remove a receipt, because a compromised node can lie. Source:
 docs/design/internals.md#receipts-and-barriers.
 """
 
@@ -28,7 +28,7 @@ from strongroom.cluster.store.view import View
 # long ago). Otherwise a secret that rotates every hour would fill the store.
 
 RECEIPT_RETENTION_S: Final = 90 * 86_400.0
-"""How long a receipt stays in the store after the secret's record has dropped its version."""
+"""How long a receipt is retained after its version has left the secret's version history."""
 
 LIVE: Final = frozenset({secrets.VersionState.PRIMARY, secrets.VersionState.ACTIVE})
 """States in which a version is in use, so that a leaked value still works."""
@@ -44,9 +44,10 @@ DAMAGED: Final = "damaged"
 
 
 def find_secret(view: View, name: str) -> ids.SecretId:
-    """Return the id of a secret by name or id; it may have been removed, if receipts remain.
+    """Return the id of the secret with the name or id `name`.
 
-    If several secrets had the name, the current one is found first. Raises SecretNotFound.
+    A removed secret is found too, as long as it has receipts. An existing secret takes priority
+    over a removed secret with the same name. Raises SecretNotFound.
     """
     stored = view.secret_by_name(name)
     if stored is not None and stored.record.name == name:
@@ -67,9 +68,10 @@ def find_secret(view: View, name: str) -> ids.SecretId:
 
 
 def find_node(view: View, name: str) -> ids.NodeId:
-    """Return the id of a node by name or id; it may have been evicted, if records remain.
+    """Return the id of the node with the name or id `name`.
 
-    If several nodes had the name: the current one, else the one evicted last. Raises NodeNotFound.
+    An evicted node is found too, as long as the store has records of it. If several nodes had the
+    name, the current node takes priority, then the most recently evicted node. Raises NodeNotFound.
     """
     stored = view.node_by_name(name)
     if stored is not None:
@@ -96,7 +98,7 @@ def namesakes(view: View, node_id: ids.NodeId, name: str) -> list[str]:
 
 
 def version_state(secret: secrets.VersionedRecord | None, number: ids.VersionNumber) -> str:
-    """Return a version's state, also if its secret no longer lists it."""
+    """Return the state of a secret's version, even if the secret or the version is gone."""
     if secret is None:
         return REMOVED
     version = versions.find(secret, number)
@@ -106,18 +108,24 @@ def version_state(secret: secrets.VersionedRecord | None, number: ids.VersionNum
 
 
 def is_live(secret: secrets.VersionedRecord | None, number: ids.VersionNumber) -> bool:
-    """Return whether a version is in use."""
+    """Return whether version `number` of `secret` is in use, that is, primary or active."""
     version = None if secret is None else versions.find(secret, number)
     return version is not None and version.state in LIVE
 
 
 def live_numbers(secret: secrets.VersionedRecord) -> set[ids.VersionNumber]:
-    """Return the versions in use; for a long history, this is faster than `is_live` of each."""
+    """Return the numbers of the secret's primary and active versions.
+
+    For a secret with many versions, this is faster than calling `is_live` for each version.
+    """
     return {version.number for version in secret.versions if version.state in LIVE}
 
 
 def node_state(view: View, node_id: ids.NodeId) -> str:
-    """Return "ready", "down", "unknown", "evicted", or "removed" if the record is gone."""
+    """Return a node's state: "ready", "down", "unknown", "evicted" or "removed".
+
+    "removed" means that the store has no record of the node.
+    """
     node = view.nodes.get(node_id)
     if node is None:
         return REMOVED
@@ -130,7 +138,7 @@ def node_state(view: View, node_id: ids.NodeId) -> str:
 def held_versions(
     view: View, node_id: ids.NodeId
 ) -> dict[ids.SecretId, frozenset[ids.VersionNumber]]:
-    """Return every version that a node may have had, by secret."""
+    """Return the version numbers that a node may have received, keyed by secret id."""
     held: dict[ids.SecretId, set[ids.VersionNumber]] = {}
     for stored in view.receipts_of_node(node_id):
         held.setdefault(stored.record.secret_id, set()).add(stored.record.version)
@@ -138,7 +146,7 @@ def held_versions(
 
 
 def must_rotate(secret: secrets.SecretRecord) -> str:
-    """Return why a secret must be rotated (a version that works is exposed), or ""."""
+    """Return a warning if an exposed version of `secret` may still be valid, or else ""."""
     exposed = [v for v in secret.versions if v.exposed_at is not None and _may_work(secret, v)]
     if not exposed:
         return ""
@@ -169,10 +177,10 @@ def _may_work(secret: secrets.SecretRecord, version: secrets.SecretVersion) -> b
 def receipts_response(
     view: View, receipts: Iterable[ReceiptRecord], principal: Principal | None = None
 ) -> list[Receipt]:
-    """Return receipts for a response, sorted by secret, newest version, node and service.
+    """Convert receipts to API rows, sorted by secret, version (newest first), node and service.
 
-    `principal`: services outside this operator's labels are shown without a name. The operator must
-    know which nodes may have the secret, but not for which services.
+    If `principal` is given, the names of services that this operator may not see are blanked. The
+    rows remain, because the operator needs to know which nodes may have the secret.
     """
     states: dict[ids.NodeId, str] = {}
     rows = []
@@ -192,7 +200,10 @@ def row_order(row: Receipt) -> tuple[str, int, str, str]:
 
 
 def _is_service_visible(view: View, principal: Principal, receipt: ReceiptRecord) -> bool:
-    """Return whether a service is in the caller's reach, or was before its removal."""
+    """Return whether `principal` may see the service that `receipt` refers to.
+
+    For a removed service, the check uses the labels that the service had when it was removed.
+    """
     service = view.services.get(receipt.service_id)
     if service is not None:
         return in_reach(principal, service.record.spec.labels)
@@ -252,7 +263,7 @@ def _receipt_response(view: View, receipt: ReceiptRecord, state: str) -> Receipt
 
 
 def volumes_response(view: View, task: str) -> list[Volume]:
-    """Return the container volumes that hold a task's files, by the agent's last report."""
+    """Return the container volumes that hold a task's files, as last reported by the agent."""
     stored = view.task_statuses.get_intact(task)
     return [
         {"name": volume.name, "containers": list(volume.containers), "error": volume.error}

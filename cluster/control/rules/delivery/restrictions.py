@@ -1,14 +1,14 @@
 """Reserved nodes and confined secrets: two limits on where a service's files may go. Pure.
 
-Whoever may change a service chooses its nodes. Where teams share a cluster, that is too much
+Anyone who can edit a service can pick its nodes. Where teams share a cluster, that is too much
 freedom: a team could place a service on another team's machine, or send a shared secret to a
 machine that is easy to break into. So there are two restrictions that a service cannot override:
 
 - A *reserved* node takes only services that have one of certain labels, such as `team=shop`.
-- A *confined* secret goes only to nodes that satisfy its constraints, whichever service refers to
-  it.
+- A *confined* secret goes only to nodes that satisfy the secret's constraints, whichever service
+  uses the secret.
 
-This module validates and evaluates both, and `delivery` applies them. Source:
+This module validates and evaluates both restrictions, and `delivery` applies them. Source:
 docs/how-to/teams.md#keep-teams-apart.
 """
 
@@ -33,7 +33,10 @@ _parse_cached = lru_cache(maxsize=1024)(parse_constraint)
 
 
 def check_reservation(texts: Iterable[str]) -> tuple[str, ...]:
-    """Return the labels of a reservation, sorted and each once. Raises InvalidRequest."""
+    """Validate the labels that a node is to be reserved for. Raises InvalidRequest.
+
+    Returns the labels sorted and without duplicates.
+    """
     labels = tuple(sorted(set(texts)))
     for text in labels:
         if "=" not in text:
@@ -45,7 +48,10 @@ def check_reservation(texts: Iterable[str]) -> tuple[str, ...]:
 
 
 def check_confinement(texts: Iterable[str]) -> tuple[str, ...]:
-    """Return a secret's constraints, normalised, sorted and each once. Raises InvalidRequest."""
+    """Validate the constraints that confine a secret to certain nodes. Raises InvalidRequest.
+
+    Returns the constraints normalised, sorted and without duplicates.
+    """
     constraints = tuple(sorted({str(parse_constraint(text)) for text in texts}))
     if len(constraints) > MAX_CONSTRAINTS:
         raise InvalidRequest(f"a secret is confined by at most {MAX_CONSTRAINTS} constraints")
@@ -53,21 +59,22 @@ def check_confinement(texts: Iterable[str]) -> tuple[str, ...]:
 
 
 def accepts(node: NodeRecord, labels: Mapping[str, str]) -> bool:
-    """Return whether a node's reservation, if any, admits a service with these labels."""
+    """Return whether `node` is unreserved, or is reserved for one of a service's `labels`."""
     return not node.reserved_for or any(
         labels.get(key) == value for key, value in map(label_of, node.reserved_for)
     )
 
 
 def may_hold(node: NodeRecord, secret: SecretRecord) -> bool:
-    """Return whether a node satisfies a secret's confinement, if any."""
+    """Return whether `node` satisfies all constraints that confine `secret`."""
     return all(_parse_cached(text).holds(node) for text in secret.confined_to)
 
 
 def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
-    """Return the confined secrets that a spec refers to; its templates can insert no others.
+    """Return the confined secrets among the references of `spec`.
 
-    A damaged secret is left out: its services are neither placed nor delivered.
+    Templates need no separate check, because they can use only secrets that the spec refers to.
+    Damaged secrets are skipped, because a service that uses them is neither placed nor delivered.
     """
     if not view.has_confined_secrets:
         return []
@@ -76,14 +83,20 @@ def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
 
 
 def holds_forbidden_secret(view: View, node: NodeRecord, service_id: str) -> bool:
-    """Return whether a node has acknowledged a service's secret that is confined to other nodes."""
+    """Return whether a service's files on `node` include a secret confined to other nodes.
+
+    Only deliveries that the node has acknowledged are considered.
+    """
     receipts = view.receipts_of_task(ServiceId(service_id), NodeId(node.id))
     held = {stored.record.secret_id for stored in receipts if stored.record.acked_at is not None}
     return not all(may_hold(node, stored.record) for stored in view.secrets.intact(frozenset(held)))
 
 
 def explain_exclusion(view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]) -> str:
-    """Return which restrictions keep a service off some of these nodes, or ""."""
+    """Describe the reservations and confinements that exclude `service` from any of `nodes`.
+
+    Returns "" if there are none.
+    """
     secrets = confined_secrets(view, service.spec)
     is_reserved, names = False, set[str]()
     for node in nodes:

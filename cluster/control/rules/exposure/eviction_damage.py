@@ -1,7 +1,7 @@
 """Builds the parts of an eviction's report that concern damaged records. Pure.
 
-A secret whose record is damaged can be neither marked nor rotated. It is reported from the node's
-receipts, and does not keep the other secrets from being rotated.
+A secret whose record is damaged cannot be marked as exposed or rotated. Its row in the report is
+built from the evicted node's receipts instead. The other secrets are still rotated.
 """
 
 from collections.abc import Iterable
@@ -20,7 +20,10 @@ _NEEDED_BY_EVICTIONS: Final = (
     Kind.SECRET, Kind.SECRET_VALUE, Kind.EXPOSED_VALUE, Kind.ROTATION, Kind.ROLLOUT, Kind.SERVICE,
     Kind.TASK, Kind.ROLLOUT_STEP,
 )  # fmt: skip
-"""A damaged record of these kinds may hide an exposed value, or prevent its rotation."""
+"""The record types that an eviction depends on.
+
+Damage to such a record may hide an exposed value, or prevent the rotation of its secret.
+"""
 
 
 def damaged_kinds(view: View) -> list[str]:
@@ -31,7 +34,10 @@ def damaged_kinds(view: View) -> list[str]:
 def intact_held_versions(
     view: View, receipts: Iterable[ReceiptRecord]
 ) -> dict[SecretId, frozenset[VersionNumber]]:
-    """Return the versions that receipts expose, without the secrets whose records are damaged."""
+    """Return the versions that an evicted node's `receipts` show as exposed, by secret id.
+
+    Secrets whose records are damaged are skipped.
+    """
     held: dict[SecretId, set[VersionNumber]] = {}
     for receipt in receipts:
         if not view.secrets.is_damaged(receipt.secret_id):
@@ -42,7 +48,10 @@ def intact_held_versions(
 def with_damaged_secrets(
     view: View, node_id: NodeId, outcomes: Iterable[SecretOutcome]
 ) -> list[SecretOutcome]:
-    """Return `outcomes` and a row for each secret of the node whose record is damaged, by name."""
+    """Add a row for each damaged secret that a node had to the eviction report `outcomes`.
+
+    Returns a new list, sorted by secret name.
+    """
     names = {
         receipt.record.secret_id: receipt.record.secret_name
         for receipt in view.receipts_of_node(node_id)

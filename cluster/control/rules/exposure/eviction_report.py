@@ -1,7 +1,8 @@
-"""Decides, for each secret that an evicted node had, whether a version of it may still work. Pure.
+"""Reports which of an evicted node's secret versions may still be valid credentials. Pure.
 
-A version may work while it is in use or its revocation is owed. If the managers will end this by
-themselves, the secret is `ROTATING`; if it takes an operator, `MUST_ROTATE`.
+A version may be valid while it is in use or its revocation is pending. The secret is reported as
+`ROTATING` if the managers will invalidate the version automatically, and as `MUST_ROTATE` if an
+operator has to act.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -36,7 +37,7 @@ _AUTOMATIC: Final = frozenset(
 )
 
 _Remaining = tuple[VersionNumber, str, str]
-"""A version that may still work, its outcome, and the reason."""
+"""An exposed version that may still be valid: (number, `ROTATING` or `MUST_ROTATE`, reason)."""
 
 
 def eviction_outcomes(
@@ -45,9 +46,10 @@ def eviction_outcomes(
     now_s: float,
     failed: Mapping[SecretId, str] | None = None,
 ) -> list[SecretOutcome]:
-    """Return the outcome for each secret that still exists, by name.
+    """Return the rows of an eviction report, one per existing secret, sorted by name.
 
-    `held`: the versions that the node may have had; `failed`: why rotations did not start.
+    `held` has the versions that the evicted node may have received. `failed` has an error message
+    for each secret whose rotation could not be started.
     """
     rows = []
     for secret_id, numbers in held.items():
@@ -98,7 +100,10 @@ def _row(
 
 
 def _outcome_for_primary(view: View, secret: SecretRecord, now_s: float) -> tuple[str, str]:
-    """Return outcome and detail for a secret whose primary version the node had."""
+    """Return (status, explanation) for a secret whose primary version an evicted node had.
+
+    The status is `ROTATING` or `MUST_ROTATE`.
+    """
     if secret.schedule is None and find_entries(view, secret):
         return MUST_ROTATE, PART_ADVICE
     if secret.schedule is None:
@@ -117,7 +122,7 @@ def _outcome_for_primary(view: View, secret: SecretRecord, now_s: float) -> tupl
 def _replaced_versions(
     view: View, secret: SecretRecord, numbers: Collection[VersionNumber], now_s: float
 ) -> Iterator[_Remaining]:
-    """Yield those of `numbers` that are no longer primary and may still work."""
+    """Yield the versions in `numbers` that are no longer primary but may still be valid."""
     secret_id = SecretId(secret.id)
     owed = revocation_rules.list_owed(view, secret)
     pinned, needed = rotation.pinned_now(view, secret_id), needed_versions(view, secret)
@@ -145,7 +150,11 @@ def _replaced_versions(
 def _outcome_after_revocations(
     view: View, secret: SecretRecord, numbers: Collection[VersionNumber]
 ) -> tuple[str, str]:
-    """Return outcome and detail if none of the node's versions is in use or awaits revocation."""
+    """Return (status, explanation) for a secret whose exposed versions are out of use.
+
+    `numbers` are the versions that the evicted node had. None of them may have a pending
+    revocation.
+    """
     listed = {version.number: version for version in secret.versions}
     versions = [listed.get(number) for number in sorted(numbers)]
     # A restore loses the receipts and versions that came after its backup.

@@ -1,9 +1,12 @@
-"""Advice on an exposed secret that is a part of an imported entry, such as a URL's host. Pure.
+"""Gives advice on an exposed secret that is only a fragment of an imported value. Pure.
 
-The usual advice is wrong for a part. Most parts have no credential, so there is no new value to
-store, and a generated one would ruin the URL. But only the operator knows whether a part is
-harmless, and nobody can silence the warning. So they either store the text with a new credential,
-or move the text into a template and remove the secret. Source: docs/design/import.md#exposed-parts.
+An import can split a value, such as a URL, into a template and several secrets, called *parts*. The
+usual advice to rotate does not suit a part. Most parts, such as a host name, contain no credential,
+and a generated value would break the URL.
+
+Only the operator knows whether a part is harmless, and the exposure warning cannot be dismissed. So
+the advice offers two choices: store the part again with a new credential, or copy its text into the
+template and remove the secret. Source: docs/design/import.md#exposed-parts.
 """
 
 from dataclasses import dataclass
@@ -26,22 +29,26 @@ PART_ADVICE: Final = (
     f"generate it; to end the warning, see {_MANUAL}"
 )
 _MAX_SERVICES: Final = 3
-"""The most services for which the advice shows an update command."""
+"""The most `service update` commands to suggest in the advice on an exposed secret."""
 
 
 @dataclass(frozen=True, slots=True)
 class ImportedEntry:
-    """A service's template, with the references to its parts."""
+    """An imported value, such as a URL, that a service has as a template and several secrets."""
 
     service: ServiceRecord
     template: SecretReference
     parts: tuple[SecretReference, ...]
     is_current: bool
-    """Whether the service's current spec has the entry, and not only its previous spec."""
+    """True if the service's current spec uses the template, False if only its previous spec does.
+    """
 
 
 def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
-    """Return the imported entries that contain a secret as a part, sorted by service name."""
+    """Return the imported values, such as URLs, of which `secret` is a fragment.
+
+    The result is sorted by service name.
+    """
     services = (
         stored.record for stored in view.services.intact(view.service_ids_with_secret(secret.id))
     )
@@ -52,9 +59,10 @@ def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
 def list_part_fixes(
     principal: Principal, secret: SecretRecord, entries: list[ImportedEntry]
 ) -> list[Fix]:
-    """Return commands that end the exposure warning: rotate the part, or inline and remove it.
+    """Suggest commands that clear the exposure warning for a fragment of an imported value.
 
-    They name only services that the caller may change.
+    The operator can either rotate `secret`, or copy its text into the template and remove the
+    secret. The commands mention only services that `principal` may change.
     """
     own = [
         imported
@@ -92,7 +100,10 @@ def _find_entry(service: ServiceRecord, secret: SecretRecord) -> ImportedEntry |
 
 
 def _list_replacement_fixes(entries: list[ImportedEntry]) -> list[Fix]:
-    """Return the commands that give services a template with the text of the parts in it."""
+    """Suggest commands that replace the secret fragments of an imported value with plain text.
+
+    The commands create a template that contains the text, and switch the services to that template.
+    """
     old = entries[0].template.source
     new = f"{old[:58]}-plain"  # a name has at most 64 characters
     labels = (f"--label={key}={value}" for key, value in entries[0].service.spec.labels.items())

@@ -1,7 +1,8 @@
-"""Counts the files that a node reported after a restore or recovery as received by it. Pure.
+"""Treats the versions that a node reports after a restore or recovery as delivered. Pure.
 
-The store has no receipts for them. Queries derive receipts from the node's report, and an eviction
-stores these, because the report ends with the node. A false report only adds to the exposure.
+The store has lost the receipts for these versions, so queries derive receipts from the node's
+report. An eviction stores the derived receipts, because the report is discarded when the node is
+removed. A false report can only make more versions count as exposed, never fewer.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -18,7 +19,10 @@ from strongroom.cluster.store.records.members import LostVersion
 from strongroom.cluster.store.view import View
 
 ListReported: TypeAlias = Callable[[str], Iterable[LostVersion]]
-"""Returns the versions without a receipt that a node has reported to this manager."""
+"""A function that takes a node's id, and returns the lost versions that the node has reported.
+
+Only reports to this manager are included.
+"""
 
 
 def unstored_receipts(view: View, node_id: NodeId, reported: ListReported) -> list[ReceiptRecord]:
@@ -54,8 +58,9 @@ def unstored_receipts(view: View, node_id: NodeId, reported: ListReported) -> li
 def exposed_by_receipt(view: View, receipt: ReceiptRecord) -> set[VersionNumber]:
     """Return the versions that an eviction must mark as exposed because of a receipt.
 
-    A version that the store lacks cannot be marked, and is probably the one that works. The
-    backup's primary version takes its place, so that the secret is rotated.
+    Usually this is just the receipt's version. If a restore lost that version, it cannot be marked,
+    although it is probably the valid credential. The restored primary version is then included, so
+    that the secret still gets rotated.
     """
     stored = view.secrets.get_intact(receipt.secret_id) if receipt.service_id == REPORTED else None
     if stored is None or versions.find(stored.record, receipt.version) is not None:
@@ -69,7 +74,10 @@ def exposed_by_receipt(view: View, receipt: ReceiptRecord) -> set[VersionNumber]
 
 
 def absent_outcomes(view: View, receipts: Iterable[ReceiptRecord]) -> Iterator[SecretOutcome]:
-    """Yield a row for each reported secret that the store lacks, and so cannot rotate."""
+    """Yield an eviction report row for each secret that the node had but the store has lost.
+
+    The cluster cannot rotate such a secret.
+    """
     absent: dict[SecretId, list[ReceiptRecord]] = {}
     for receipt in receipts:
         if receipt.service_id == REPORTED and not receipt.config:

@@ -1,8 +1,12 @@
-"""Finds the evidence that the store has lost writes, as after a revert to a snapshot. Pure.
+"""Detects that the store has lost writes, for example after a revert to a snapshot. Pure.
 
-Receipts, revisions and certificates are committed before a node gets them. So a node that has one
-which the store lacks has seen lost writes, or lies. Later writes overtake a revision, but write no
-receipt and no certificate for a node without a session. Source: ADR 0034.
+A manager commits each receipt, revision and certificate before sending the data to a node. So if a
+node has a version, revision or certificate that is not on record, either writes were lost or the
+node is lying.
+
+Comparing revisions is not enough, because new writes soon raise the store's revision above the
+node's revision. A missing receipt or certificate remains detectable, because neither is written
+while the node is disconnected. Source: ADR 0034.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,9 +24,9 @@ from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.view import View
 
 MARGIN_S: Final = 86_400.0
-"""The allowed error between a node's last contact and the time in its status record.
+"""The safety margin for estimating when a node was last connected.
 
-A revert to a snapshot may have set the clock back.
+Recorded times can be wrong, because reverting to a snapshot may have set the clock back.
 """
 
 
@@ -40,7 +44,10 @@ def find_in_holdings(
     node: NodeRecord,
     now_s: float,
 ) -> Loss | None:
-    """Return evidence of lost writes from an agent's highest revision and versions, or None."""
+    """Return a `Loss` if an agent's state shows that the store has lost writes, or else None.
+
+    `highest` is the highest revision that the agent has seen, and `held` are its secret versions.
+    """
     if highest is None:
         return None  # a machine that joined again has the files of its earlier identity
     cluster = view.cluster[CLUSTER_ID].record
@@ -65,7 +72,10 @@ def find_in_holdings(
 def find_in_certificate(
     presented: NodeCertificate, view: View, node: NodeRecord, _now_s: float
 ) -> Loss | None:
-    """Return evidence of lost writes if a node's certificate is newer than all recorded ones."""
+    """Return a `Loss` if a node's certificate shows that the store has lost a renewal.
+
+    Such a certificate is newer than all certificates in the node's record.
+    """
     if presented.serial in node.serials or presented.not_after_s <= node.not_after:
         return None
     cluster = view.cluster[CLUSTER_ID].record
@@ -77,9 +87,10 @@ def find_in_certificate(
 
 
 def _find_late_return(view: View, node: NodeRecord) -> int:
-    """Return the previous incarnation's first version number if this node is late, or else 0.
+    """Check whether `node` reconnects after lost writes were already found through another node.
 
-    A node is late if the admission of another node has already ended that incarnation.
+    In that case, admitting the other node has started a new incarnation of the store. Returns the
+    number at which secret versions started in the previous incarnation. Otherwise returns 0.
     """
     revert, report = get_revert(view), get_report(view, node.id)
     previous = view.cluster[CLUSTER_ID].record.previous_incarnation
@@ -91,7 +102,7 @@ def _find_late_return(view: View, node: NodeRecord) -> int:
 def _select_unexplained(
     view: View, node: NodeRecord, held: set[VersionKey], now_s: float
 ) -> Iterator[VersionKey]:
-    """Yield the versions that the store has never issued to a node, as far as it can know."""
+    """Yield the versions in `held` whose presence on `node` the store's records cannot explain."""
     node_id = NodeId(node.id)
     # The node has reported these before. Usually that leaves nothing, and no receipt is read.
     tasks = (view.task_statuses.get(task.record.id) for task in view.tasks_of_node(node_id))
@@ -109,7 +120,10 @@ def _select_unexplained(
 
 
 def _may_be_swept(view: View, node: NodeRecord, key: VersionKey, now_s: float) -> bool:
-    """Return whether a receipt may have been removed for its age; see `duties.sweep`."""
+    """Return whether the node's receipt for version `key` may have been deleted as too old.
+
+    `duties.sweep` deletes old receipts.
+    """
     stored = view.source(SecretId(key.secret_id))
     if stored is None:
         return last_seen_s(view, node, now_s) - MARGIN_S <= now_s - RECEIPT_RETENTION_S
@@ -119,7 +133,10 @@ def _may_be_swept(view: View, node: NodeRecord, key: VersionKey, now_s: float) -
 
 
 def _may_be_inherited(view: View, node: NodeRecord, key: VersionKey) -> bool:
-    """Return whether the machine may have got a version as another node, before it joined again."""
+    """Return whether the node may have received version `key` under an earlier identity.
+
+    A machine that joins the cluster again gets a new node id, but may still have its old files.
+    """
     receipts = (stored.record for stored in view.receipts_of_secret(SecretId(key.secret_id)))
     return any(
         receipt.version == key.version and receipt.since < node.created_at for receipt in receipts
@@ -127,7 +144,7 @@ def _may_be_inherited(view: View, node: NodeRecord, key: VersionKey) -> bool:
 
 
 def last_seen_s(view: View, node: NodeRecord, now_s: float) -> float:
-    """Estimate when a node was last connected, according to the store; it may be too early."""
+    """Estimate from the store when a node was last connected. The real time may be later."""
     status = view.node_statuses.get_intact(node.id)
     seen_s = node.created_at if status is None else status.record.since
     # A node that left during an outage of the managers is recorded as down only afterwards.
