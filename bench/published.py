@@ -22,7 +22,7 @@ PAGE: Final = ROOT / "docs" / "design" / "benchmarks.md"
 PERFORMANCE: Final = ROOT / "docs" / "design" / "performance.md"
 CHART: Final = ROOT / "docs" / "images" / "benchmarks.svg"
 README: Final = ROOT / "README.md"
-BESIDE_PEERS: Final = ("peers", "socket", "rest")
+BESIDE_PEERS: Final = ("peers", "socket", "programs", "rest")
 BESIDE_RELEASE: Final = "release"
 
 

@@ -78,6 +78,15 @@ LIST_IN_IMAGES: Final = "`secret ls` with the images' bytecode"
 ROTATION: Final = "rotation to one file"
 FAILOVER: Final = "failover"
 LOCAL_READ: Final = "read on the local socket"
+GET_PROCESSOR: Final = ("get, processor time", "get -n, processor time")
+GET_INSTRUCTIONS: Final = (
+    "get, instructions over a bare Python's",
+    "get -n, instructions over a bare Python's",
+)
+EXEC_BASELINE: Final = "a257249e"
+"""The commit at which the target for the start of `exec` was set."""
+EXEC_OVER_BASELINE: Final = f"exec, processor time over that of commit {EXEC_BASELINE}"
+IDLE_PROGRAMS: Final = "share of a core for 30 idle restartable programs"
 
 BESIDE_RELEASE: Final = {
     IDLE_ON_SQLITE: Target(AT_MOST, 0.1),
@@ -133,6 +142,10 @@ _TARGETS: Final[dict[str, Target]] = {
     SOCKET_READS_AHEAD: Target(AT_LEAST, 1),
     SOCKET_READS_FAILED: Target(AT_MOST, 0),
     LIST_AHEAD: Target(AT_LEAST, 1.2),
+    **{f"{work}: ahead of OpenBao": Target(AT_LEAST, 5) for work in GET_PROCESSOR},
+    **{f"{work}: Strongroom": Target(AT_MOST, 1.3) for work in GET_INSTRUCTIONS},
+    f"{EXEC_OVER_BASELINE}: Strongroom": Target(AT_MOST, 0.75),
+    f"{IDLE_PROGRAMS}: Strongroom": Target(AT_MOST, 1),
 }
 
 

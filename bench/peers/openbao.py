@@ -128,6 +128,7 @@ class Bao:
         self.wait_complete()
         mount = {"type": "kv", "options": {"version": "2"}}
         self.call(self.leader(), "POST", "sys/mounts/secret", mount)
+        self.call(self.leader(), "POST", "sys/auth/approle", {"type": "approle"})
         self._leave_root()
         # A fresh mount refuses for a while, on followers longer than on the leader.
         wait_until(self._takes_secrets, "every server of OpenBao takes a secret")
@@ -136,7 +137,9 @@ class Bao:
         """Go on with a token that has a policy: no policy is evaluated for the root token."""
         leader = self.leader()
         members = 'path "sys/storage/raft/configuration" { capabilities = ["read"] }'
-        self.call(leader, "PUT", "sys/policies/acl/bench", {"policy": f"{POLICY}\n{members}"})
+        roles = 'path "auth/approle/role/*" { capabilities = ["create", "read", "update"] }'
+        policy = f"{POLICY}\n{members}\n{roles}"
+        self.call(leader, "PUT", "sys/policies/acl/bench", {"policy": policy})
         made = self.call(leader, "POST", "auth/token/create-orphan", {"policies": ["bench"]})
         self.token = made["auth"]["client_token"]
 
@@ -220,6 +223,15 @@ class Bao:
         ) as reply:
             content = reply.read()
         return dict(json.loads(content)) if content else {}
+
+    def client_environment(self) -> dict[str, str]:
+        """Return the variables with which the command `bao` calls the leader."""
+        return {
+            "BAO_ADDR": f"https://{self.leader().endpoint}",
+            "BAO_CACERT": str(self.base / "ca.pem"),
+            "BAO_TOKEN": self.token,
+            "HOME": str(self.base),
+        }
 
     def close(self) -> None:
         """End every process."""
@@ -306,12 +318,7 @@ class OpenBaoSide:
         return time.perf_counter() - started
 
     def _list(self) -> float:
-        environment = {
-            "BAO_ADDR": f"https://{self._bao.leader().endpoint}",
-            "BAO_CACERT": str(self._bao.base / "ca.pem"),
-            "BAO_TOKEN": self._bao.token,
-            "HOME": str(self._bao.base),
-        }
+        environment = self._bao.client_environment()
         started = time.perf_counter()
         done = subprocess.run(
             [str(self._bao.program), "kv", "list", "-mount=secret", "listed"],
@@ -364,12 +371,54 @@ def _start_agent(bao: Bao, memory: Path, render_s: int) -> Path:
     return rendered
 
 
+def configure_supervisors(bao: Bao, *programs: Sequence[str]) -> Iterator[list[str]]:
+    """Yield for each program the `bao agent` command that runs it with the secret as a variable.
+
+    The agents log in by AppRole, because the guide to this mode advises against a token file.
+    """
+    leader, role = bao.leader(), "auth/approle/role/program"
+    bao.call(leader, "POST", role, {"token_policies": ["bench"], "token_type": "batch"})
+    role_id, secret_id = bao.base / "role-id", bao.base / "secret-id"
+    role_id.write_text(bao.call(leader, "GET", f"{role}/role-id")["data"]["role_id"])
+    secret_id.write_text(bao.call(leader, "POST", f"{role}/secret-id", {})["data"]["secret_id"])
+    template = "{{ with secret `secret/data/" + SECRET + "` }}{{ .Data.data.value }}{{ end }}"
+    for number, program in enumerate(programs):
+        config = bao.base / f"supervisor-{number}.hcl"
+        config.write_text(f"""
+            vault {{
+              address = "https://{leader.endpoint}"
+              ca_cert = "{bao.base}/ca.pem"
+            }}
+            auto_auth {{
+              method "approle" {{
+                config = {{
+                  role_id_file_path = "{role_id}"
+                  secret_id_file_path = "{secret_id}"
+                  remove_secret_id_file_after_reading = false
+                }}
+              }}
+            }}
+            template_config {{
+              exit_on_retry_failure = true
+            }}
+            env_template "CREDENTIAL" {{
+              contents = "{template}"
+              error_on_missing_key = true
+            }}
+            exec {{
+              command = {json.dumps(program)}
+              restart_on_secret_changes = "always"
+            }}
+        """)
+        yield [str(bao.program), "agent", f"-config={config}"]
+
+
 @contextlib.contextmanager
 def openbao(render_s: int = RENDER_S) -> Iterator[OpenBaoSide]:
     """Run OpenBao as for production. Raises CannotRun without its program."""
     with (
         tempfile.TemporaryDirectory(prefix="sr-bao-", dir="/dev/shm") as memory,
-        _servers(PRODUCTION_TIMING) as bao,
+        servers(PRODUCTION_TIMING) as bao,
     ):
         yield OpenBaoSide(bao, _start_agent(bao, Path(memory), render_s))
 
@@ -377,12 +426,12 @@ def openbao(render_s: int = RENDER_S) -> Iterator[OpenBaoSide]:
 @contextlib.contextmanager
 def openbao_by_default() -> Iterator[DefaultTimingSide]:
     """Run OpenBao with its default raft timing. Raises CannotRun without its program."""
-    with _servers(DEFAULT_TIMING) as bao:
+    with servers(DEFAULT_TIMING) as bao:
         yield DefaultTimingSide(bao)
 
 
 @contextlib.contextmanager
-def _servers(timing: str) -> Iterator[Bao]:
+def servers(timing: str) -> Iterator[Bao]:
     """Run three servers; whatever they leave is removed."""
     if PROGRAM is None:
         raise CannotRun("OpenBao is not installed; run `make bench-peers`")

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from typing import Final
 
-from bench.peers import at_rest, local_reads
+from bench.peers import at_rest, local_reads, programs
 from bench.peers.openbao import openbao, openbao_by_default
 from bench.peers.sides import AHEAD_OF, Amount, CannotRun, Side, Work
 from bench.peers.strongroom import strongroom
@@ -62,6 +62,7 @@ def main(arguments: list[str]) -> int:
     measure = {
         "peers": lambda: _work(asked.only, full=asked.full),
         "socket": lambda: _local_reads(full=asked.full) if "openbao" in asked.only else [],
+        "programs": lambda: _programs(full=asked.full) if "openbao" in asked.only else [],
         "rest": lambda: _rest(asked.only, full=asked.full),
     }
     rows: list[Row] = []
@@ -114,6 +115,13 @@ def _local_reads(*, full: bool) -> list[Row]:
         return local_reads.rows(full=full)
     except CannotRun as error:
         return [Row.missing("read on the local socket", str(error))]
+
+
+def _programs(*, full: bool) -> list[Row]:
+    try:
+        return programs.rows(full=full)
+    except CannotRun as error:
+        return [Row.missing("the agent's commands", str(error))]
 
 
 def compare(sides: Sequence[Side], amount: Amount, rounds: int, losses: int) -> Samples:

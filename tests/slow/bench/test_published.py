@@ -75,7 +75,7 @@ def test_publishing_a_section_rewrites_its_table_the_chart_and_the_readme(copy):
         Row.of("resident memory of a server: Strongroom on SQLite", "MB", [90]),
         *compared("idle writes of a server", "MB a day", 100, "OpenBao", 0, 0)[:2],
     ]
-    for section, rows in {"socket": [], "peers": work, "rest": rest}.items():
+    for section, rows in {"socket": [], "programs": [], "peers": work, "rest": rest}.items():
         publish(section, rows, copy)
     page, readme = text_of(copy, PAGE), text_of(copy, README)
     assert "| 1,500/s | 1,000/s (1.5) |  | OpenBao ≥ 2: **missed** |" in page
