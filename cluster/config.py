@@ -58,8 +58,9 @@ class Config:
     peer_listen: Address = _PEER
     """The listen address for etcd's traffic between managers."""
     peers: tuple[str, ...] = ()
-    """After most managers have moved: the new hosts of the others, separated by commas, with a port
-    where it differs from that of `peer_listen`. Needed for one start only."""
+    """The other managers' new hosts, separated by commas, after most managers changed address.
+    Ports default to the `peer_listen` port. Needed for one start only.
+    """
     metrics_listen: Address | None = None
     """A loopback address for /metrics, /healthz and /readyz, which every local user can read, also
     while the manager is locked. Without it, metrics are served on 7443 only."""
@@ -80,16 +81,18 @@ class Config:
     hook_timeout_s: float = 30.0
     """Time limit for one call of a hook, in seconds."""
     audit_keep_days: int | None = None
-    """Audit export files are deleted when they are this many days older than the newest one.
-    Without it, all are kept."""
+    """Audit export files are deleted when they are this many days older than the newest. By
+    default, none is deleted.
+    """
     backup_every: timedelta | None = None
     """How often this manager creates a backup in `backup_directory`, such as 24h; 10 minutes to 31
     days. Without it, no backups are scheduled."""
     backup_directory: Path | None = None
     """An existing directory for the scheduled backups."""
     backup_keep: int = 7
-    """How many scheduled backups are retained in `backup_directory`. Those that were written early,
-    after a change of keys, and those that increments there continue, are retained in addition."""
+    """How many scheduled backups are retained in `backup_directory`. Extra backups after a key
+    change, and backups that an increment in that directory needs, are retained in addition.
+    """
     backup_command: tuple[str, ...] = ()
     """A command that receives each scheduled backup on its standard input, to store it elsewhere.
     `{name}` in the command is replaced by the file's name. It runs without a shell, with PATH as
@@ -109,12 +112,12 @@ class Config:
 
     @property
     def join_address(self) -> str:
-        """The address at which others join."""
+        """The address to which new nodes, managers and operators send their join requests."""
         return str(Address(self.advertise, self.join_listen.port))
 
     @property
     def peer_address(self) -> str:
-        """The address at which other managers' engine members reach this one's."""
+        """The address at which other etcd members reach this manager's etcd member."""
         return str(Address(self.advertise, self.peer_listen.port))
 
     @property
@@ -129,7 +132,7 @@ class Config:
 
     @property
     def admin_socket(self) -> Path:
-        """The unix socket for local root."""
+        """The path of the Unix socket through which root on this machine controls the manager."""
         return self.run_dir / "admin.sock"
 
 
@@ -146,7 +149,10 @@ _NAMES: Final = frozenset(field.name for field in fields(Config))
 
 
 def supervisor() -> Supervisor:
-    """Return the supervisor (systemd) that the environment names. Call it once, at the start."""
+    """Return the interface for notifying systemd, as configured by environment variables.
+
+    Call this function only once, at startup.
+    """
     return Supervisor.of(os.environ)
 
 
@@ -161,10 +167,10 @@ def passed_credential(name: str) -> Path | None:
 
 
 def load(file: Path | None, overrides: Mapping[str, str | None]) -> Config:
-    """Return the configuration in a TOML file, overridden by flags.
+    """Load the configuration from a TOML file, and apply the command-line `overrides`.
 
-    Raises InvalidRequest, which names the setting. Unknown settings are refused: a misspelt one
-    would otherwise be ignored silently.
+    Raises InvalidRequest, with the setting's name, if a setting is invalid or unknown. Unknown
+    settings are errors so that a misspelt name is not silently ignored.
     """
     settings: dict[str, str] = {}
     if file is not None:
@@ -197,7 +203,10 @@ def _read(file: Path) -> dict[str, str]:
 
 
 def _text_of(key: str, value: object) -> str:
-    """Return a TOML value as the text of the equivalent flag. Numeric settings need no quotes."""
+    """Convert a setting's TOML value to the string that the equivalent flag would take.
+
+    Numeric settings may be TOML numbers; all other settings must be strings.
+    """
     if key not in _NAMES:
         return ""  # `load` refuses the name
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
@@ -215,7 +224,7 @@ def _parse_with_name(key: str, read: Callable[[str], _T], value: str) -> _T:
 
 
 def _host(text: str) -> str:
-    """Return a host name or an IP address; an IPv6 address may be in brackets."""
+    """Parse a host name or an IP address; an IPv6 address may be in brackets."""
     if is_unspecified(text.removeprefix("[").removesuffix("]")):
         raise InvalidRequest(
             f"advertise takes the host under which others reach this manager, not {text}"
@@ -231,7 +240,7 @@ def _host(text: str) -> str:
 
 
 def _parse_peers(text: str) -> tuple[str, ...]:
-    """Return the addresses in a list; each may lack its port."""
+    """Parse a comma-separated list of `HOST` or `HOST:PORT` addresses."""
     peers = tuple(peer.strip() for peer in text.split(","))
     try:
         for peer in peers:
@@ -252,7 +261,7 @@ def _parse_hook_timeout(text: str) -> float:
 
 
 def _parse_loopback(text: str) -> Address:
-    """Return a loopback address."""
+    """Parse `metrics_listen`; raise InvalidRequest unless it is a loopback address."""
     address = Address.parse(text, _METRICS_PORT)
     if address.host == "localhost":
         return Address("127.0.0.1", address.port)
@@ -266,7 +275,7 @@ def _parse_loopback(text: str) -> Address:
 
 
 def _parse_minor_version(text: str) -> str:
-    """Return the major and minor number of a version, as `3.7` or `3.7.1`."""
+    """Parse a version such as `3.7` or `3.7.1`, and return only its `MAJOR.MINOR` part."""
     match = re.fullmatch(r"v?([0-9]{1,4})\.([0-9]{1,4})(\.[0-9]{1,4})?", text)
     if match is None:
         raise InvalidRequest("allow_untested_etcd takes a minor version of etcd, such as 3.7")
@@ -274,7 +283,7 @@ def _parse_minor_version(text: str) -> str:
 
 
 def _parse_days(text: str) -> int:
-    """Return a whole number of days, as `90` or `90d`."""
+    """Parse a whole number of days, written as `90` or `90d`."""
     text = text.removesuffix("d")
     if not (text.isascii() and text.isdigit() and 0 < int(text[:9]) <= _MOST_DAYS):
         raise InvalidRequest(f"audit_keep_days takes 1 to {_MOST_DAYS} days, a whole number")
@@ -282,7 +291,7 @@ def _parse_days(text: str) -> int:
 
 
 def _parse_backup_every(text: str) -> timedelta:
-    """Return the time between two backups."""
+    """Parse `backup_every`, the interval between scheduled backups."""
     found = timedelta(seconds=_parse_with_name("backup_every", duration_s, text))
     shortest, longest = _BACKUP_EVERY
     if not shortest <= found <= longest:
@@ -298,7 +307,7 @@ def _parse_backup_keep(text: str) -> int:
 
 
 def _parse_command(key: str, text: str) -> tuple[str, ...]:
-    """Return a program and its arguments, which may be quoted as in a shell."""
+    """Split the command in the setting `key` into arguments, using shell quoting rules."""
     try:
         found = tuple(shlex.split(text))
     except ValueError:  # an open quote

@@ -1,4 +1,8 @@
-"""Changes a service by sending back the spec that was read, for commands and the web page. Pure."""
+"""Builds the requests with which the command line and the web page update a service.
+
+An update sends the service's whole current spec back with the changes applied. The module does no
+I/O.
+"""
 
 from collections.abc import Sequence
 
@@ -20,21 +24,23 @@ def changed_spec(service: services.Service, changes: ServiceDraft) -> ServiceDra
 def update_request(
     service: services.Service, changes: ServiceDraft
 ) -> ApiRequest[services.ServiceChanged]:
-    """Return the request that applies changes to a service that was read; the rest stays."""
+    """Return the request that applies `changes` to `service`, preserving its other settings."""
     spec = changed_spec(service, changes)
     body = services.ServiceUpdate(spec=spec, expected_spec_number=service["spec_number"])
     return services.update_service(changes.name, body=body, skip_same=True)
 
 
 def references_of(spec: ServiceSpec) -> list[ReferenceDraft]:
-    """Return the references of a spec that was read, to be sent back unchanged."""
+    """Convert a spec's secret and config references to the form that an update request takes."""
     return [ReferenceDraft(source=stored["source"]).over(stored) for stored in spec["references"]]
 
 
 def find_removed(references: Sequence[ReferenceDraft], name: str) -> list[ReferenceDraft]:
-    """Return the references that `--secret-rm NAME` or `--config-rm NAME` means.
+    """Return the references that `--secret-rm NAME` or `--config-rm NAME` should remove.
 
-    The source comes first: after a swap, the new secret's file has the name of the old secret.
+    `name` is matched against the names of secrets or configs, and only if none matches, against
+    file names. The order matters when a new secret is mounted under the name of the secret that it
+    replaces.
     """
     return [found for found in references if found.source == name] or [
         found for found in references if (found.target or found.source) == strip_directory(name)

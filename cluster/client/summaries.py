@@ -8,7 +8,10 @@ if TYPE_CHECKING:
 
 
 def with_delivery_names(entry: "AuditLogEntry") -> "AuditLogEntry":
-    """Return an audit entry with a delivery's ids replaced by names, where they are known."""
+    """Return an audit entry that shows the names, not the ids, of delivered secrets and nodes.
+
+    Ids whose names are unknown, and entries that are not about a delivery, stay unchanged.
+    """
     delivery = entry.get("delivery")
     if delivery is None:
         return entry

@@ -22,7 +22,7 @@ _WORD: Final = re.compile(r"(?:`[^`]*`|[^ ])+")
 
 
 class Tone(StrEnum):
-    """What a colour means; the values are the terminal's codes."""
+    """The text styles and colours, named by purpose; the values are ANSI escape code parameters."""
 
     PLAIN = ""
     STRONG = "1"
@@ -50,17 +50,17 @@ _TONES: Final = {state: tone for tone, states in _STATES.items() for state in st
 
 
 def tone_of(state: str) -> Tone:
-    """Return the colour of a state, by its first word."""
+    """Return the colour for a state such as "ready" or "failed", based on its first word."""
     return _TONES.get(re.split("[ ,:]", state, maxsplit=1)[0], Tone.PLAIN)
 
 
 def screen_width() -> int:
-    """Return the columns of the terminal that shows the result."""
+    """Return the width of the terminal on standard output, in columns."""
     return terminal_width(sys.stdout)
 
 
 def text_width(text: str) -> int:
-    """Return the columns that `write_line` needs for `text`."""
+    """Return the number of terminal columns that `text` occupies when it is printed."""
     text = printable(text)
     return len(text) if text.isascii() else sum(map(_character_width, text))
 
@@ -72,7 +72,10 @@ def _character_width(character: str) -> int:
 
 
 def fit_names(names: Sequence[str], width: int) -> str:
-    """Return as many whole names as fit, but at least one: "a, b and 9 more"."""
+    """Join as many names as fit into `width` columns, as in "a, b and 9 more".
+
+    The first name is always included, and no name is truncated.
+    """
     if text_width(whole := ", ".join(names)) <= width:
         return whole
     shown = 1
@@ -93,10 +96,10 @@ def write_line(*parts: str | Span) -> None:
 
 
 def write_wrapped(*parts: str | Span, first: str | Span = "", indent: str | None = None) -> None:
-    """Print the parts, with spaces between them, on as many lines as the screen needs.
+    """Print `parts`, separated by spaces and wrapped to the terminal's width.
 
-    `first` begins the first line. `indent` begins the others, by default as many spaces. A word or
-    a command in backticks that is longer than a line stays whole.
+    `first` is the prefix of the first line. `indent` is the prefix of later lines, and defaults to
+    spaces as wide as `first`. Words, and commands in backticks, are never split across lines.
     """
     used = text_width(_as_span(first).text)
     indent = " " * used if indent is None else indent

@@ -1,4 +1,4 @@
-"""An object's fields for a terminal: aligned, without those that are unset, and lists as tables."""
+"""Prints an object's fields on a terminal, omitting unset fields and showing lists as tables."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -8,13 +8,13 @@ from strongroom.cluster.client.terminal_table import NOTHING, TIME, describe, pa
 
 _INDENT: Final = "  "
 _SHOWN_WHEN_ZERO: Final = {"checked", "gid", "keep", "size", "uid", "verified"}
-"""The fields that are shown even if false or 0; other fields then count as unset."""
+"""The fields that are printed even if their value is False or 0, which hides other fields."""
 _PAIRS: Final = {"labels"}
-"""Fields that are written as KEY=VALUE; their keys are the user's."""
+"""The dict fields that are printed as KEY=VALUE pairs, because users choose their keys."""
 
 
 def print_fields(content: Mapping[str, object], indent: str = "") -> None:
-    """Print the plain fields that are set, then the groups of fields and the tables."""
+    """Print an object's non-empty fields: simple values first, then nested objects and tables."""
     id_last = sorted(content, key=lambda key: key == "id")
     shown = {key: content[key] for key in id_last if _is_set(key, content[key])}
     if not shown:

@@ -1,13 +1,15 @@
-"""Tables that fit a terminal. Each value is formatted by its type and its column's heading.
+"""Prints tables that fit a terminal, formatting each value by its type and column heading.
 
-Empty columns are dropped. While the table is too wide even with its lists shortened, columns are
-moved out of it, the least important first, to one of three places:
+Empty columns are dropped, and lists in cells are shortened. If the table is still too wide, columns
+are removed, the least important first. A removed column is handled in one of three ways:
 
-- below the table, if every row has the same value;
-- below their rows, if they are sentences, states, versions or file names, or few rows use them;
-- nowhere. The last line then names them.
+- If all rows have the same value, the value is printed once, below the table.
+- If the column contains sentences, states, versions or file names, or is mostly empty, each value
+  is printed below its row.
+- Otherwise the column is omitted, and a final line says so.
 
-No value is ever cut, and the columns that name a row stay, even if the line then wraps.
+No value is ever truncated. Columns that identify a row, such as NAME, always stay, even if the line
+then wraps.
 """
 
 import re
@@ -27,15 +29,21 @@ TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 _PERSON: Final = re.compile(r"spiffe://[^/ ]+/(operator|manager|node)/")
 _GAP: Final = "  "
 _FEW: Final = 4
-"""The threshold for a sparse column: at most this many rows use it, or one row in this many."""
+"""The threshold N for a sparse table column: at most N rows, or 1 in N rows, have a value."""
 
 _NAMING: Final = {"ID", "NAME", "NODE", "SECRET", "SERVICE"}
 _STATES: Final = {"AVAILABILITY", "HEALTH", "NODE STATE", "OUTCOME", "STATE", "STEP", "VERDICT"}
 _SENTENCES: Final = {"ERROR", "HEALTH", "NEXT", "PROBLEM", "REASON", "THROUGH", "WAITS FOR", "WHY"}
 _LAST: Final = {"MOUNTED", "TARGET", "VERSION"}
-"""The columns that are moved out of the table last, unless moving them adds few lines."""
+"""The columns that are removed last when a table is too wide for the terminal.
+
+A column loses this priority if it is mostly empty, or has the same value in every row.
+"""
 _NEEDED: Final = {"DESIRED", *_SENTENCES, *_STATES, *_LAST}
-"""The columns that are never left out, unless they are minor."""
+"""The columns that are printed below their rows, not omitted, when a table is too wide.
+
+A column that is also in `_MINOR` may still be omitted.
+"""
 _MINOR: Final = (
     "ACKNOWLEDGED",
     "ALGORITHM",
@@ -50,9 +58,9 @@ _MINOR: Final = (
     "CREATED BY",
     "VALUE",
 )
-"""The columns that are left out first, in this order.
+"""The columns that are omitted first, in this order, when a table is too wide.
 
-TARGET holds the file names, and counts as minor only if they are the same as the secrets' names.
+TARGET, the column of file names, is omitted only if the file names equal the secrets' names.
 """
 
 
@@ -67,13 +75,13 @@ class _Place(Enum):
 class _Column:
     heading: str
     cells: list[list[str]]
-    """Each row's cell, as a list of texts that is empty if the value is unset."""
+    """The column's value in each row, as a list of strings; an unset value is an empty list."""
     width: int
     is_minor: bool
     place: _Place = _Place.TABLE
 
     def texts(self, width: int | None = None) -> list[str]:
-        """Return each row's text; with `width`, lists are shortened to it where they can be."""
+        """Return each cell as text, shortening lists to `width` where possible if it is given."""
         return [
             ", ".join(items) if width is None else terminal.fit_names(items, width)
             for items in self.cells
@@ -85,7 +93,11 @@ class _Column:
 
 
 def describe(heading: str, value: object, *, exact: bool = False) -> list[str]:
-    """Format a field as a list of texts: one per item, or none if the field is unset."""
+    """Format a field's value as a list of strings for display.
+
+    A list or mapping gives one string per item, a scalar gives one string, and an unset value gives
+    an empty list.
+    """
     match value:
         case None | "" | "-":
             return []
@@ -114,7 +126,7 @@ def _describe_one(heading: str, value: object, *, exact: bool) -> str:
 
 
 def paint(heading: str, text: str) -> terminal.Span:
-    """Return a field's text in its colour, if it is a state."""
+    """Return `text` as a `Span`, coloured if the column `heading` shows states."""
     if heading == "TASKS" and "failing" in text:
         return terminal.Span(text, terminal.Tone.BAD)
     return terminal.Span(
@@ -129,10 +141,10 @@ def print_fitted(
     exact: bool = False,
     indent: str = "",
 ) -> None:
-    """Print rows of values, as the API gives them, within the width of the screen.
+    """Format rows of raw API values, and print them as a table that fits the terminal.
 
-    `exact`: for reports that are compared with other logs. Times are not relative, lists stay
-    whole, and only minor columns may be left out.
+    Set `exact` for reports that users compare with other logs. Times are then absolute, lists are
+    not shortened, and only unimportant columns may be omitted.
     """
     columns: list[_Column] = []
     for number, heading in enumerate(headings):
@@ -184,7 +196,7 @@ def _place_columns(columns: Sequence[_Column], room: int, *, exact: bool) -> Non
 
 
 def _rank(column: _Column) -> tuple[object, ...]:
-    """Return the sort key that decides which column is moved out of the table first."""
+    """Return the sort key for the order in which columns leave a table that is too wide."""
     heading = column.heading
     minor = _MINOR.index(heading) if column.is_minor else len(_MINOR)
     is_cheap = _is_rare(column) or _is_shared(column)
@@ -211,7 +223,10 @@ def _is_shared(column: _Column) -> bool:
 
 
 def _widen_lists(columns: Sequence[_Column], room: int) -> None:
-    """Give the spare room to the shortened lists, first to those that need little."""
+    """Use a table's spare width to widen the columns whose lists were shortened.
+
+    The columns that need the least extra width are widened first.
+    """
     for column in sorted(columns, key=lambda candidate: candidate.measure() - candidate.width):
         column.width = column.measure(column.width + max(_measure_spare_width(columns, room), 0))
 
@@ -261,7 +276,7 @@ def _print_common_notes(notes: Sequence[tuple[str, str]], rows: int, indent: str
 
 
 def _print_notes(notes: Sequence[tuple[str, str]], indent: str) -> None:
-    """Print fields with their headings, as many on a line as fit."""
+    """Print `heading: value` pairs, as many per line as fit on the terminal."""
     line: list[terminal.Span] = []
     for heading, text in notes:
         label = terminal.Span(f"{heading.lower()}:", terminal.Tone.FAINT)

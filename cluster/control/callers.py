@@ -1,12 +1,12 @@
-"""Turns the certificate of a request into its sender's present rights.
+"""Determines a client's current rights from the certificate that it presents.
 
 A certificate stays valid until it expires, but a stolen node or a dismissed operator has to lose
-access at once. So a certificate proves an id and nothing more: it gives a `Caller`. Role, state and
-teams are read from the records at each request, which gives a `Principal`; `policy` then decides
-what that principal may do.
+access at once. So a certificate only proves an identity, represented by a `Caller`. For each
+request, the caller's role, state and teams are read from the store to build a `Principal`. The
+module `policy` then decides what that principal may do.
 
-Each record lists the serial numbers of its owner's current certificates. Any other certificate is
-refused, even before it expires, so no list of revoked certificates is needed. Source:
+The record of each node, operator and manager lists the serial numbers of its current certificates.
+Any other certificate is refused, even before it expires, so no revocation list is needed. Source:
 docs/how-to/certificates.md#identities.
 """
 
@@ -23,15 +23,18 @@ from strongroom.cluster.store.records.members import Level, OperatorRecord, Oper
 from strongroom.cluster.store.view import Stored, View
 
 MOST_TEAMS: Final = 32
-"""The most teams from which one operator can get rights.
+"""The maximum number of teams from which one operator can get rights.
 
-Each of the operator's writes checks that their teams are unchanged, and a transaction has a limited
-size.
+The limit exists because each write transaction checks that all of the operator's teams are
+unchanged, and transactions have a maximum size.
 """
 TEAM_ROLES: Final = frozenset({OperatorRole.DEPLOYER, OperatorRole.MEMBER})
 """The roles that can get rights from a team; the other roles' rights do not depend on labels."""
 LOCAL_ROOT: Final = Principal(None, LOCAL_ROOT_NAME, Role.LOCAL_ROOT)
-"""A caller on the admin socket: root, or the manager's own user, which also runs the hooks."""
+"""The principal for all requests on the admin socket.
+
+Such requests come from root, or from the Unix account that runs the manager and its hooks.
+"""
 
 _OPERATOR_ROLES: Final = {
     OperatorRole.ADMIN: Role.ADMIN,
@@ -57,7 +60,7 @@ def grants_of(view: View, operator: OperatorRecord) -> Mapping[tuple[str, str], 
 def granted(
     teams: Iterable[TeamRecord], operator: OperatorRecord
 ) -> Mapping[tuple[str, str], Level]:
-    """Return the highest level that these teams grant an operator for each label."""
+    """Return the highest access level that `teams` grant `operator` for each label."""
     grants: dict[tuple[str, str], Level] = {}
     for team in teams:
         groups = (team.groups.get(name, Level.NONE) for name in operator.groups)
@@ -77,15 +80,15 @@ def anonymous(address: str) -> Principal:
 
 
 def serial_text(serial: int) -> str:
-    """Return a certificate's serial as records keep it: lower-case hex without a prefix."""
+    """Format a certificate's serial number for the store, as lower-case hex without a prefix."""
     return format(serial, "x")
 
 
 def principal_of(caller: Caller | None, view: View, address: str = "unknown") -> Principal:
-    """Return the principal of a caller, with the rights that the records in `view` give it.
+    """Look up an authenticated caller's current rights in `view`, and return a `Principal`.
 
-    Raises Evicted for a removed node, Unauthenticated if the certificate is not one that the
-    caller's record names.
+    Raises Evicted for a removed node. Raises Unauthenticated if the caller's record does not list
+    the certificate's serial number.
     """
     if caller is None:
         return anonymous(address)
@@ -139,9 +142,9 @@ def _authenticate_operator(caller: Caller, view: View) -> Principal:
 def operator_rights(
     view: View, operator: OperatorRecord, caller: Caller | None = None
 ) -> Principal:
-    """Return an operator with the rights that their record and their teams give them.
+    """Return a `Principal` with the rights that an operator gets from their role and teams.
 
-    `caller`: their certificate, if this is for a request of theirs.
+    `caller` is the authenticated peer if the operator is making a request, and otherwise None.
     """
     identity = caller.identity if caller is not None else None
     role, grants = _OPERATOR_ROLES[operator.role], grants_of(view, operator)

@@ -1,8 +1,8 @@
-"""The audit duty: keeps the audit from filling the store.
+"""The audit duty: keeps the audit log from filling the store.
 
-Decides when `store.audit_trim` trims the chains: when they have grown too long, or when only audit
-records still use an old key epoch. Destroys key epochs that nothing uses. The manager that holds
-the placement duty runs it. Source: ADR 0011.
+The duty has `store.audit_trim` trim the audit log when the log has grown too large, or when only
+audit records still use an old encryption key (key epoch). The duty also destroys encryption keys
+that no record uses. It runs on the same manager as the placement duty. Source: ADR 0011.
 """
 
 import asyncio
@@ -29,16 +29,22 @@ POLL_S: Final = 30.0
 
 @dataclass(frozen=True, slots=True)
 class TrimLimits:
-    """The size at which the audit is trimmed."""
+    """The size limits at which the audit log is trimmed."""
 
     records: int = 100_000
-    """The number of audit records; it is limited because a manager verifies all at start."""
+    """The number of audit records at which the audit log is trimmed.
+
+    The limit bounds the startup time, because a starting manager verifies every audit record.
+    """
     share: float = 0.25
-    """The audit's size as a fraction of the storage engine's quota."""
+    """The fraction of the storage engine's quota that the audit log may fill before a trim."""
 
 
 class AuditDuty:
-    """The audit duty; create a new instance each time this manager takes it."""
+    """The background job that trims the audit log and destroys unused encryption keys.
+
+    Create a new instance each time this manager is elected to run the duties.
+    """
 
     def __init__(
         self,
@@ -48,7 +54,11 @@ class AuditDuty:
         guards: tuple[Compare, ...],
         limits: TrimLimits | None = None,
     ) -> None:
-        """`principal` is this manager. `guards` make its writes fail once it loses the duty."""
+        """Set up the audit duty, with `principal` as this manager's identity in audit entries.
+
+        `guards` are transaction conditions that make writes fail once another manager has taken
+        over the duty.
+        """
         self._trim = trim
         self._store = trim.store
         self._clock = clock
@@ -59,11 +69,14 @@ class AuditDuty:
         self._soon = asyncio.Event()
 
     def look_soon(self) -> None:
-        """Run the next check now instead of after `POLL_S`."""
+        """Wake the audit duty now, instead of letting it sleep for the rest of `POLL_S`."""
         self._soon.set()
 
     async def run(self) -> None:
-        """Run until cancelled. Raises Conflict if the campaign was lost."""
+        """Check the audit log periodically, until cancelled.
+
+        Raises Conflict if this manager is no longer elected to run the duty.
+        """
         while True:
             # Pause first: a new holder has more urgent duties.
             with suppress(TimeoutError):
@@ -72,7 +85,7 @@ class AuditDuty:
             await self._try_look()
 
     async def look(self) -> None:
-        """Trim the chains and destroy key epochs if that is due."""
+        """Trim the audit log if necessary, and destroy encryption keys that no record uses."""
         await self._trim.clean(self._guards)
         growth = await self._trim.measure()
         if await self._is_due(growth):
@@ -102,13 +115,13 @@ class AuditDuty:
     async def _is_due(self, growth: Growth) -> bool:
         quota_bytes = (await self._store.engine.status()).quota_bytes
         return (
-            growth.links >= self._limits.records
+            growth.audit_record_count >= self._limits.records
             or growth.size_bytes >= quota_bytes * self._limits.share
             or bool(self._find_resealed_epochs() & growth.epochs)
         )
 
     def _find_resealed_epochs(self) -> frozenset[int]:
-        """Return the old key epochs that no record uses, except perhaps audit records."""
+        """Return the epochs of the old encryption keys that at most audit records still use."""
         old = self._store.old_key_epochs
         return old - record_epochs(self._store.view) if old else old
 

@@ -26,12 +26,16 @@ class AuditExpiry:
     requests: Requests
     directory: Path
     own: Principal
-    """The principal of this manager, which the audit names for each deletion."""
+    """This manager's identity, to which the audit log attributes each deletion of an export file.
+    """
     keep_s: float | None
-    """How much older than the newest file a file may get; None: nothing is deleted."""
+    """An export file is deleted once it is this many seconds older than the newest export file.
+
+    None disables the deletion.
+    """
 
     async def run(self) -> None:
-        """Delete old files every hour; returns at once if `keep_s` is None."""
+        """Delete expired audit export files every hour; return at once if `keep_s` is None."""
         while self.keep_s is not None:
             await asyncio.sleep(POLL_S)
             try:
@@ -44,10 +48,10 @@ class AuditExpiry:
                 )
 
     async def expire(self) -> list[str]:
-        """Delete the files that are too old and return their names.
+        """Delete the expired audit export files, and return their names.
 
-        Age is measured from the newest file, not from now: otherwise a clock that jumps ahead
-        would delete the whole audit.
+        Age is measured from the newest file, not from the current time. Otherwise a clock that
+        jumps ahead would cause all export files to be deleted.
         """
         old = await asyncio.to_thread(self._list_old_files)
         for path in old:
