@@ -5,11 +5,13 @@ import os
 import sys
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from strongroom.agent import linux
 from strongroom.agent.mounts.mounts import File
+from strongroom.agent.programs import supervision
 from strongroom.agent.programs.mount_watch import REPLACED
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from tests.harness.components.node import running_node
@@ -94,6 +96,17 @@ async def test_files_are_polled_if_the_kernel_refuses_events(node):
         assert not await becomes_idle(process, periods=2)
         publish(node, b"two")
         assert await process.stdout.readline() == b"two\n"
+
+
+def test_woken_watch_runs_when_it_would_have_run_without_the_pause(monkeypatch):
+    now_s = 0.0
+    monkeypatch.setattr(supervision, "_now_s", lambda: now_s)
+    supervisor = supervision._Supervisor(0, [Mock(period_s=0.2, is_idle=True)], Mock())
+    now_s = 0.2
+    assert supervisor._run_watches() is None
+    now_s = 100.15
+    supervisor._wake_watches()
+    assert supervisor._run_watches() == pytest.approx(50)
 
 
 def end_lease(mount):
