@@ -21,7 +21,7 @@ _FILTERS: Final = ("id", "name", "label", "mode", "runtime")
 
 
 def add_services(router: DockerRouter, requests: Requests, services: Services) -> None:
-    """Add the routes of services."""
+    """Add the routes for `docker service` to `router`."""
     view = requests.store.view
 
     @router.query(api.docker_list_services)
@@ -75,7 +75,7 @@ def add_services(router: DockerRouter, requests: Requests, services: Services) -
 def _translate(
     requests: Requests, principal: Principal, name: str, body: api.DockerServiceUpdate, version: int
 ) -> tuple[ServiceDraft, list[str]]:
-    """Return the spec that a request asks for, and warnings."""
+    """Convert a Docker service update to a Strongroom spec, and return it with any warnings."""
     view = requests.store.view
     # First, because the translation's errors say something about the present spec.
     requests.check(principal, Action.SERVICE_UPDATE, service_resource(view, name))
@@ -101,7 +101,10 @@ def _source_ids(view: View, service: Service) -> SourceIds:
 
 
 def _find_rollout(view: View, service: Service) -> str | None:
-    """Return the id of the rollout that gave a changed service its spec, if it is still stored."""
+    """Return the id of the rollout of a service's current spec.
+
+    Returns None if the service was never updated, or if the rollout is no longer stored.
+    """
     if service["previous_spec"] is None:
         return None
     for stored in view.rollouts.intact():

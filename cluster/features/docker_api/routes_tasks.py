@@ -1,4 +1,4 @@
-"""`docker service ps`, `node ps` and `stack ps`: the tasks of services."""
+"""The routes that list tasks for `docker service ps`, `node ps` and `stack ps`."""
 
 from typing import Final
 
@@ -27,7 +27,7 @@ _FILTERS: Final = (
 
 
 def add_tasks(router: DockerRouter, edge: Edge, services: Services) -> None:
-    """Add the routes of tasks."""
+    """Add the Docker API routes that list and inspect tasks to `router`."""
 
     @router.query(api.docker_list_tasks)
     async def list_tasks(principal: Principal, *, filters: str = "") -> list[api.DockerTask]:
@@ -46,7 +46,10 @@ def add_tasks(router: DockerRouter, edge: Edge, services: Services) -> None:
 def _list_tasks(
     view: View, services: Services, principal: Principal, wanted: Filters
 ) -> list[api.DockerTask]:
-    """Return the tasks that pass the filters; `label` means the service's labels, as in Swarm."""
+    """Return the tasks that match the filters in `wanted`.
+
+    As in Swarm, the `label` filter applies to the labels of a task's service.
+    """
     visible = services.list(principal, labels=wanted.of("label")).entries
     service_ids = wanted.select("service", {service["id"]: service["name"] for service in visible})
     found = [
@@ -73,9 +76,10 @@ def _list_tasks(
 def _show_outdated_as_pending(
     shown: api.DockerTask, task: Task, service: Service
 ) -> api.DockerTask:
-    """Return a task, marked as pending if its node still has an earlier spec.
+    """Return `shown`, with the state `pending` if the task still has an outdated service spec.
 
-    If it were left out, Docker's command would take a global service's update as complete.
+    Omitting the task instead would make `docker service update` report a global service's update as
+    complete too early.
     """
     if shapes.is_up_to_date(task, service):
         return shown

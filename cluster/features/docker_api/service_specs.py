@@ -1,8 +1,9 @@
-"""Translates a service's spec into Docker's, and a changed one back. Pure.
+"""Converts service specs between Strongroom's format and Docker's format. Pure.
 
-Docker's clients read a spec, change it and send all of it. What they send is laid over the present
-spec, so everything that Docker's cannot express stays. Any other field must be empty: nothing here
-would act on it. Source: `ServiceSpec` in the Docker Engine API, version 1.47.
+A Docker client reads a spec, modifies it, and sends the whole spec back. The received spec is
+merged into the stored spec, which preserves the settings that Docker's format cannot express.
+Docker fields that Strongroom does not support must be empty, because they would have no effect.
+Source: `ServiceSpec` in the Docker Engine API, version 1.47.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -15,9 +16,12 @@ from strongroom.cluster.protocol.api.service_specs import Reference, ServiceDraf
 from strongroom.cluster.protocol.errors import InvalidReference, InvalidRequest
 
 SourceIds = Mapping[tuple[str, bool], str]
-"""Maps (name, is a config) to the id of a secret or config."""
+"""Maps a `(name, is_config)` pair to the id of the secret or config with that name."""
 FindId = Callable[[str, bool], str | None]
-"""A function from (name, is a config) to the id, or None if the caller cannot see it."""
+"""A function that takes `(name, is_config)` and returns the id of that secret or config.
+
+It returns None if the object does not exist, or if the operator may not see the object.
+"""
 
 _NANOSECONDS: Final = 1_000_000_000
 _LONGEST_NS: Final = 2**63
@@ -42,7 +46,7 @@ _NO_RESTART: Final = (
 
 
 def show_spec(name: str, spec: ServiceSpec, source_ids: SourceIds) -> api.DockerServiceSpec:
-    """Convert a service's spec to Docker's format, omitting what that cannot express."""
+    """Convert a service's spec to Docker's format, omitting settings that Docker lacks."""
     references = spec["references"]
     container: api.DockerContainerSpec = {
         "Image": "",
@@ -178,9 +182,10 @@ class _Spec(Body):
 def changed_spec(
     present: ServiceSpec, body: api.DockerServiceUpdate, find_id: FindId
 ) -> tuple[ServiceDraft, list[str]]:
-    """Return the present spec with the changes of a request, and warnings for the client.
+    """Apply the Docker update `body` to the spec `present`; return the new spec and warnings.
 
-    Raises InvalidRequest for a change that has no meaning here, and InvalidReference.
+    Raises InvalidRequest for a change that Strongroom does not support, and InvalidReference for an
+    invalid secret or config entry.
     """
     reference = "ServiceSpec in the reference of Docker's API"
     sent = convert_body(_known_fields(vars(body), _Spec, ""), _Spec, reference)
@@ -212,10 +217,11 @@ def _list_files(references: Sequence[Mapping[str, object]]) -> set[tuple[object,
 
 
 def _known_fields(sent: object, hint: object, path: str) -> object:
-    """Return `sent` with only the fields that `hint` declares, spelt as there.
+    """Return the JSON value `sent`, reduced to the fields that the type `hint` declares.
 
-    Docker's engine ignores the case of fields, and clients vary. Raises InvalidRequest for another
-    field that is not empty.
+    Clients differ in how they capitalise field names. So names are matched case-insensitively, as
+    in the Docker Engine, and returned in the declared spelling. Raises InvalidRequest if an
+    undeclared field is not empty.
     """
     bodies: list[Any] = [
         candidate
@@ -242,7 +248,7 @@ def _known_fields(sent: object, hint: object, path: str) -> object:
 
 
 def _is_empty(value: object) -> bool:
-    """Return whether a field has only zero values, as Go sends for what is not set."""
+    """Return whether `value` has only zero values, which Go clients send for unset fields."""
     left = [value]
     while left:
         item = left.pop()
@@ -254,7 +260,10 @@ def _is_empty(value: object) -> bool:
 
 
 def _refusal(path: str, field: str) -> InvalidRequest:
-    """Return the error for a field; never with its value, which may be a password in `Env`."""
+    """Return the error for an unsupported field of a Docker service spec.
+
+    The message omits the field's value, because a field such as `Env` may contain a password.
+    """
     name = field[:40] if field.isascii() and field.isalpha() else "<unknown field>"
     return InvalidRequest(f"{path}{name} cannot be set here: {_INSTEAD.get(field, _FILES_ONLY)}")
 
@@ -284,9 +293,9 @@ def _update_policy(present: ServiceSpec, sent: _Update | None) -> Mapping[str, o
 def _references(
     present: ServiceSpec, container: _Container, find_id: FindId
 ) -> tuple[list[Mapping[str, object]], list[str]]:
-    """Return the references that a request asks for, and warnings.
+    """Convert the secrets and configs of a Docker spec to references; also return warnings.
 
-    Files that the service already has come first, in their current order.
+    References to file names that the service already has come first, in their current order.
     """
     before = {reference["target"]: reference for reference in present["references"]}
     sent = [
@@ -321,9 +330,9 @@ def _references(
 
 
 def _inherited(old: Reference | None, source: str, config: bool) -> Mapping[str, object]:
-    """Return the settings that a file inherits from the old file with the same name.
+    """Return the settings that a new reference inherits from `old`, which it replaces.
 
-    A pinned version is inherited only if the secret is the same.
+    A pinned version is inherited only if both references are to the same secret.
     """
     if old is None:
         return {}
@@ -333,11 +342,11 @@ def _inherited(old: Reference | None, source: str, config: bool) -> Mapping[str,
 
 
 def _access(present: ServiceSpec, old: Reference | None, file: _File) -> Mapping[str, object]:
-    """Return a file's owner and mode.
+    """Return the uid, gid and mode for a secret or config file in a Docker service spec.
 
-    If the user specifies none, Docker clients send root and 0444, which could expose the file to
-    other accounts on a node. Those values therefore select the previous settings, or the defaults
-    for a new file.
+    By default, Docker clients send owner root and mode 0444, which could expose the file to other
+    accounts on a node. So these values are treated as unset: an existing file retains its owner and
+    mode, and a new file gets Strongroom's defaults.
     """
     uid = _owner("uid", file.UID, present["uid"], old["uid"] if old is not None else None)
     gid = _owner("gid", file.GID, present["gid"], old["gid"] if old is not None else None)
@@ -348,7 +357,7 @@ def _access(present: ServiceSpec, old: Reference | None, file: _File) -> Mapping
 
 
 def _owner(what: str, text: str, of_service: int, before: int | None) -> int | None:
-    """Return a file's uid or gid, or None if it uses the service's."""
+    """Parse a file's uid or gid from `text`. None stands for the service's own uid or gid."""
     if text in {"", "0"}:
         return before
     if not (text.isascii() and text.isdigit() and len(text) <= _ID_DIGITS):

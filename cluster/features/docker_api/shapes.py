@@ -1,4 +1,4 @@
-"""Shows secrets, configs, nodes, managers, services and tasks as Docker's engine does. Pure.
+"""Converts secrets, configs, nodes, managers, services and tasks to Docker's API format. Pure.
 
 Source: the Docker Engine API, version 1.47.
 """
@@ -40,7 +40,7 @@ def index(*parts: object) -> int:
 
 
 def content(metadata: Secret | Config) -> api.DockerContent:
-    """Convert a secret, or the fields that a config shares with it, to Docker's format."""
+    """Convert the id, name, labels and timestamps of a secret or config to Docker's format."""
     return {
         "ID": metadata["id"],
         "Version": {"Index": index(metadata["labels"])},
@@ -136,10 +136,11 @@ def service(response: Service, source_ids: SourceIds) -> api.DockerService:
 def update_status(
     rollout: Rollout, of_service: Service, tasks: Sequence[Task]
 ) -> api.DockerUpdateStatus | None:
-    """Return the state of the rollout that gave a service its spec.
+    """Convert the rollout of a service's current spec to Docker's `UpdateStatus`.
 
-    Docker's command stops waiting at `completed`, and fails at `paused`. A rollout can finish
-    before new tasks have their files: the result is then None, and the command watches the tasks.
+    `docker service update` stops waiting at the state `completed`, and fails at `paused`. A rollout
+    can finish before new tasks have their files. This function then returns None, which makes
+    Docker watch the tasks instead.
     """
     state, message = _UPDATE_STATES.get(rollout["state"]), rollout["reason"]
     waiting = of_service.get("waiting")
@@ -162,7 +163,7 @@ def _has_converged(of_service: Service, tasks: Sequence[Task]) -> bool:
 
 
 def is_up_to_date(response: Task, of_service: Service) -> bool:
-    """Return whether a task has no earlier spec than its service."""
+    """Return whether a task has its service's current spec, or has reported no spec yet."""
     return response["spec_number"] in {None, of_service["spec_number"]}
 
 
@@ -179,7 +180,10 @@ def _task_state(response: Task) -> str:
 
 
 def task(response: Task, of_service: Service, slot: int) -> api.DockerTask:
-    """Convert a task to Docker's format. The state describes its files, not a container."""
+    """Convert a task to Docker's format.
+
+    The task's state describes the delivery of its secret files, because there is no container.
+    """
     # Docker's command shows the first 12 characters, so these must differ between tasks.
     digest = hashlib.sha256(f"{of_service['id']}.{response['node_id']}".encode()).digest()
     unhealthy = response["health_detail"] if response["health"] == "unhealthy" else ""
@@ -218,7 +222,7 @@ def event(line: EventLine, at_s: float) -> api.DockerEvent:
 
 
 def info(status: Status, version: str) -> api.DockerInfo:
-    """Build the response for `docker info` from that of `/v1/status`."""
+    """Build the response for `docker info` from the cluster's status."""
     managers, cluster_id = status["managers"], present(status["cluster_id"], "cluster_id")
     (own,) = [member for member in managers if member["name"] == status["manager"]]
     return {
@@ -245,7 +249,7 @@ def info(status: Status, version: str) -> api.DockerInfo:
 def cluster(status: Status) -> api.DockerCluster:
     """Describe the cluster in Docker's format.
 
-    Autolock is always on, because no manager opens its store without an unlock key.
+    Swarm's autolock is reported as on, because no manager opens its store without an unlock key.
     """
     created_at = min(member["joined_at"] for member in status["managers"])
     return {

@@ -1,4 +1,4 @@
 """`strongroom doctor`: checks how well a manager and its machine protect secrets.
 
-It needs no other feature.
+This feature needs no other feature.
 """

@@ -1,7 +1,7 @@
 """`strongroom doctor`: checks how well this manager and its machine protect secrets.
 
-Changes nothing. Inspects the disk itself, and asks the manager for the rest over its admin socket.
-Exit code 1 if a check finds something insecure.
+The command changes nothing. It inspects the machine directly, and asks the manager about the
+cluster over the admin socket. It exits with 1 if a check finds something insecure.
 """
 
 import os
@@ -104,7 +104,7 @@ def _config(args: Namespace) -> "Config":
 
 
 def _manager_checks(socket_path: str) -> Iterator[Check]:
-    """Yield the manager's checks of itself and of its cluster."""
+    """Query the local manager, and yield the check results for the manager and its cluster."""
     from strongroom.cluster.client import admin_socket
 
     try:
@@ -144,7 +144,10 @@ def _manager(status: api.LocalStatus) -> Check:
 
 
 def _engine(engine: Engine) -> Check:
-    """Return the engine's version and size. Its problems are among the cluster's findings."""
+    """Return a passing check that shows the storage engine's version and size.
+
+    Problems with the storage engine are reported by the separate cluster checks.
+    """
     version = f"{cell(engine.get('kind'))} {cell(engine.get('version'))}"
     size = engine["size_bytes"] // 1024**2
     quota = engine["quota_bytes"] // 1024**2

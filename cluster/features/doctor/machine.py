@@ -1,8 +1,8 @@
-"""Checks a manager's machine: memory and clock, its directories, and credentials left behind.
+"""Checks a manager's machine: memory, clock, directories and forgotten credential files.
 
-Read-only, except for an unnamed temporary file (O_TMPFILE) that measures the time of a flush.
-Results never contain a value. Source: proc(5), adjtimex(2), core(5); ADR 0005; etcd's hardware
-recommendations (a flush in well under 10 ms).
+The checks write nothing except an unnamed temporary file (O_TMPFILE), to measure how long a disk
+flush takes. Results never contain a secret value. Source: proc(5), adjtimex(2), core(5); ADR 0005;
+etcd's hardware recommendations (a flush in well under 10 ms).
 """
 
 import ctypes
@@ -25,7 +25,7 @@ _CORE: Final = "Max core file size"
 
 
 def machine_checks() -> list[Check]:
-    """Return all checks of this machine."""
+    """Check this machine's swap, memory locking, core dumps and clock."""
     return [check() for check in _CHECKS]
 
 
@@ -39,9 +39,10 @@ def swap_check(active: Sequence[str]) -> Check:
 
 
 def core_dump_check(pattern: str, limits: str) -> Check:
-    """Check whether other programs write core dumps; a manager turns its own off.
+    """Check whether programs on this machine write core dumps.
 
-    `pattern`: /proc/sys/kernel/core_pattern. `limits`: /proc/PID/limits.
+    The manager itself always disables core dumps. `pattern` is the content of
+    /proc/sys/kernel/core_pattern, and `limits` is the content of /proc/PID/limits.
     """
     limit = next(line for line in limits.splitlines() if line.startswith(_CORE)).split()[4]
     piped = pattern.startswith("|")
@@ -101,7 +102,10 @@ A slow disk delays every write, and may disturb leases and leader elections.
 LITTLE_BYTES: Final = 1024**3
 TOO_LITTLE_BYTES: Final = 128 * 1024**2
 MAX_FILES: Final = 10_000
-"""The number of files after which the check stops; a data directory has some dozens."""
+"""The maximum number of files whose owner is checked in one directory tree.
+
+A manager's data directory normally has a few dozen files.
+"""
 _TMPFS: Final = "tmpfs"
 _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 
@@ -109,7 +113,7 @@ _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 def directory_checks(
     data_dir: Path, run_dir: Path, unlock_key_file: Path | None, owner: int, clock: Clock
 ) -> list[Check]:
-    """Return the checks of a manager's directories; `owner`: the uid that the manager runs as."""
+    """Check a manager's directories and unlock key file. `owner` is the manager's uid."""
     checks = [
         _check_private("data directory", data_dir, owner),
         _check_private("run directory", run_dir, owner),
@@ -144,7 +148,11 @@ def _check_private(name: str, directory: Path, owner: int) -> Check:
 
 
 def _readable_by_others(directory: Path, owner: int) -> Iterator[str]:
-    """Yield the directory if it is not private, and each file in it that another user owns."""
+    """Yield the paths that users other than `owner` and root may be able to read.
+
+    These are `directory` itself, unless it is private, and each file under it that such a user
+    owns.
+    """
     top = directory.stat()
     if not os.access(directory, os.R_OK | os.X_OK):
         raise PermissionError(EACCES, "permission denied", str(directory))
@@ -164,7 +172,10 @@ def _readable_by_others(directory: Path, owner: int) -> Iterator[str]:
 
 
 def provider_check(file: Path, data_dir: Path, owner: int) -> Check:
-    """Check the file that unlocks the manager when it starts; the result is weak at best."""
+    """Check the permissions and location of the manager's unlock key file.
+
+    The rating is never better than `WEAK`, because unlocking by hand is safer.
+    """
     name = "unlock key file"
     try:
         found = file.stat()
@@ -212,7 +223,10 @@ def _space(data_dir: Path) -> tuple[int, int]:
 
 
 def space_check(free_bytes: int, free_files: int) -> Check:
-    """Check the free space. `free_files`: free inodes; -1 if the file system has no limit."""
+    """Check that a disk has enough free space and inodes.
+
+    `free_files` is the number of free inodes, or -1 if the file system has no limit.
+    """
     detail = f"{free_bytes // 1024**2} MiB free"
     if free_bytes < TOO_LITTLE_BYTES or free_files in range(100):
         return Check(
@@ -235,7 +249,7 @@ def _check_flush_time(data_dir: Path, clock: Clock) -> Check:
 
 
 def flush_check(times_s: list[float]) -> Check:
-    """Check the times that flushes of the disk took."""
+    """Check that the median of the measured disk flush times is at most `SLOW_FLUSH_S`."""
     typical, worst = median(times_s) * 1000, max(times_s) * 1000
     detail = f"{typical:.1f} ms, the slowest of {len(times_s)} took {worst:.1f} ms"
     return check_if(
@@ -283,7 +297,7 @@ def left_behind_checks(
 ) -> list[Check]:
     """Report credentials that should not remain on a manager's machine.
 
-    It searches the home directories in `places`, and this command's `settings` directory.
+    Searches the home directories in `places`, and `settings`, the CLI's configuration directory.
     """
     found: list[Check] = []
     closed: list[Path] = []
@@ -339,7 +353,10 @@ def _admins(contexts: Path, now_s: float) -> Iterator[Check]:
 
 
 def _list_files(directory: Path, endings: tuple[str, ...]) -> list[Path]:
-    """Return the entries with these endings. Unlike `glob`, this never hides PermissionError."""
+    """Return the paths in `directory` whose names end with one of `endings`.
+
+    Unlike `Path.glob`, this raises PermissionError for an unreadable directory.
+    """
     try:
         return sorted(path for path in directory.iterdir() if path.name.endswith(endings))
     except PermissionError:

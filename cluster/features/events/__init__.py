@@ -1,1 +1,4 @@
-"""`strongroom events` and `/v1/events`: who changed which objects. It needs no other feature."""
+"""`strongroom events` and `/v1/events`, which show who changed which objects.
+
+This feature needs no other feature.
+"""

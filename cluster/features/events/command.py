@@ -1,8 +1,8 @@
-"""`strongroom events`: shows changes of the cluster's objects, past ones and new ones.
+"""`strongroom events`: shows past and new changes of the cluster's objects.
 
-Events are shown when the manager has sent all events of a revision. After a lost connection the
-stream continues after the last complete revision, at any manager, so each event is shown exactly
-once.
+The events of a revision are printed only once all of them have arrived. If the connection is lost,
+the command reconnects to any manager, and resumes after the last complete revision. So each event
+is shown exactly once.
 """
 
 import argparse
@@ -60,7 +60,10 @@ def _filter(text: str) -> tuple[str, str]:
 
 
 def _refuse_time(since: str) -> None:
-    """Raise InvalidRequest if `--since` is a time, as in `docker events`, not a revision."""
+    """Raise InvalidRequest if `--since` is a time instead of a revision.
+
+    The mistake is likely, because `docker events --since` takes a time.
+    """
     for read in (duration_s, moment):
         try:
             read(since)
@@ -93,7 +96,7 @@ def _fetch_past_events(args: Namespace) -> Iterator[EventLine]:
 
 
 def _follow_events(args: Namespace) -> Iterator[EventLine]:
-    """Yield events without end; continue at another manager if one fails."""
+    """Yield events indefinitely, reconnecting to another manager if the connection fails."""
     reached: str | None = args.since
     turn = 0
     lost_at: float | None = None
@@ -119,7 +122,10 @@ def _follow_events(args: Namespace) -> Iterator[EventLine]:
 
 
 def _batches(lines: Iterator[EventLine]) -> Iterator[tuple[list[EventLine], str]]:
-    """Yield the events of one or more complete revisions, with the last of these revisions."""
+    """Group the lines of an event stream into `(events, revision)` pairs.
+
+    A pair is yielded whenever the manager reports that it has sent all events up to `revision`.
+    """
     batch: list[EventLine] = []
     for content in lines:
         if content.get("type") is not None:

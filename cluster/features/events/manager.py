@@ -1,4 +1,4 @@
-"""Attaches the stream of events to a manager."""
+"""Registers the `/v1/events` route with a manager."""
 
 from typing import Final
 

@@ -1,9 +1,10 @@
-"""Streams the changes of the cluster's objects and their authors, in commit order.
+"""Streams events, which say who changed which object of the cluster, in commit order.
 
-An operator sees the events of the objects that they may list; a change of labels takes effect from
-the next event on. An event is derived from the record before and after the change, so it needs no
-record of its own, and it has no field that could hold a secret value. Types and actions have the
-names that Swarm uses (`docker events`).
+An operator sees only the events of objects that the operator may list. Access is checked again for
+each event, so a change of labels also affects open streams.
+
+Events are not stored, but computed by comparing a record before and after a change. No field of an
+event can hold a secret value. Event types and actions have the same names as in `docker events`.
 """
 
 import asyncio
@@ -29,9 +30,12 @@ from strongroom.cluster.store.records.services import ServiceRecord, TaskStatusR
 
 RESOURCE: Final = Resource("event")
 KEEPALIVE_S: Final = 10.0
-"""After this time without an event, a line with the current revision alone is sent."""
+"""The idle time after which an event stream sends a keepalive with the current revision."""
 MAX_VIEW_LAG_S: Final = 10.0
-"""How long to wait for the view, which authorises readers, to catch up with an event."""
+"""How long to wait for the manager's in-memory view to reach an event's revision.
+
+The view must be that recent, because it is used to check who may see the event.
+"""
 KINDS: Final = (
     Kind.SECRET, Kind.CONFIG, Kind.SERVICE, Kind.NODE, Kind.NODE_STATUS, Kind.MANAGER,
     Kind.OPERATOR, Kind.TASK_STATUS,
@@ -42,8 +46,7 @@ ACTIONS: Final = ("create", "update", "remove")
 
 @dataclass(frozen=True, slots=True)
 class EventFilter:
-    """Which events are wanted: each field must match one of its values; an empty one matches
-    all."""
+    """Selects events by type, action and object name. An empty set matches every event."""
 
     types: frozenset[str] = frozenset()
     actions: frozenset[str] = frozenset()
@@ -53,7 +56,7 @@ class EventFilter:
     def of(
         cls, types: Sequence[str], actions: Sequence[str], names: Sequence[str]
     ) -> "EventFilter":
-        """Return the filter, or raise InvalidRequest for an unknown type or action."""
+        """Create a filter. Raises InvalidRequest for an unknown event type or action."""
         if not set(types) <= set(TYPES):
             raise InvalidRequest(f"the types of events are {', '.join(TYPES)}")
         if not set(actions) <= set(ACTIONS):
@@ -71,7 +74,7 @@ class EventFilter:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One change of one object."""
+    """The creation, update or removal of one object, such as a secret or a node."""
 
     type: str
     action: str
@@ -81,13 +84,14 @@ class Event:
     labels: tuple[Mapping[str, str], ...] = ()
     """The object's labels before and after the change, used only for access checks.
 
-    A deployer sees the event if either set matches.
+    A deployer sees the event if either the old or the new labels give the deployer access.
     """
 
     def visible_to(self, principal: Principal) -> bool:
         """Return whether an operator may see this event.
 
-        Deployers and members see only the secrets, configs and services that match their labels.
+        The roles `deployer` and `member` see only events of the secrets, configs and services to
+        which labels give them access.
         """
         return sees_all(principal) or any(in_reach(principal, labels) for labels in self.labels)
 
@@ -95,7 +99,7 @@ class Event:
 def event_of(
     audited: record_history.AuditedChange, name_of_node: Callable[[str], str]
 ) -> Event | None:
-    """Return the event for a change of a record; None if the object itself did not change."""
+    """Convert a change of a stored record to an event, or return None for mere bookkeeping."""
     if audited.entry is not None and audited.entry.action == Action.SECRET_COMPARE:
         return None  # It only counts mismatches; a dry run must not look like an update.
     change = audited.change
@@ -129,12 +133,17 @@ class Events:
         since: str | None = None,
         follow: bool = False,
     ) -> AsyncGenerator[EventLine, None]:
-        """Return the events after revision `since`: up to now, or without end with `follow`.
+        """Return a stream of the events after revision `since`.
 
-        Without `since`: from now on with `follow`, else all retained events. `who` is called
-        again before each revision is sent, so a stream ends when the rights are revoked. Raises
-        PermissionDenied, HistoryGone, InvalidRequest; the stream may end with HistoryGone as well,
-        or with NoQuorum.
+        With `follow`, the stream is endless, and `since` defaults to the current revision. Without
+        `follow`, the stream ends at the current revision, and by default starts with the oldest
+        available event.
+
+        `who` returns the operator's current rights. It is called again for each revision, so the
+        stream ends if the rights are revoked.
+
+        Raises PermissionDenied, HistoryGone and InvalidRequest. Iterating over the stream may raise
+        HistoryGone or NoQuorum.
         """
         store = self._requests.store
         self._requests.check(who(), Action.EVENT_LIST, RESOURCE)
@@ -219,7 +228,7 @@ class Events:
         return event_of(audited, self._name_of_node)
 
     def _event_of_task(self, before: Record | None, after: Record | None) -> Event | None:
-        """Return a service event if a task's on-change error appeared, changed or cleared."""
+        """Return a service update event if a task's `on_change_error` has changed, or else None."""
         old = failure_in(before.on_change_error) if isinstance(before, TaskStatusRecord) else ""
         if not isinstance(after, TaskStatusRecord) or failure_in(after.on_change_error) == old:
             return None
@@ -261,7 +270,7 @@ def _line(revision: str, event: Event, audited: record_history.AuditedChange) ->
 async def _with_keepalive(
     revisions: AsyncGenerator[record_history.RevisionChanges, None], majority: Majority
 ) -> AsyncGenerator[record_history.RevisionChanges | None, None]:
-    """Yield each revision, and None after each `KEEPALIVE_S` without one."""
+    """Yield the items of `revisions`, and None whenever no item arrives for `KEEPALIVE_S`."""
     coming: asyncio.Task[record_history.RevisionChanges | None] | None = None
     try:
         while True:
@@ -289,7 +298,10 @@ async def _next(
 
 
 def _exists(record: Record | None) -> bool:
-    """Return whether the object is part of the cluster. Some records outlive a removal."""
+    """Return whether `record` describes an object that has not been removed.
+
+    The records of nodes, operators and managers stay in the store after their removal.
+    """
     match record:
         case None:
             return False
@@ -312,7 +324,7 @@ def _name(record: Record) -> str:
 
 
 def _labels(records: Sequence[Record]) -> tuple[Mapping[str, str], ...]:
-    """Return the labels that give deployers access; other kinds have none."""
+    """Return the labels of each secret, config and service in `records`, for access checks."""
     found: list[Mapping[str, str]] = []
     for record in records:
         match record:
@@ -339,7 +351,7 @@ def _changes(before: Record | None, after: Record | None) -> Attributes:
 
 
 def _backup(manager: ManagerRecord) -> Attributes:
-    """Return the time of the last good scheduled backup, and why there is no newer one."""
+    """Return event attributes for a manager's last successful backup and last backup error."""
     backup = manager.backup
     if backup is None:
         return {}

@@ -1,10 +1,13 @@
-"""The history of records, revision by revision, as far back as it can be read.
+"""Replays the history of the store's records, one revision at a time.
 
-Reads the records of some kinds as of one revision, then the changes of each later revision with the
-audit entries that record them. The view contains only the newest state, and is rebuilt when a
-manager restarts; the engine keeps recent history. Older states than that are removed, and states
-sealed under a destroyed key epoch cannot be opened any more. Callers check who may see the result.
-Secret values are never opened.
+It loads the records of selected types as of a starting revision. It then yields the changes in each
+later revision, together with their audit entries.
+
+The history comes from the storage engine, because a manager's in-memory view has only the newest
+state. History is lost when the engine compacts old revisions, or when the key that encrypted them
+is destroyed.
+
+This module checks no access rights, and never decrypts secret values.
 """
 
 import asyncio
@@ -24,7 +27,7 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.view import RecordChange
 
 YIELD_RECORDS: Final = 50
-"""How many records are decrypted before yielding to other tasks."""
+"""How many records are decrypted before yielding to the event loop."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,14 +40,14 @@ class AuditedChange:
 
 @dataclass(frozen=True, slots=True)
 class RevisionChanges:
-    """All changes of one revision to the followed records; often none."""
+    """The changes that one revision made to the watched record types. Often there are none."""
 
     revision: int
     changes: tuple[AuditedChange, ...]
 
 
 class RecordHistory:
-    """Reads the history of records of some kinds, for one client."""
+    """Reads past and new changes to records of the given `kinds`, for one event stream."""
 
     def __init__(self, store: SealedStore, kinds: Collection[Kind]) -> None:
         if Kind.SECRET_VALUE in kinds:
@@ -53,14 +56,15 @@ class RecordHistory:
         self._kinds = frozenset(kinds)
         self._known: dict[bytes, Record] = {}
         self.since = 0
-        """The revision after which `revisions` starts."""
+        """The starting revision: `revisions()` yields only later revisions."""
         self.cut = False
         """Whether the whole history was requested, but changes up to `since` are lost."""
 
     async def begin(self, since: int | None) -> None:
-        """Read the records as of the revision `since`; None: the oldest that can be read.
+        """Load the records as of revision `since`, which is where the replay starts.
 
-        Raises HistoryGone, and the engine's errors if it cannot be read.
+        If `since` is None, the oldest readable revision is used. Raises HistoryGone if that
+        revision is no longer available, and the storage engine's errors.
         """
         store = self._store
         if since is None:
@@ -80,9 +84,10 @@ class RecordHistory:
             raise await self._make_history_gone_error() from None
 
     async def revisions(self) -> AsyncGenerator[RevisionChanges, None]:
-        """Yield every revision after `since`, in order, each once, without end.
+        """Yield the changes of each revision after `self.since`, in order and indefinitely.
 
-        Raises HistoryGone if the client is too slow.
+        Raises HistoryGone if the consumer falls so far behind that the next revision has been
+        compacted.
         """
         batches = self._store.engine.watch(b"", self.since + 1)
         try:
@@ -127,10 +132,11 @@ class RecordHistory:
         return key, RecordChange(kind, record.id, before, after)
 
     def _open_record(self, kind: Kind, entry: Entry) -> Record:
-        """Return the record in an entry.
+        """Decrypt and decode the record in a storage entry.
 
-        Raises OpenFailed: the key epoch of an old state may have been destroyed. Tampering with
-        current records is reported by the view.
+        Raises OpenFailed if that fails. For an old entry this need not mean tampering, because its
+        encryption key may have been destroyed. Tampering with current records is reported by the
+        view.
         """
         keyring = self._store.keyring
         opened = open_record(keyring, kind=kind.value, engine_key=entry.key, sealed=entry.value)
@@ -140,7 +146,7 @@ class RecordHistory:
         return record
 
     def _entries(self, batch: WatchBatch) -> dict[bytes, AuditEntry]:
-        """Return a revision's audit entries, by the storage keys whose writes they record."""
+        """Map each storage key written in `batch` to the audit entry that records the write."""
         entries: dict[bytes, AuditEntry] = {}
         for change in batch.changes:
             audit_record = None if change.deleted else self._open_audit_record(change.entry)
@@ -191,10 +197,11 @@ class RecordHistory:
         raise errors.InvariantViolation("a watch does not end by itself")
 
     async def _oldest_readable(self, retained: int) -> int:
-        """Return the first revision after which no state is sealed under a destroyed key epoch.
+        """Return the oldest revision from which all watched records can still be decrypted.
 
-        `retained`: the oldest revision of the engine. The current keyring opens everything since it
-        was stored, so the search ends there.
+        Earlier revisions need encryption keys that have been destroyed. The search starts at
+        `retained`, the storage engine's oldest revision. It ends at the revision that stored the
+        current keyring, because that keyring decrypts everything newer.
         """
         until = self._store.keyring_revision
         lost = {
@@ -220,7 +227,7 @@ class RecordHistory:
         raise errors.InvariantViolation("a watch does not end by itself")
 
     def _has_key(self, entry: Entry) -> bool:
-        """Return whether the key epoch of an entry still exists."""
+        """Return whether the keyring still has the key with which `entry` was encrypted."""
         try:
             return peek(entry.value).epoch in self._store.keyring.epochs
         except errors.OpenFailed:

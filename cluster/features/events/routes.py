@@ -1,6 +1,6 @@
 """`/v1/events`: streams events, one JSON object per line.
 
-A stream takes long to send, so a manager sends a limited number at the same time.
+Streams are long-lived, so each manager limits how many are open at once.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
@@ -19,16 +19,19 @@ from strongroom.cluster.manager.feature_interfaces import ManagerParts
 from strongroom.cluster.protocol.api import events as api
 
 STREAMS: Final = 32
-"""The maximum number of open streams on a manager. Each reads the history separately."""
+"""The maximum number of open event streams on a manager.
+
+The limit is needed because each stream reads the store's history separately.
+"""
 STREAMS_PER_CALLER: Final = 4
 RESERVED_STREAMS: Final = 8
-"""How many of the `STREAMS` are reserved for admins."""
+"""How many of a manager's slots for event streams are reserved for admins."""
 
 
 def stream_end(
     source: AsyncGenerator[object, None], release_slot: Callable[[], None]
 ) -> Callable[[], Awaitable[None]]:
-    """Return a stream's cleanup callback, which frees its slot and closes its source."""
+    """Return a cleanup callback that calls `release_slot` and closes the stream `source`."""
 
     async def end() -> None:
         release_slot()
@@ -38,12 +41,12 @@ def stream_end(
 
 
 def event_places(_parts: ManagerParts) -> FairSlots:
-    """Return the slots that limit a manager's open event streams, across all APIs."""
+    """Return the limiter for open event streams, which `/v1` and the Docker API share."""
     return FairSlots(STREAMS, RESERVED_STREAMS, STREAMS_PER_CALLER)
 
 
 def routes(edge: Edge, events: Events, places: FairSlots) -> Router:
-    """Return the route of events."""
+    """Return the router for `/v1/events`."""
     router = Router(edge)
 
     @router.stream(api.follow_events)

@@ -11,7 +11,10 @@ from strongroom.cluster.protocol.api import admin as api
 
 
 def create_routes(get_parts: Callable[[], ManagerParts]) -> Router:
-    """Return the route; `get_parts` raises while the manager is locked."""
+    """Return the admin socket route that checks certificates and clocks for `doctor`.
+
+    Calling `get_parts` raises an error while the manager is locked.
+    """
     router = Router()
 
     @router.public(api.check_members)

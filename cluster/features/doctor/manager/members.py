@@ -1,7 +1,8 @@
-"""Checks certificate expiry and the managers' clocks, which needs an unlocked manager.
+"""Checks certificate expiry and the managers' clocks, for `strongroom doctor`.
 
-Reads the view, and connects to each manager's join listener for its certificate and its time. Uses
-no keys.
+The checks run in an unlocked manager, because they read the store's records. They also connect to
+each manager's join port, to get that manager's certificate and current time. No private key is
+used.
 """
 
 import asyncio
@@ -28,7 +29,10 @@ from strongroom.cluster.store.view import View
 
 ASK_S: Final = 5.0
 DATE_STEP_S: Final = 2.0
-"""How far a Date header can lag: it has whole seconds, and is updated once a second."""
+"""How far an HTTP Date header can lag behind the server's clock.
+
+The header is rounded down to whole seconds, and is updated only once a second.
+"""
 WRONG_CLOCK_S: Final = 60.0
 """The clock difference above which one manager rejects another's new certificates."""
 DAY_S: Final = 86_400.0
@@ -49,7 +53,10 @@ class MemberChecks:
     """The manager that runs the checks."""
 
     async def run(self) -> list[Check]:
-        """Return all checks; queries all managers at once, for at most `ASK_S` seconds each."""
+        """Run all certificate and clock checks, and return the results.
+
+        The managers are queried in parallel, with a timeout of `ASK_S` seconds.
+        """
         now_s = self.clock.now_s()
         context = client_context(trust_bundle(self.view).control)
         managers = sorted(
@@ -122,7 +129,7 @@ class MemberChecks:
 
 
 def _advise_on_own_address(join_address: str) -> str:
-    """Return the advice for an unlocked manager that does not reach itself. Blocking."""
+    """Return advice for a manager that cannot connect to its own `join_address`. Blocking."""
     host = Address.parse(join_address, JOIN_PORT).host
     if is_own_host(host):
         return "check the firewall, and the setting `join_listen`"
