@@ -1,8 +1,8 @@
 """The agent's local sockets: one for each service, and one for root.
 
-Some programs would rather ask for a secret than read a file. They must get only their own
-service's, so a request never names a service: each service has a socket of its own, and whoever is
-let in there is that service.
+Some programs would rather ask for a secret than read a file. A program must get only its own
+service's secrets, so a request never names a service. Instead, each service has its own socket, and
+every client that may connect to that socket is treated as the service.
 
     socket                                       who is served        requests
     <run dir>/workload/<service>/workload.sock   the service's uid    `ls`, `get`, HTTP
@@ -11,10 +11,10 @@ let in there is that service.
 
 In containers, a service's socket is in a volume that only this service mounts, and every process
 that reaches it is served. A service gets the same response for a secret that does not exist and for
-one of another service.
+a secret of another service.
 
 Paths contain the service's name, but everything else uses its id. That is because a program of a
-removed service may still run when a new service has its name, and must not get the new one's
+removed service may still run when a new service has its name, and must not get the new service's
 secrets.
 
 `ServiceSockets` decides which sockets exist, `agent.workload.server` serves each, and
@@ -63,14 +63,14 @@ class WorkloadServer:
         self._servers: dict[str, LocalServer] = {}
 
     def socket_path(self, name: str) -> Path:
-        """Return the socket's path for a service with this name; it need not exist."""
+        """Return the path of the socket for service `name`, whether or not the socket exists."""
         return self._directory / check_service_name(name) / WORKLOAD_SOCKET
 
     def keep_only(self, names: Collection[str]) -> None:
-        """Remove the socket directories of all services except those with these names.
+        """Remove the socket directories of all services that are not in `names`.
 
-        A program that `exec` started has its service's directory mounted, and keeps it. The next
-        service with the same name gets a new directory, so the old program never sees its socket.
+        A running program of a removed service still has the old directory mounted. A later service
+        with the same name gets a new directory, so the old program cannot reach the new socket.
         """
         with suppress(FileNotFoundError):
             for directory in list(self._directory.iterdir()):
@@ -78,14 +78,17 @@ class WorkloadServer:
                     shutil.rmtree(directory)
 
     def make_directory(self, name: str) -> None:
-        """Create the directory of a new service. Raises OSError if it already exists."""
+        """Create the socket directory for a new service. Raises OSError if it already exists."""
         _make_passable(self._directory)
         self.socket_path(name).parent.mkdir(mode=0o750)
 
     async def open(
         self, service: str, name: str, uid: int, gid: int, *, keep_alive: bool = False
     ) -> Path:
-        """Listen for a service and return the path. Only processes with its uid are served."""
+        """Start listening on a service's socket, and return the socket's path.
+
+        `service` is the service's id. Only processes that run as `uid` are served.
+        """
         path = self.socket_path(name)
         if service in self._servers:
             return path
@@ -106,10 +109,10 @@ class WorkloadServer:
         *,
         keep_alive: bool = False,
     ) -> None:
-        """Listen on a path that only this service can reach, for example in a given volume.
+        """Start listening on a service's socket at `path`, such as in a Docker volume.
 
-        `peers`: the uids that may connect. None: every process that can reach the path, for
-        containers whose uid is unknown.
+        No other service may be able to reach `path`. `peers` is the set of uids that may connect.
+        Pass None to allow every uid, for containers whose uid is unknown.
         """
         access = Access(uid, gid, 0o660, peers)
         server = LocalServer(
@@ -123,7 +126,7 @@ class WorkloadServer:
         self._servers[service] = server
 
     async def close(self, service: str) -> None:
-        """Stop listening for a service."""
+        """Close the socket of the service with the id `service`."""
         server = self._servers.pop(service, None)
         if server is not None:
             await server.close()
@@ -135,7 +138,7 @@ class WorkloadServer:
 
 
 def handle_request(source: LocalApi, service: str, request: Mapping[str, object]) -> SecretBytes:
-    """Handle a request of a service, given by its id."""
+    """Return the response to an `ls` or `get` request from the service with the id `service`."""
     match request:
         case {"op": "ls"}:
             return _as_json(list(source.ls(service)))
@@ -149,7 +152,10 @@ def handle_request(source: LocalApi, service: str, request: Mapping[str, object]
 
 
 class ControlServer:
-    """The socket on which root's commands, such as `exec` and `status`, ask the agent."""
+    """Serves the control socket, through which commands such as `exec` query the agent.
+
+    Only root and the agent's own user may connect.
+    """
 
     def __init__(
         self,
@@ -233,20 +239,20 @@ class ServiceSockets:
         self._makes_directories = config.mounts is MountKind.KERNEL or config.unisolated
         self._workloads = WorkloadServer(config.run_dir, api, handle_http)
         self._open: dict[str, _Owner] = {}
-        """Services with an open socket: name, uid and gid by service id."""
+        """The (name, uid, gid) of each service that has an open socket, by service id."""
         self._placed: dict[str, str] = {}
-        """Services with a directory: names by service id."""
+        """The name of each service that has a socket directory, by service id."""
 
     async def adopt(self, mounted: Mapping[str, ServiceAssignment]) -> None:
-        """Take over an earlier agent's directories for the services that are still mounted."""
+        """Reuse the socket directories of the `mounted` services after the agent has restarted."""
         self._placed = {service_id: service.name for service_id, service in mounted.items()}
         await self.leave(mounted.keys())
         await self.follow(mounted)
 
     async def leave(self, staying: Collection[str]) -> None:
-        """Close the sockets of removed services, and remove their directories.
+        """Close the sockets and delete the socket directories of the services not in `staying`.
 
-        `staying`: the ids of all other services. Call it before a service is unmounted.
+        `staying` holds service ids. Call this method before a service is unmounted.
         """
         await self._close([i for i in self._open if i not in staying])
         self._placed = {i: name for i, name in self._placed.items() if i in staying}
@@ -259,7 +265,10 @@ class ServiceSockets:
                 log.warning("workload.directory_stays", reason=str(error))
 
     async def follow(self, mounted: Mapping[str, ServiceAssignment]) -> None:
-        """Open a socket for each mounted service with its current owner, and close all others."""
+        """Open a socket for each of the `mounted` services, and close all other sockets.
+
+        A socket is reopened if its service's name, uid or gid has changed.
+        """
         if not self._makes_directories and self._config.socket_root is None:
             return
         wanted = {i: (s.name, s.uid, s.gid) for i, s in mounted.items()}
@@ -269,11 +278,11 @@ class ServiceSockets:
                 await self._start(service_id, owner)
 
     async def close_all(self) -> None:
-        """Stop listening; the directories stay for the next agent."""
+        """Close all services' sockets, but leave their directories for the agent's next start."""
         await self._workloads.close_all()
 
     def describe(self, name: str) -> ServiceDescription | None:
-        """Return the data that `exec` needs about a service; None unless it has a socket."""
+        """Return what `exec` needs to know about service `name`, or None if it has no socket."""
         if name not in {owner[0] for owner in self._open.values()}:
             return None
         return self._api.describe(name, str(self._workloads.socket_path(name)))

@@ -1,1 +1,1 @@
-"""The manager's HTTP API: translates between requests and the operations of `control`."""
+"""The manager's HTTP API, which turns requests into calls to the package `cluster.control`."""

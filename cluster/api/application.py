@@ -1,4 +1,4 @@
-"""Builds the FastAPI application of a listener from its routers.
+"""Builds the FastAPI application for each of a manager's HTTP servers from routers.
 
 Routes are copied into the application instead of included as routers: matching an included router
 costs more than a short request itself. Routes are tried in order, so the busiest come first. Every
@@ -18,9 +18,10 @@ from strongroom.cluster.api.router import operation_of
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 QUERY_PARAMETERS: Final = 256
-"""The most query parameters in one request or WebSocket handshake.
+"""The maximum number of query parameters in a request or WebSocket handshake.
 
-A request head has room for some 10,000, and an unauthenticated client could make us parse them all.
+Without this limit, an unauthenticated client could make the manager parse about 10,000 parameters
+per request.
 """
 _MANY_PARAMETERS: Final = InvalidRequest(
     f"the query has more than {QUERY_PARAMETERS} parameters; send fewer"
@@ -38,7 +39,7 @@ class DeferredRoutes(NamedTuple):
 
 
 class Application(FastAPI):
-    """A FastAPI application with our error responses, which refuses a huge query unparsed."""
+    """A FastAPI application with Strongroom's error responses and a limit on query parameters."""
 
     def __init__(self, title: str, deferred: Sequence[DeferredRoutes] = ()) -> None:
         super().__init__(
@@ -52,7 +53,7 @@ class Application(FastAPI):
         self._deferred = deferred
 
     def load_deferred(self, path: str | None = None) -> None:
-        """Add the deferred routes that a path needs; without a path, all of them."""
+        """Load the lazily registered routes that match `path`, or all if `path` is None."""
         for deferred in self._deferred:
             if path is None or deferred.paths.match(path):
                 for router in deferred.load():

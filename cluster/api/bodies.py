@@ -1,7 +1,8 @@
-"""Decodes JSON request bodies into their declared `Body` classes.
+"""Decodes JSON request bodies into instances of their declared `Body` classes.
 
-msgspec validates, with a struct that is derived from the class. Its messages may quote the body,
-which may hold a value in the wrong field, so errors here name only the field and the expected type.
+A msgspec struct is derived from each class to validate the JSON. msgspec's error messages may quote
+the body, which could contain a secret in the wrong field. So the errors raised by this module name
+only the field and the expected type.
 """
 
 import operator
@@ -30,18 +31,22 @@ T = TypeVar("T")
 
 _CONCRETE: Final[dict[object, Any]] = {Sequence: list, Mapping: dict}
 _WHERE: Final = re.compile(r" - at `\$([A-Za-z0-9_.\[\]]{0,80})`$")
-"""Matches the field's path at the end of a msgspec error; the text before may quote the body."""
+"""Matches the path of the invalid field at the end of a msgspec error message.
+
+The rest of the message is unsafe to show, because it may quote the request body.
+"""
 _EXPECTED: Final = re.compile(r"Expected (`[a-z| ]+`(?: (?:of length )?[<>=]+ [0-9.]+)?)")
-"""The part of msgspec's messages that names a type and its limit, but no value."""
+"""Matches the expected type and bound in a msgspec error, such as "Expected `int` >= 1"."""
 _MISSING: Final = re.compile(r"Object missing required field (`\w+`)")
 _UNKNOWN: Final = "Object contains unknown field "
 """The start of msgspec's error for an unknown field. The rest may quote a misplaced secret."""
 
 
 def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
-    """Return a JSON body as `declared`, or raise InvalidRequest.
+    """Decode the JSON `content` into the type `declared`, or raise InvalidRequest.
 
-    `reference`: where people find the body's fields, if not in the API's reference.
+    `reference` is the documentation that the error message points to. The default is the API
+    reference.
     """
     try:
         decoded = msgspec.json.decode(content, type=validated_type(declared))
@@ -55,7 +60,7 @@ def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
 
 
 def convert_body(content: object, declared: type[T], reference: str = "") -> T:
-    """Return parsed JSON as `declared`, or raise InvalidRequest."""
+    """Convert already parsed JSON to the type `declared`, or raise InvalidRequest."""
     return decode_body(msgspec.json.encode(content), declared, reference)
 
 
@@ -66,7 +71,10 @@ def body_fields(body: type) -> dict[str, Any]:
 
 
 def validated_type(hint: Any) -> Any:  # noqa: ANN401  # any annotation
-    """Translate an annotation for msgspec: bodies become structs, and limits become `Meta`."""
+    """Convert the type annotation `hint` into a type that msgspec can validate.
+
+    `Body` classes become structs, and constraints in `Annotated` become `msgspec.Meta`.
+    """
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is None:
         return _struct_of(hint) if Body in getattr(hint, "__mro__", ()) else hint
@@ -82,7 +90,10 @@ def validated_type(hint: Any) -> Any:  # noqa: ANN401  # any annotation
 
 @cache
 def _struct_of(body: Any) -> type[msgspec.Struct]:  # noqa: ANN401  # a subclass of Body
-    """Return a struct with the fields of `body`; those that were not sent are UNSET."""
+    """Return a msgspec struct type with the same fields as the `Body` subclass `body`.
+
+    Optional fields default to UNSET.
+    """
     fields = [
         (name, validated_type(hint), msgspec.UNSET if hasattr(body, name) else msgspec.NODEFAULT)
         for name, hint in body_fields(body).items()
@@ -98,7 +109,7 @@ def _struct_of(body: Any) -> type[msgspec.Struct]:  # noqa: ANN401  # a subclass
 
 
 def _to_bodies(value: Any) -> Any:  # noqa: ANN401  # any decoded value
-    """Return `value` with each struct of `_struct_of` replaced by its body."""
+    """Recursively convert the msgspec structs in a decoded `value` to `Body` instances."""
     if hasattr(value, "body_class"):
         fields = msgspec.structs.asdict(value).items()
         sent = {name: _to_bodies(item) for name, item in fields if item is not msgspec.UNSET}
@@ -111,7 +122,7 @@ def _to_bodies(value: Any) -> Any:  # noqa: ANN401  # any decoded value
 
 
 def _describe_error(text: str) -> str:
-    """Return what msgspec's message says, without a value that it quotes."""
+    """Rephrase the msgspec error message `text` so that it quotes no value from the request."""
     where = _WHERE.search(text)
     at = f" at {where.group(1)}" if where and where.group(1) else ""
     if missing := _MISSING.match(text):

@@ -1,15 +1,16 @@
-"""Translates between HTTP requests and the operations of `control`.
+"""Translates between HTTP requests and the operations in `cluster.control`.
 
-Operations know nothing of HTTP. So for every route, `Edge` turns the connection's certificate into
-a *principal*, a caller with their current rights, and turns the operation's result into a response.
+The operations know nothing of HTTP. So for every route, `Edge` turns the client's certificate into
+a *principal* (the authenticated caller and their current rights), and turns the operation's result
+into a response.
 
-A client may use another manager for each request, and must still see its own writes. So responses
-carry the store's revision, the client sends it back, and `Edge` waits until this manager has
-reached it.
+A client may use a different manager for each request, and must still see its own writes. So each
+response carries the store's revision, and the client sends that revision with its next request.
+`Edge` then waits until this manager has caught up with the revision.
 
 `LocalEdge` serves the admin socket, which root on a manager's machine can use when no operator can
-log in. Its caller is always `local-root`, whose rights are in `cluster.control.policy`. The
-network's limits and certificates do not apply there.
+log in. Every request on that socket runs as `local-root`, whose rights are defined in
+`cluster.control.policy`. The socket needs no certificate, and has none of the network API's limits.
 """
 
 import asyncio
@@ -53,9 +54,12 @@ async def long_poll(
 ) -> T:
     """Call `look` until `is_over` accepts its result or `wait_s` has passed; return the result.
 
-    With a `wait_s` of 0 it is called once. Otherwise it is called `rest_s` seconds after each
-    change of the view, so that changes in quick succession cost one call. `look` must authorise the
-    principal from `Edge.current`, so that the wait ends if the caller loses their rights.
+    If `wait_s` is 0, `look` is called once. Otherwise `look` is called again after each change of
+    `view`. That call is delayed by `rest_s(previous result)` seconds, so that a burst of changes
+    causes only one call.
+
+    `look` must check the client's rights each time, using `Edge.current`, so that the wait ends if
+    the client loses them.
     """
     changed = asyncio.Event()
 
@@ -79,14 +83,17 @@ async def long_poll(
 
 
 WAITING: Final = 256
-"""The most concurrent long polls: half of all request slots, so that other requests are served."""
+"""The maximum number of concurrent long polls.
+
+This is half of the limit on concurrent requests, so that other requests can still be served.
+"""
 RESERVED_WAITING: Final = 64
-"""How many of the `WAITING` slots are reserved for admins."""
+"""How many of the slots for concurrent long polls are reserved for admins."""
 
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """Translates between HTTP and the operations, for one manager."""
+    """Authenticates a manager's HTTP requests, and turns results into HTTP responses."""
 
     store: SealedStore
     entropy: Entropy
@@ -103,10 +110,10 @@ class Edge:
         return await self.last_known_principal(request)
 
     def _refuse_operator(self, request: Request) -> None:
-        """Raise NoQuorum if the caller is an operator; for use when the majority is lost.
+        """Raise NoQuorum if `request` comes from an operator.
 
-        The other managers may have changed any record meanwhile, and may have added or removed this
-        operator.
+        Call this method when this manager is cut off from the majority. Its records may then be
+        outdated, and the operator may even have been added or removed in the meantime.
         """
         caller = caller_of(request.scope)
         if caller is None or caller.identity.kind is not Kind.OPERATOR:
@@ -117,7 +124,10 @@ class Edge:
         raise NoQuorum
 
     async def last_known_principal(self, request: Request) -> Principal:
-        """Return the caller even without a majority, for a read of this manager's own state."""
+        """Authenticate `request` from this manager's records, even if it has lost the majority.
+
+        Use this method for requests that only read this manager's own state.
+        """
         await self.catch_up(request)
         address = request.client.host if request.client else "unknown"
         try:
@@ -136,9 +146,9 @@ class Edge:
         return principal
 
     def current(self, principal: Principal) -> Principal:
-        """Return the caller of a waiting request with the rights that they have now.
+        """Return `principal` with up-to-date rights, to authorise a long poll again.
 
-        Raises Unauthenticated if their certificate is no longer accepted.
+        Raises Unauthenticated if the principal's certificate is no longer accepted.
         """
         caller = principal.caller
         return principal if caller is None else principal_of(caller, self.store.view)
@@ -148,10 +158,10 @@ class Edge:
         return str(self.store.revision(self.store.view.revision))
 
     async def context(self, request: Request) -> RequestContext:
-        """Authenticate a write, and return its caller, request id and digest.
+        """Authenticate a write request, and return its principal, request id and content digest.
 
-        The digest lets `Requests` distinguish a repetition from another request with the same id. A
-        request without an id gets a new one, and then cannot be repeated safely.
+        The digest distinguishes a retry from a different request that reuses the id. If the client
+        sent no id, a random id is used, and the request cannot be retried safely.
         """
         principal = await self.principal(request)
         sent_id = request.headers.get(REQUEST_ID_HEADER)
@@ -179,9 +189,10 @@ class Edge:
 
     @asynccontextmanager
     async def waiting(self, principal: Principal, wait_s: float) -> AsyncIterator[None]:
-        """Reserve a slot for a long poll while the block runs; none is needed without a wait.
+        """Occupy one of the limited long-poll slots during the block, unless `wait_s` is 0.
 
-        The wait ends with NoQuorum when this manager is cut off, so the client tries another one.
+        The block is interrupted with NoQuorum if this manager loses the majority, so that the
+        client tries another manager.
         """
         busy = "too many requests are waiting on this manager; try again later, or without `wait`"
         if not wait_s:
@@ -234,10 +245,10 @@ def labels_of(pairs: Sequence[str]) -> dict[str, str]:
 
 
 class LocalEdge(Edge):
-    """The edge of the admin socket, whose callers all count as local root."""
+    """The `Edge` for the admin socket, which authenticates every request as `local-root`."""
 
     async def last_known_principal(self, request: Request) -> Principal:
-        """Wait until this manager has caught up, and return local root."""
+        """Wait for the revision that the client has seen, and return the `local-root` principal."""
         await self.catch_up(request)
         self.store.view.cluster.check()  # no response can be given without the incarnation
         error_map.add_revision_header(request, self.revision)
@@ -245,9 +256,9 @@ class LocalEdge(Edge):
 
 
 def with_cluster(admin: ASGIApp, cluster: Callable[[], ASGIApp]) -> ASGIApp:
-    """Return an application that sends `/v1` paths to the cluster, and all others to `admin`.
+    """Return an ASGI application that routes `/v1/` to the cluster API, and the rest to `admin`.
 
-    `cluster` returns the cluster's application, and raises while the manager is locked.
+    Calling `cluster` returns the cluster API's application, or raises while the manager is locked.
     """
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:

@@ -25,8 +25,10 @@ log = structlog.get_logger(__name__)
 CLIENT_GONE: Final = 400
 REVISION_HEADER: Final = "strongroom-revision"
 _REVISION: Final = "strongroom.revision"
-"""Scope key of the function that returns the revision; absent if the caller is not
-authenticated."""
+"""The ASGI scope key for a function that returns the store's revision for error responses.
+
+The key is set only for authenticated requests.
+"""
 
 
 def error_response(error: errors.ClusterError, headers: dict[str, str] | None = None) -> Response:
@@ -39,14 +41,14 @@ def error_response(error: errors.ClusterError, headers: dict[str, str] | None = 
 
 
 def add_revision_header(request: Request, revision: Callable[[], str]) -> None:
-    """Add the revision header to error responses of this request too."""
+    """Make any error response to `request` carry the store's revision in a header."""
     request.scope[_REVISION] = revision
 
 
 def json_response(
     content: object, status: int = 200, headers: dict[str, str] | None = None
 ) -> Response:
-    """Return `content` as JSON, never cached."""
+    """Return `content` as a JSON response with `Cache-Control: no-store`."""
     return Response(
         msgspec.json.encode(content),
         status,
@@ -79,7 +81,11 @@ async def _validation_error(_request: Request, error: Exception) -> Response:
 
 
 def _describe_location(location: tuple[int | str, ...]) -> str:
-    """Name a query parameter, which is declared, but no key of a body, which the caller chose."""
+    """Describe which part of a request failed validation, without quoting the client's input.
+
+    A query parameter is named, because the API declares its name. A key in the body is not named,
+    because the client chose it.
+    """
     if location[0] == "query" and len(location) > 1:
         return f"query parameter `{location[1]}`"
     return str(location[0])
@@ -104,7 +110,10 @@ def find_routes_of_path(app: FastAPI, scope: Scope) -> list[Route]:
 
 
 def refuse_method(routes: list[Route]) -> Response:
-    """Return 405 with the methods of all `routes`; FastAPI would name only those of the first."""
+    """Return a 405 response whose Allow header lists the methods of all `routes`.
+
+    FastAPI's own response would list only the first route's methods.
+    """
     methods = sorted({method for route in routes for method in route.methods or ()})
     return error_response(errors.MethodNotAllowed(), {"allow": ", ".join(methods)})
 
@@ -136,4 +145,4 @@ _HANDLERS: Final[dict[type[Exception], Callable[[Request, Exception], Awaitable[
     HTTPException: _http_error,
     ClientDisconnect: _client_disconnected,
 }
-"""The expected errors; no class is a subclass of another."""
+"""The handler for each expected exception type. No listed type is a subclass of another."""

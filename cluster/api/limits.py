@@ -1,8 +1,9 @@
-"""Limits request rates, concurrent requests and the sizes of bodies, before any other work.
+"""ASGI middleware that limits request rates, concurrent requests and body sizes.
 
-It is ASGI middleware that does not read the bodies it refuses, so a refused request costs
-microseconds. Callers are counted by identity, because one identity can have many certificates, and
-unauthenticated ones by address. `refused` logs the callers that exceed a limit.
+The limits are checked before any other work. A refused request's body is not read, so a refusal
+costs only microseconds. Authenticated clients are counted by identity instead of by certificate,
+because one identity can have many certificates. Other clients are counted by IP address. The module
+`cluster.api.refused` logs the clients that exceed a limit.
 """
 
 import sys
@@ -23,15 +24,16 @@ from strongroom.cluster.protocol.errors import ClusterError, PayloadTooLarge, To
 from strongroom.cluster.protocol.networks import network_of
 
 CALLERS_REMEMBERED: Final = 10_000
-"""The most callers whose request rate is tracked; the least recent ones are dropped first."""
+"""How many clients the rate limiter tracks before it evicts the least recently seen client."""
 CLOSE: Final = (b"connection", b"close")
 VALUE_BYTES: Final = 512_000
-"""The body limit of routes that take a secret's value.
+"""The maximum size of a request body that carries a secret's value.
 
-It is just above the largest value, so that the operation's own error can name the exact limit.
+This is slightly above the maximum size of a secret. A value that is just too large therefore
+reaches the route's handler, whose error states the exact limit.
 """
 LENGTH_DIGITS: Final = 18
-"""The most digits in a Content-Length header; a longer one counts as too large."""
+"""The maximum number of digits in Content-Length. With more, the body counts as too large."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,14 +52,14 @@ class _Bucket:
 
 @dataclass(slots=True)
 class RateLimiter:
-    """One token bucket per key, in a table of bounded size."""
+    """A rate limiter with one token bucket per client, for a bounded number of clients."""
 
     rate: Rate
     clock: Clock
     _buckets: OrderedDict[str, _Bucket] = field(default_factory=OrderedDict)
 
     def allow(self, key: str) -> bool:
-        """Take one token for `key`; False if there is none."""
+        """Take a token from the bucket of the client `key`; return False if the bucket is empty."""
         now = self.clock.monotonic_s()
         bucket = self._buckets.pop(key, None) or _Bucket(self.rate.burst, now)
         bucket.tokens = min(self.rate.burst, bucket.tokens + (now - bucket.at) * self.rate.per_s)
@@ -73,7 +75,7 @@ class RateLimiter:
 
 @dataclass(slots=True)
 class Limits:
-    """ASGI middleware: rate per caller, concurrent requests in total, bytes per body.
+    """ASGI middleware that limits each client's rate, the total concurrency, and body sizes.
 
     There are two pools of `concurrency` slots: for requests whose body is arriving, and for
     requests that are being handled. So slow uploads do not block other requests. `FairSlots` shares
@@ -86,11 +88,11 @@ class Limits:
     """Limits how often a caller opens a WebSocket, because each opening writes to the store."""
     concurrency: int
     body_bytes: Callable[[str], int]
-    """Returns the largest body that a path takes."""
+    """A function that returns the maximum request body size for a URL path."""
     limited: LimitedLog
     count_refused: CountRefused = ignore_refusal
     reserved: int = 0
-    """How many slots are reserved for operators and managers."""
+    """How many of the slots for concurrent requests are reserved for operators and managers."""
     _arriving: FairSlots = field(init=False)
     _handling: FairSlots = field(init=False)
 
@@ -99,7 +101,7 @@ class Limits:
         self._handling = FairSlots(self.concurrency, self.reserved)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Pass the request on, or refuse it."""
+        """Pass the request to the wrapped application, or refuse it if it exceeds a limit."""
         key, preferred = caller_identity(scope) or (_address(scope), False)
         if scope["type"] == "websocket" and not self.sessions.allow(key):
             # Closing before accepting rejects the handshake with 403.
@@ -125,7 +127,7 @@ class Limits:
     async def _pass_on(
         self, key: str, preferred: bool, scope: Scope, receive: Receive, send: Send
     ) -> Refused | None:
-        """Pass the request on, or return why it is refused."""
+        """Pass an HTTP request to the wrapped application, or return the limit that it exceeds."""
         if not self.limiter.allow(key):
             return Refused.RATE
         limit = self.body_bytes(scope["path"])
@@ -151,7 +153,7 @@ class Limits:
         return None
 
     def _holds_slots(self, key: str) -> bool:
-        """Return whether a caller occupies a slot. If not, others caused the overload."""
+        """Return whether the client `key` has requests in progress, and so adds to the load."""
         return bool(self._arriving.of(key) or self._handling.of(key))
 
     def _note(self, scope: Scope, why: Refused, *, named: bool = True) -> None:
@@ -162,9 +164,10 @@ class Limits:
 
 
 async def _receive_body(receive: Receive, limit: int) -> list[Message] | None:
-    """Return the messages of a body, also if the client disconnects before its end.
+    """Read a request body and return its ASGI messages, even if the client disconnects early.
 
-    Returns None once it exceeds `limit`: chunked bodies declare no length.
+    Return None as soon as the body exceeds `limit` bytes. The size is checked while reading,
+    because a chunked body declares no length.
     """
     messages: list[Message] = []
     size = 0
@@ -179,7 +182,7 @@ async def _receive_body(receive: Receive, limit: int) -> list[Message] | None:
 
 
 def _replay_messages(messages: list[Message], receive: Receive) -> Receive:
-    """Return a `receive` that replays these messages before it reads on."""
+    """Return an ASGI receive function that yields `messages` first, and then calls `receive`."""
     messages.reverse()
 
     async def replay() -> Message:
