@@ -1,7 +1,8 @@
 """Handles a node whose certificate the cluster has signed, but does not have on record.
 
-It gets no session. It may wait for admission, or show that the store went back in time; then an
-admin needs its certificate and the list of its files.
+Such a node is refused a session. The node may be waiting for admission, or its certificate may show
+that the store has lost writes. In both cases, the manager notes the node's certificate and list of
+files, which an admin needs to decide about the node.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.ids import Incarnation, NodeId
 
 HELLO_TIMEOUT_S: Final = 2.0
-"""How long to wait for the Hello. This is short, because an agent sends it at once."""
+"""The timeout for the first message (Hello) of a refused agent, which sends it at once."""
 NOT_ACCEPTED: Final = (
     "this node's certificate is not accepted; after a restore or recovery, run "
     f"`strongroom node admit NAME`; otherwise {trust_advice('NAME')}"

@@ -1,4 +1,4 @@
-"""The certificates that an agent requests in one session: the node's own, and its services'."""
+"""Handles an agent's requests for certificates: for its node, and for the node's services."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -14,7 +14,10 @@ if TYPE_CHECKING:
     from strongroom.cluster.control.operations.service_certificates import ServiceCertificates
 
 RENEWALS: Final = 4
-"""Limit of certificate renewals in one session: each one adds an audit entry."""
+"""The maximum number of times that a node may renew its certificate in one session.
+
+The limit exists because each renewal adds an audit entry.
+"""
 
 
 class Renewals:
@@ -33,15 +36,21 @@ class Renewals:
         self.own_serials = {serial} if serial else set()
         """The serial numbers of the agent's certificate and of its renewals in this session."""
         self.is_from_other_incarnation = False
-        """Whether the services' certificates may be of an authority that this store lacks."""
+        """Whether the agent last got its files from another incarnation, as before a restore.
+
+        The certificates of its services may then come from a CA that this store lacks.
+        """
         self._renewing: frozenset[str] = frozenset()
-        """The services whose certificates the agent was asked to renew early, until it does."""
+        """The ids of the services for which a requested early certificate renewal is pending."""
         self._renews_in = ""
-        """The step of a rotation in which the agent was asked to renew the node's certificate."""
+        """The CA rotation step in which the agent was told to renew its certificate, or ""."""
         self._renewals = 0
 
     async def renew_node(self, csr: bytes) -> None:
-        """Send the node's next certificate, or a refusal. Raises SessionExpired."""
+        """Sign `csr` and send the node its new certificate, or send a refusal.
+
+        Raises SessionExpired if the node has renewed too often in this session.
+        """
         self._renewals += 1
         if self._renewals > RENEWALS:
             raise SessionExpired("too many certificate renewals in one session")
@@ -55,7 +64,10 @@ class Renewals:
         await self._connection.send(certificate)
 
     async def sign_service(self, request: wire.ServiceSigningRequest, agent: AgentFacts) -> bool:
-        """Send a service's certificate, or a refusal; return whether it was issued."""
+        """Respond to the agent's request for a service's certificate.
+
+        Returns True if a certificate was sent, and False if a refusal was sent.
+        """
         service_id = ServiceId(request.service_id)
         if request.fit is not None and not self._services.would_fit(*request.fit):
             # The node would decline it, and a rotation would count it as renewed all the same.
@@ -73,11 +85,11 @@ class Renewals:
         return True
 
     async def request_due(self, renews_early: bool) -> None:
-        """Ask the agent to renew the certificates that the rotation of an authority waits for.
+        """Ask the agent to renew the certificates that a CA rotation is waiting for.
 
-        After a restore, ask for those of all its services.
-
-        Agents of an earlier release renew by themselves, later.
+        After a restore, the agent is asked to renew the certificates of all its services. Nothing
+        is sent if `renews_early` is false: agents of earlier releases renew only on their own
+        schedule.
         """
         late = self._services.to_renew(self._node_id)
         new, self._renewing = late - self._renewing, late

@@ -1,10 +1,13 @@
-"""Divides a large delivery into rounds; the next one begins when the agent has acknowledged.
+"""Divides a large delivery into rounds, each sent after the agent has acked the previous round.
 
-So neither the manager nor the agent holds more values at once than those of one round, and the
-agent never writes files for so long that its connection times out. A small change waits for one
-round at most, because the smallest go first. Removals never wait. A service that waits is left out
-of a Delta. A Snapshot removes what it does not name, so there it is a placeholder, for which agents
-of all releases keep the files. Source: docs/design/internals.md#large-assignments.
+Rounds limit how many values the manager and the agent have in memory at once. They also keep the
+agent from writing files for so long that its connection times out. The smallest services are sent
+first, so a small change waits for at most one round. Removals are never delayed.
+
+A service that waits for a later round is left out of a Delta (a list of changes). It cannot be left
+out of a Snapshot (a full list), because the agent would remove it. So a Snapshot lists the service
+as a placeholder, which makes agents of all releases keep the existing files. Source:
+docs/design/internals.md#large-assignments.
 """
 
 from collections.abc import Set as AbstractSet
@@ -21,7 +24,10 @@ from strongroom.cluster.store.records.services import task_id
 from strongroom.cluster.store.view import View
 
 ROUND_BYTES: Final = 4 * 1024 * 1024
-"""A round ends with the service that takes its files and assignments beyond this size."""
+"""The target size of one round of a large delivery, counting files and assignments.
+
+Services are added to a round until this size is reached, so the last service may exceed it.
+"""
 _MANIFEST_BYTES: Final = wire.MAX_MESSAGE_BYTES - 16 * 1024
 """The size limit for a manifest's services, which leaves room for revisions and request ids."""
 _SHORTEST_INSERT: Final = len('{{secret "a"}}')
@@ -29,7 +35,7 @@ _LARGEST_RENDERED: Final = 1024 * 1024
 
 
 class Round(NamedTuple):
-    """The next step of a delivery."""
+    """The part of a large delivery that is sent to a node in one manifest."""
 
     assignments: dict[str, wire.ServiceAssignment]
     """All assignments that the node has after this round."""
@@ -42,10 +48,10 @@ class Rounds:
 
     node_id: NodeId
     accepts_parts: bool
-    """Whether the agent accepts a manifest in parts. If not, each must fit into one message."""
+    """Whether the agent accepts a manifest that is split over several messages."""
     unacknowledged_bytes: int = 0
     has_more: bool = False
-    """Whether the round that was planned last left services for a later one."""
+    """Whether some services did not fit into the last planned round, and must be sent later."""
 
     def plan(
         self,
@@ -54,7 +60,10 @@ class Rounds:
         sent: Assignments | None,
         held: AbstractSet[wire.VersionKey],
     ) -> Round:
-        """Return the next round towards `desired`. `sent` is None if the round sends a Snapshot."""
+        """Return the next round of the delivery that takes the node from `sent` to `desired`.
+
+        `sent` is None if the round is sent as a Snapshot, which lists all services.
+        """
         if sent is None:
             changed, allowed = tuple(desired.values()), ROUND_BYTES
             assignments = {i: deferred(service) for i, service in desired.items()}
@@ -100,7 +109,10 @@ def _files_bytes(view: View, service: wire.ServiceAssignment) -> int:
 
 
 def _file_bytes(view: View, file: wire.FileSpec) -> int:
-    """Return the size of a file; for a template, an estimate from its text and largest insert."""
+    """Return the size of a file in bytes.
+
+    For a template, the size is estimated from the template's length and the largest inserted value.
+    """
     size = value_bytes(view, wire.VersionKey(file.secret_id, file.version))
     inserted = {wire.VersionKey(insert.secret_id, insert.version) for insert in file.template or ()}
     largest = max((value_bytes(view, key) for key in inserted), default=0)

@@ -1,10 +1,10 @@
 """Adds signing policies to a node's assignments, for the agent to enforce.
 
-A service's policy comes from the secrets that the node is assigned, and from those that it may
-still have. Otherwise an update that drops a secret and fails on the node would leave the old file
-there without its policy.
+A service's effective policy includes the policies of its assigned secrets, and also the policies of
+secrets that the node may still have. Otherwise, if an update that removes a secret failed on the
+node, the secret's file would stay there unprotected.
 
-A damaged policy is unknown: the service then gets no new files, and loses none.
+If a policy's record is damaged, the service gets no new files but keeps its existing files.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,10 @@ from strongroom.cluster.store.records.signing import SigningPolicyRecord
 from strongroom.cluster.store.view import View
 
 MAX_SERVICE_TEAMS: Final = 16
-"""The most teams in all policies of one service, so that its assignment fits into a message."""
+"""The maximum total number of teams in the signing policies that apply to one service.
+
+The limit ensures that the service's assignment fits into a message.
+"""
 _DAMAGED: Final = (
     "its signing policy is damaged, so its files stay as they are; see "
     "docs/how-to/audit.md#integrity"
@@ -37,7 +40,10 @@ _TOO_MANY_TEAMS: Final = (
 
 @dataclass(slots=True)
 class SigningAssignments:
-    """Caches the digests of each team for all sessions, until a signature changes."""
+    """Adds signing policies to assignments, for all sessions of a manager.
+
+    The image digests that each team has signed are cached until a signature changes.
+    """
 
     _state: tuple[int, int] = (0, 0)
     _teams: dict[str, TeamSignatures] = field(default_factory=dict)
@@ -45,7 +51,7 @@ class SigningAssignments:
     def add_policies(
         self, view: View, node_id: NodeId, assignments: Assignments, agent: AgentFacts
     ) -> dict[str, ServiceAssignment]:
-        """Return the assignments, each with its present policy."""
+        """Return `assignments`, with each service's current signing policy filled in."""
         enforced: dict[str, ServiceAssignment] = {}
         for service_id, service in assignments.items():
             policy = self._policy_of(view, node_id, service, may_hold=agent.may_hold(service_id))
@@ -58,7 +64,7 @@ class SigningAssignments:
     def _policy_of(
         self, view: View, node_id: NodeId, service: ServiceAssignment, *, may_hold: bool
     ) -> SigningPolicy | None:
-        """Return the policy of a service on a node, or None if it has none.
+        """Return the combined signing policy of a service on a node, or None if none applies.
 
         `may_hold`: whether the node may have files of an earlier assignment.
         """

@@ -1,7 +1,7 @@
-"""Keeps a service off an agent that cannot render one of its templates.
+"""Withholds a service from an agent that cannot render one of the service's templates.
 
-The agent would refuse the template itself, but only after it received the service's values, and
-with a reason that blames the text.
+The agent would refuse such a template anyway, but only after receiving the service's secret values.
+Its error message would also wrongly say that the template is invalid.
 """
 
 from collections.abc import Set as AbstractSet
@@ -18,7 +18,10 @@ from strongroom.cluster.store.sealed_store import SealedStore
 
 @dataclass(slots=True)
 class TemplateSupport:
-    """The capabilities that each template requires; a config's content never changes."""
+    """Checks whether an agent has the capabilities to render a service's templates.
+
+    The requirements of each template are cached, because a config's content never changes.
+    """
 
     _required: dict[str, frozenset[str]] = field(default_factory=dict)
 
@@ -28,7 +31,10 @@ class TemplateSupport:
         assignments: dict[str, ServiceAssignment],
         capabilities: AbstractSet[str],
     ) -> dict[str, ServiceAssignment]:
-        """Return the assignments, with placeholders for those that need other capabilities."""
+        """Return `assignments`, with a placeholder for each service that the agent cannot render.
+
+        Such a service has a template that needs a feature missing from `capabilities`.
+        """
         if capabilities >= templates.CAPABILITIES:
             return assignments
         return {i: self._check(store, service, capabilities) for i, service in assignments.items()}

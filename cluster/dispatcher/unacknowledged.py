@@ -1,9 +1,9 @@
 """Finds nodes that are ready but acknowledge nothing, and names them for `strongroom status`.
 
-The wait for an ack begins when a session opens or a manifest is sent. Only an ack ends it, a new
-session does not: so it also finds a node whose sessions all break. The manager with the node's
-session writes the result to the node's status, where every manager reads it. Before format 3 of the
-store, only that manager reports it.
+A timer starts when a session opens or a manifest is sent, and only an ack stops the timer. A new
+session does not reset it, so a node whose sessions keep breaking is found too. The manager that has
+the node's session marks the node as overdue in its status record, which all managers can read.
+Store formats before 3 lack that field, so only this one manager can then report the node.
 """
 
 from collections.abc import Collection, Iterator
@@ -25,17 +25,17 @@ from strongroom.cluster.store.suspensions import DELIVERIES
 from strongroom.cluster.store.view import View
 
 OVERDUE_S: Final = 15.0
-"""A node is reported after it has acknowledged nothing for this long."""
+"""The seconds that a node's ack may be outstanding before `strongroom status` reports the node."""
 ELSEWHERE_S: Final = 30.0
-"""How long this manager keeps waiting for the ack of a node that uses other managers."""
+"""The seconds after a node disconnects from this manager until its pending ack is forgotten."""
 NAMED: Final = 10
-"""The most nodes that `status` names."""
+"""The maximum number of nodes with overdue acks that `strongroom status` lists by name."""
 
 
 @dataclass(slots=True)
 class _Wait:
     began_at: float
-    """When the wait began, in Unix seconds, for display."""
+    """The Unix time at which the manager began to wait for the node's ack; used for display."""
     began_s: float
     active_s: float
     """When the node last had a session on this manager, in monotonic time like `began_s`."""
@@ -58,14 +58,14 @@ class AckWatch:
         self._waits.setdefault(node_id, _Wait(self.clock.now_s(), now_s, now_s)).active_s = now_s
 
     def note_ack(self, node_id: NodeId, *, is_last: bool) -> None:
-        """End the wait for a node's ack; start another if a later manifest is outstanding."""
+        """Stop the timer for a node's ack, or restart it if a later manifest still needs an ack."""
         self._waits.pop(node_id, None)
         self._acked.add(node_id)
         if not is_last:
             self.note_sent(node_id)
 
     def overdue_since(self, status: NodeStatusRecord) -> float | None:
-        """Return since when a ready node has acknowledged nothing, in Unix seconds; else None."""
+        """Return the Unix time since which a node's ack is outstanding, or None if not overdue."""
         if status.state is not NodeState.READY or status.id in self._acked:
             return None
         wait = self._waits.get(NodeId(status.id)) if status.manager_id == self.manager_id else None
@@ -74,9 +74,10 @@ class AckWatch:
         return status.unacknowledged_since
 
     async def write_changes(self, connected: Collection[NodeId]) -> None:
-        """Write to the nodes' statuses which of them became overdue, and which have acknowledged.
+        """Record in each node's status whether its ack is overdue, if that has changed.
 
-        `connected`: the nodes with a session on this manager. Raises what the store raises.
+        `connected` lists the nodes that have a session with this manager. Errors from the store
+        propagate.
         """
         now_s = self.clock.monotonic_s()
         for node_id, wait in list(self._waits.items()):
@@ -95,7 +96,8 @@ class AckWatch:
     def _is_wrongly_overdue(self, node_id: NodeId) -> bool:
         """Return whether a node is recorded as overdue although no ack is outstanding.
 
-        Its former manager may write that after the node has sent its last ack to this manager.
+        This happens if the node's previous manager marks it as overdue after the node has already
+        sent its ack to this manager.
         """
         stored = self.store.view.node_statuses.get_intact(node_id)
         return (

@@ -1,9 +1,9 @@
 """Storage engines: the databases in which managers keep their records.
 
 A single manager needs only a file, and uses SQLite. Several managers must agree on every write, and
-use etcd, which replicates by Raft. Both are behind one interface, so the code above does not know
-which one it has. Neither is trusted with the content: `cluster.store` encrypts each record, and
-replaces its name by a keyed hash, before it comes here.
+use etcd, which replicates by Raft. Both engines implement the same interface, so higher layers need
+not know which is in use. Neither engine is trusted with the content: `cluster.store` first encrypts
+each record, and replaces the record's name by a keyed hash.
 
     interface                           what every engine promises; read it first
     sqlite, sqlite_file                 the engine of a single manager

@@ -2,15 +2,15 @@
 
 A store on one machine is lost with that machine. So each manager runs one member of an etcd cluster
 (`etcd_member`), and talks only to that member, over a unix socket. The member forwards a write to
-the leader that the members have elected, and replies once a majority has it on disk. All of Raft
-happens there. Without a majority no reply comes, and `transact` returns `OutcomeUnknown`;
-`etcd_calls` has the retries and the time limit.
+the elected leader, and replies once a majority has the write on disk. Raft runs entirely inside
+etcd. Without a majority no reply comes, and `transact` returns `OutcomeUnknown`. `etcd_calls`
+implements the retries and the timeout.
 
-The rest of this file is mostly about long listings. For every request etcd counts all keys of the
-range, whatever the limit, so reading 150,000 records in pages that each reach to the end takes two
-minutes of processor time. Instead, a request's range ends where the wanted number of keys is
-expected, estimated from the distances between earlier keys (`RangeEstimator`). The estimate affects
-speed only: each key is returned once and in order.
+Much of this module speeds up long listings. For every request, etcd counts all keys in the
+requested range, even if only one page is returned. If each page's range extended to the last key,
+listing 150,000 records would take two minutes of CPU time. So `RangeEstimator` chooses a range that
+should contain about one page, from the spacing of the keys read so far. The estimate affects only
+speed: each key is returned once and in order.
 
 Sources: etcd's API guarantees, ADR 0002.
 """
@@ -30,28 +30,34 @@ from strongroom.cluster.host.system import Clock, Entropy
 from strongroom.cluster.protocol.errors import Compacted, InvalidRequest, Unavailable
 
 GIVE_UP_S: Final = 10.0
-"""How long a write is sent again before its outcome counts as unknown."""
+"""How long a write without a reply is retried before its outcome is reported as unknown."""
 STATUS_S: Final = 2.0
 MAINTENANCE_S: Final = 120.0
 CHUNK_ENTRIES: Final = 100
-"""How many keys the first request for a page asks for, before the values' sizes are known."""
+"""The number of keys in the first request to etcd for a page of a listing.
+
+Later requests can ask for more keys, once the size of the values is known.
+"""
 CHUNK_GROWTH: Final = 10
 CHUNK_BYTES: Final = 4 << 20
-"""A page ends early once its values have this size."""
+"""The total size of values at which a page of a listing ends, even if more keys were requested."""
 CHEAP_COUNT: Final = 10_000
-"""The most keys that etcd counts cheaply; such a listing needs no estimate of its range."""
+"""The number of keys up to which a listing is fast enough without narrowing each request's range.
+
+For every request, etcd counts all keys in the range, which is slow for larger numbers.
+"""
 _WIDTH: Final = 8
 """How many bytes after a key's prefix are read as a number, to compute distances between keys."""
 _SPACE: Final = 1 << 8 * _WIDTH
 _FASTER: Final = 4
-"""Factor by which the range grows after a request that found nothing."""
+"""The factor by which a listing widens its next key range after etcd returned no keys."""
 
 
 class EtcdEngine:
-    """An `Engine` that talks to one member of an etcd cluster; `connect` makes it.
+    """A storage `Engine` that talks to one member of an etcd cluster. Create it with `connect`.
 
-    `membership` adds and removes members. `recover_space` frees space on this member only: run it
-    on each manager that `status` names.
+    The attribute `membership` adds and removes members. `recover_space` frees space only on the
+    local member, so it must be called on every manager whose member is full.
     """
 
     def __init__(
@@ -80,10 +86,10 @@ class EtcdEngine:
         quota_bytes: int = 1 << 30,
         give_up_s: float = GIVE_UP_S,
     ) -> Self:
-        """Return an engine on a member's socket; the member need not run yet.
+        """Return an engine that uses the etcd member at `socket_path`, which need not run yet.
 
-        A write that gets no reply for `give_up_s` seconds is OutcomeUnknown. `quota_bytes` is only
-        shown by `status`; the member enforces its own setting.
+        A write that gets no reply for `give_up_s` seconds returns OutcomeUnknown. `quota_bytes` is
+        only displayed by `status`; etcd enforces the quota that it was started with.
         """
         channel = etcd_channel.EtcdChannel(socket_path)
         return cls(channel, clock, entropy, quota_bytes=quota_bytes, give_up_s=give_up_s)
@@ -94,7 +100,7 @@ class EtcdEngine:
         compares: Sequence[interface.Compare],
         operations: Sequence[interface.Operation],
     ) -> interface.Outcome:
-        """Apply all operations if every compare holds; `Engine.transact` has the contract.
+        """Apply all `operations` atomically if all `compares` are true. See `Engine.transact`.
 
         Returns Committed once a majority has the write on disk, CompareFailed if nothing was
         applied, and OutcomeUnknown if etcd did not reply in time, as when there is no majority.
@@ -121,7 +127,7 @@ class EtcdEngine:
     async def cancel(
         self, request_id: bytes
     ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
-        """See `Engine.cancel`."""
+        """Prevent a transaction from committing, unless it already has. See `Engine.cancel`."""
         interface.check_request_id(request_id)
         reply = await self._calls.send_until_reply(
             request_id, lambda lease: etcd_calls.build_cancellation(request_id, lease)
@@ -133,7 +139,7 @@ class EtcdEngine:
         )
 
     async def read(self, key: bytes, *, linearizable: bool = True) -> interface.Entry | None:
-        """See `Engine.read`."""
+        """Return the entry stored under `key`, or None. See `Engine.read`."""
         interface.check_key(key)
         reply = await self._calls.range(
             pb.RangeRequest(key=etcd_channel.DATA + key, serializable=not linearizable)
@@ -149,7 +155,10 @@ class EtcdEngine:
         limit: int = interface.PAGE_SIZE,
         linearizable: bool = True,
     ) -> interface.Page:
-        """See `Engine.list_page`. A page ends early when its values grow large."""
+        """Return one page of the entries whose keys start with `prefix`. See `Engine.list_page`.
+
+        The page has fewer than `limit` entries if the values are large.
+        """
         stored_prefix = etcd_channel.DATA + prefix
         # A key with a zero byte appended is the very next possible key.
         start = etcd_channel.DATA + (prefix if after is None else max(prefix, after + b"\0"))
@@ -190,7 +199,11 @@ class EtcdEngine:
         return interface.Page(tuple(entries), revision, more)
 
     async def _fetch_range(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        """Read a range; ask the majority if the local member has not reached the revision yet."""
+        """Read a range of keys from etcd.
+
+        If the local member has not reached the requested revision yet, the read is repeated as a
+        linearizable read, which needs a majority.
+        """
         try:
             return await self._calls.range(request)
         except InvalidRequest:
@@ -200,13 +213,13 @@ class EtcdEngine:
             return await self._calls.range(request)
 
     def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[interface.WatchBatch]:
-        """See `Engine.watch`."""
+        """Yield the changes to keys that start with `prefix`. See `Engine.watch`."""
         if from_revision < 1:
             raise InvalidRequest("a watch starts at revision 1 or later")
         return watch(self._channel, etcd_channel.DATA + prefix, from_revision)
 
     async def barrier(self) -> int:
-        """See `Engine.barrier`."""
+        """Return a revision that includes every acknowledged write. See `Engine.barrier`."""
         # Any linearizable read serves, even of a key that does not exist: only the revision in its
         # reply matters.
         reply = await self._calls.range(pb.RangeRequest(key=etcd_channel.DATA, keys_only=True))
@@ -215,17 +228,17 @@ class EtcdEngine:
     async def campaign(
         self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
     ) -> interface.Leadership:
-        """See `Engine.campaign`."""
+        """Wait until `holder` is elected for the duty `name`. See `Engine.campaign`."""
         interface.check_key(name.encode())
         return await self._campaigns.campaign(name.encode(), holder, ttl_s, take_over=take_over)
 
     async def holders(self) -> dict[str, str]:
-        """See `Engine.holders`."""
+        """Return the current holder of each duty, by duty name. See `Engine.holders`."""
         reply = await self._calls.range(self._campaigns.build_listing())
         return {kv.key[1:].decode(): kv.value.decode() for kv in reply.kvs}
 
     async def compact(self, revision: int) -> None:
-        """See `Engine.compact`."""
+        """Discard the history before `revision`. See `Engine.compact`."""
         if revision > await self.barrier():
             raise InvalidRequest("cannot compact at a future revision")
         if revision <= 1:
@@ -240,7 +253,10 @@ class EtcdEngine:
             return
 
     async def recover_space(self) -> None:
-        """See `Engine.recover_space`. Stalls this member for about a second."""
+        """Compact and defragment etcd's database. See `Engine.recover_space`.
+
+        The local member stalls for about a second.
+        """
         head = await self.barrier()
         compaction = pb.CompactionRequest(revision=head, physical=True)
         try:
@@ -257,9 +273,9 @@ class EtcdEngine:
             raise Unavailable(f"space could not be freed ({error.code().name}); retry") from None
 
     async def _clear_space_alarm(self) -> None:
-        """Clear the alarm by which etcd refuses writes when its quota is reached.
+        """Clear the local member's NOSPACE alarm, which makes etcd refuse writes.
 
-        Only for this member: the others must be defragmented first.
+        The alarms of other members stay, because each member must be defragmented first.
         """
         status = await self._channel.ask(
             etcd_channel.STATUS, pb.StatusRequest(), timeout_s=STATUS_S
@@ -272,7 +288,7 @@ class EtcdEngine:
         await self._channel.ask(etcd_channel.ALARM, request, timeout_s=MAINTENANCE_S)
 
     async def status(self) -> interface.EngineStatus:
-        """See `Engine.status`."""
+        """Return etcd's version, members, leader, size and alarms. See `Engine.status`."""
         try:
             state = await self._channel.ask(
                 etcd_channel.STATUS, pb.StatusRequest(), timeout_s=STATUS_S
@@ -296,22 +312,22 @@ class EtcdEngine:
         )
 
     async def close(self) -> None:
-        """See `Engine.close`. Duties won here end when their leases expire."""
+        """Close the connection to etcd. This process's duties end when their leases expire."""
         self._campaigns.close()
         self._calls.close()
         await self._channel.close()
 
 
 class RangeEstimator:
-    """Guesses where a range must end to contain a given number of keys.
+    """Estimates where a range of etcd keys must end to contain a given number of keys.
 
-    The store's keys are hashes, so those under one prefix are spread evenly. Read as numbers, they
-    have a typical distance, which is learnt from each reply.
+    The store's keys are hashes, so keys with the same prefix are evenly distributed. The estimator
+    treats the keys as numbers, and learns their mean spacing from etcd's replies.
     """
 
     def __init__(self) -> None:
         self._gaps: dict[bytes, int] = {}
-        """The mean distance between two keys, for each prefix that has too many keys to count."""
+        """The mean numeric distance between adjacent etcd keys, for each prefix with many keys."""
 
     def end(self, prefix: bytes, start: bytes, wanted: int) -> bytes | None:
         """Return the end of a range that begins at `start` and has about `wanted` keys.
@@ -333,10 +349,10 @@ class RangeEstimator:
         found: int,
         count: int,
     ) -> None:
-        """Update the estimate after a request for the range from `start` to `end`.
+        """Update the estimated spacing of keys from etcd's reply for the range `start` to `end`.
 
-        `found` is the number of keys in the reply, and `count` the number in the whole range.
-        `last` is the last key in the reply if the range has more, and otherwise None.
+        `found` is the number of keys in the reply, and `count` is the number in the whole range.
+        `last` is the last key in the reply if the reply was truncated, and otherwise None.
         """
         if end is None and count <= CHEAP_COUNT:
             self._gaps.pop(prefix, None)
@@ -350,5 +366,5 @@ class RangeEstimator:
 
 
 def _position_of(prefix: bytes, key: bytes) -> int:
-    """Return the first bytes after the prefix as a number."""
+    """Return the first eight bytes of `key` after `prefix`, as a big-endian integer."""
     return int.from_bytes(key[len(prefix) : len(prefix) + _WIDTH].ljust(_WIDTH, b"\0"))
