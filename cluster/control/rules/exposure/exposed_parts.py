@@ -40,8 +40,7 @@ class ImportedEntry:
     template: SecretReference
     parts: tuple[SecretReference, ...]
     is_current: bool
-    """True if the service's current spec uses the template, False if only its previous spec does.
-    """
+    """Whether the template is in the service's current spec, and not only its previous spec."""
 
 
 def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
