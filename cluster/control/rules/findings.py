@@ -1,9 +1,11 @@
-"""Builds the findings of `strongroom status`, with the objects that they are about. Pure.
+"""Builds *findings*, the problems that `strongroom status` reports. Pure.
 
-A finding refers by name only to objects that its text names, so it reveals nothing further.
+A finding's `objects` field may name only objects that the message also names, so that the field
+reveals nothing extra.
 
-`why` joins a finding's problem, its step and the command that shows more. Released programs read
-that sentence, and `status` prints it in a pipe: give further advice as a fix, which is not in it.
+The `why` field is one sentence made of the problem, the suggested action, and a command that shows
+details. Earlier releases read that sentence, and `status` prints it when the output is piped. So
+put any new advice in the separate `fixes` field.
 """
 
 import shlex
@@ -13,20 +15,24 @@ from strongroom.cluster.protocol.api.status import Finding, FindingObject, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 
 ASK_AN_ADMIN: Final = "an admin sees which"
-"""The advice in a finding that only counts objects, because the caller may not see them."""
+"""The hint in a `status` message that omits the names of objects which the reader may not see."""
 
 
 def about(kind: str, name: str = "") -> FindingObject:
-    """Return a reference to an object; without a name, to the list of its kind."""
+    """Return a reference to the object that a `status` finding is about.
+
+    Without `name`, the reference is to the list of all objects of type `kind`.
+    """
     return {"kind": kind, "name": name}
 
 
 def unhealthy(
     code: Code, problem: str, *objects: FindingObject, step: str = "", see: str = ""
 ) -> Finding:
-    """Return a finding about a current failure.
+    """Return a `status` finding for something that is failing now.
 
-    `see` is a command that shows more, without the leading `strongroom`.
+    `step` is the suggested action. `see` is a command that shows details, without the leading
+    `strongroom`.
     """
     parts = problem, step, f"see `strongroom {see}`" if see else ""
     finding: Finding = {
@@ -46,7 +52,7 @@ def unhealthy(
 def weak(
     code: Code, problem: str, *objects: FindingObject, step: str = "", see: str = ""
 ) -> Finding:
-    """Return a finding of something that works, but is at risk."""
+    """Return a `status` finding for something that works but is at risk."""
     return {**unhealthy(code, problem, *objects, step=step, see=see), "level": "weak"}
 
 

@@ -16,9 +16,10 @@ def require_format(view: View, needed: int, what: str) -> None:
 
 
 def require_service_format(view: View, service: ServiceRecord) -> None:
-    """Raise Conflict if a service sets a field that the store's format does not have.
+    """Raise Conflict if a service sets a field that the store's format does not support.
 
-    So a new field of the spec needs only its entry in `INTRODUCED`, and no check of its own.
+    The check uses the table `INTRODUCED`, which says which format added each field. So a new field
+    needs only an entry in that table.
     """
     if (found := find_newer_field(service.kind, encode(service), view.format)) is not None:
         path, needed = found

@@ -1,20 +1,21 @@
-"""Decides how a new authority replaces the old one of its role, under the same root. Pure.
+"""Rules for rotating an intermediate CA (an *authority*) while the root CA stays. Pure.
 
-There are three steps, and in each of them every holder gets a new certificate and trust anchors:
+A rotation has three steps. In each step, every certificate holder renews its certificate and its
+list of trusted CAs:
 
-1. `trust`: both authorities are trusted, and the old one signs.
-2. `sign`: both are trusted, and the new one signs.
-3. `forget`: the old one is removed with its key, and the new one alone is trusted.
+1. `trust`: both CAs are trusted, and the old CA signs.
+2. `sign`: both CAs are trusted, and the new CA signs.
+3. `forget`: the old CA and its key are deleted, and only the new CA is trusted.
 
-A step of the workload authority ends when all services have renewed, or when the last certificate
-from before the step has expired. A step of the control authority waits for every manager that runs,
-every node and every operator, because a member that misses a step can no longer verify a manager.
-So each holder always trusts the authority that signed any other holder's certificate. After a
-restore, every step also waits for the nodes that await admission: the backup does not know what
-they trust by now.
+For the workload authority, a step ends when all services have renewed, or when all certificates
+issued before the step have expired. For the control authority, a step waits until every running
+manager, every node and every operator has renewed, because anyone who misses a step can no longer
+verify a manager. So all holders can verify each other at all times. After a restore, every step
+also waits for the nodes that await admission, because the backup does not show which CAs those
+nodes trust now.
 
-Each step writes the record of the authority that signs. Issuing a certificate requires that record
-to be unchanged, so a manager whose view is behind issues nothing. Source:
+Each step rewrites the record of the signing CA. Issuing a certificate requires that record to be
+unchanged, so a manager with an outdated view cannot issue certificates. Source:
 docs/design/keys.md#authorities.
 """
 
@@ -44,41 +45,47 @@ WORKLOAD: Final = "workload"
 INTERMEDIATES: Final = (CONTROL, WORKLOAD)
 STEPS: Final = (AuthorityStep.TRUST, AuthorityStep.SIGN, AuthorityStep.FORGET)
 MAX_RELOAD_TIME_S: Final = 60.0
-"""The longest wait for applications to reload certificates; agents retain old files as long."""
-_RELOAD_FRACTION: Final = 0.2
-"""The fraction of a certificate's lifetime that applications get to load its replacement.
+"""The longest time that a CA rotation waits for applications to reload their certificates.
 
-At least this much is left at an ordinary renewal, so an application that survives renewals needs no
-more.
+Agents retain replaced files for the same time.
+"""
+_RELOAD_FRACTION: Final = 0.2
+"""The wait for applications to reload in a CA rotation, as a fraction of certificate lifetime.
+
+An ordinary renewal leaves at least this fraction of the old certificate's lifetime. So the wait is
+long enough for an application that copes with ordinary renewals.
 """
 
 
 def list_for_role(view: View, role: str) -> list[Stored[AuthorityRecord]]:
-    """Return the trusted authorities of a role, the one that signs first."""
+    """Return the trusted CAs that have `role`. The list starts with the current signing CA."""
     found = (stored for stored in view.authorities.values() if stored.record.role == role)
     return sorted(found, key=lambda stored: (not stored.record.active, stored.record.id))
 
 
 def find_rotation(view: View, role: str) -> Stored[AuthorityRecord] | None:
-    """Return the new authority of a role while it replaces the old one."""
+    """Return the new CA if the CA with `role` is being rotated, or else None."""
     found = list_for_role(view, role)
     return next((stored for stored in found if stored.record.step is not AuthorityStep.NONE), None)
 
 
 def step_mark(view: View, role: str) -> str:
-    """Return the text that marks certificates issued in the current step; "" without a rotation."""
+    """Return a string that identifies the current step of a CA rotation, or "" if none runs.
+
+    The string is recorded at each certificate renewal, to show who has renewed during the step.
+    """
     found = find_rotation(view, role)
     return "" if found is None else f"{found.record.step.value} {found.record.id[-16:]}"
 
 
 def first_steps(old: Stored[AuthorityRecord], new: AuthorityRecord, now_s: float) -> list[Step]:
-    """Return the steps that add `new` beside the authority that signs."""
+    """Return the writes that start a CA rotation: `new` becomes trusted, and `old` still signs."""
     added = msgspec.structs.replace(new, active=False, step=AuthorityStep.TRUST, step_since=now_s)
     return [Replace(old, old.record), Create(added)]
 
 
 def next_steps(view: View, new: Stored[AuthorityRecord], now_s: float) -> list[Step]:
-    """Return the steps that end the current step of a rotation and begin the next."""
+    """Return the writes that advance a CA rotation to its next step, or finish the rotation."""
     others = [other for other in list_for_role(view, new.record.role) if other is not new]
     match new.record.step:
         case AuthorityStep.TRUST:
@@ -96,18 +103,21 @@ def next_steps(view: View, new: Stored[AuthorityRecord], now_s: float) -> list[S
 
 
 def step_ends_at_s(view: View, new: AuthorityRecord) -> float:
-    """Return when every service's certificate from before the current step has expired."""
+    """Return the deadline for the current step of the workload authority's rotation.
+
+    By then, all service certificates that were issued before the step have expired.
+    """
     cluster = view.cluster[CLUSTER_ID].record
     return max(new.step_since + cluster.service_ttl_s, cluster.longer_certificates_end_at)
 
 
 def reload_time_s(view: View) -> float:
-    """Return how long applications have to load the last renewed files before the next step."""
+    """Return how long a CA rotation waits between steps for programs to reload certificates."""
     return min(view.cluster[CLUSTER_ID].record.service_ttl_s * _RELOAD_FRACTION, MAX_RELOAD_TIME_S)
 
 
 def tasks_to_renew(view: View, now_s: float) -> list[TaskRecord]:
-    """Return the tasks that the current step of the workload authority's rotation waits for."""
+    """Return the tasks that must renew their certificates before a CA rotation can advance."""
     new = find_rotation(view, WORKLOAD)
     if new is None or now_s >= step_ends_at_s(view, new.record):
         return []
@@ -115,7 +125,10 @@ def tasks_to_renew(view: View, now_s: float) -> list[TaskRecord]:
 
 
 def nodes_awaiting_admission(view: View) -> list[NodeRecord]:
-    """Return the nodes that every step of a rotation waits for, without a time limit."""
+    """Return the nodes that await admission after a restore.
+
+    A CA rotation cannot advance while there is such a node, however long that takes.
+    """
     nodes = (stored.record for stored in view.nodes.values())
     return [node for node in nodes if node.waits and get_open_report(view, node) is None]
 
@@ -123,9 +136,10 @@ def nodes_awaiting_admission(view: View) -> list[NodeRecord]:
 def members_to_renew(
     view: View, now_s: float, alive: Collection[str]
 ) -> list[ManagerRecord | NodeRecord | OperatorRecord]:
-    """Return the members that the current step of the control authority's rotation waits for.
+    """Return the managers, nodes and operators that hold up the control authority's rotation.
 
-    `alive`: ids of the managers that run; the others renew before they serve again.
+    They have yet to renew their certificates in the rotation's current step. `alive` has the ids of
+    the running managers. Stopped managers are ignored, because they renew when they start.
     """
     mark = step_mark(view, CONTROL)
     if not mark:
@@ -161,7 +175,7 @@ def members_to_renew(
 
 
 def must_renew(view: View, caller: SpiffeId) -> bool:
-    """Return whether a caller is an operator who has to renew in the current step."""
+    """Return whether `caller` is an operator who must renew a certificate for a CA rotation."""
     mark = step_mark(view, CONTROL)
     stored = view.operators.get(caller.subject) if caller.kind is IdentityKind.OPERATOR else None
     return bool(mark) and stored is not None and stored.record.renewed_in != mark
@@ -173,13 +187,16 @@ def _is_ready(view: View, node: NodeRecord) -> bool:
 
 
 def _uses_newest(view: View, node: NodeRecord) -> bool:
-    """Return whether the node has its newest certificate, and so the bundle that came with it."""
+    """Return whether the node uses the newest certificate that was issued to it.
+
+    If so, the node also has the list of trusted CAs that was sent with that certificate.
+    """
     status = view.node_statuses.get(node.id)
     return status is not None and status.record.serial in node.serials[:1]
 
 
 def services_to_renew(view: View, node_id: NodeId) -> frozenset[ServiceId]:
-    """Return the services on a node that need a new certificate in the current step."""
+    """Return the node's services that must renew their certificates for a CA rotation."""
     if find_rotation(view, WORKLOAD) is None:
         return frozenset()
     return frozenset(

@@ -1,11 +1,12 @@
-"""Decides whether a join token admits one more machine. Pure.
+"""Decides whether a join token lets one more machine join the cluster. Pure.
 
-A new machine has no certificate, so it proves with a token that an operator invited it. A token
-passes through terminals and scripts, and may be copied there. So it is worth little: it expires,
-has a number of uses, and can be tied to a name and to networks.
+A new machine has no certificate, so it uses a token to prove that an operator invited it. Tokens
+can leak through terminals and scripts. To limit the harm, a token expires, has a limited number of
+uses, and can be restricted to one machine name and to certain networks.
 
-The caller has checked the token's secret (`operations.tokens.find_token`). It stores the result in
-the same transaction as the new machine, so two machines cannot both take the last use.
+Calling code must first verify the token's secret (`operations.tokens.find_token`). It must store
+the updated token in the transaction that creates the machine's record, so that two machines cannot
+both take the token's last use.
 """
 
 import ipaddress
@@ -18,9 +19,9 @@ from strongroom.cluster.store.records.members import JoinTokenRecord
 
 
 def spend(token: JoinTokenRecord, now_s: float, name: str, address: str) -> JoinTokenRecord:
-    """Return the token with one use fewer.
+    """Check that a machine may join with `token`, and return a copy with one use fewer.
 
-    Raises TokenRefused with one message for every reason: a caller without a valid token learns
+    Raises TokenRefused with the same message whatever the reason, so that an attacker learns
     nothing.
     """
     if (

@@ -1,4 +1,4 @@
-"""Decides whether a request to replace the root key repeats the last one. Pure."""
+"""Detects when a request to rotate the root key is just a retry of the last rotation. Pure."""
 
 from typing import Final
 
@@ -9,19 +9,24 @@ from strongroom.cluster.store.steps import Replace
 from strongroom.cluster.store.view import View
 
 REPEATED_S: Final = 3_600.0
-"""For this long after a root key rotation, a new request is treated as a retry of the last."""
+"""For this long after a root key rotation, another rotation request is treated as a retry."""
 
 
 def repeats_last_rotation(cluster: ClusterRecord, now_s: float) -> bool:
-    """Return whether the last rotation is recent, and nobody has lost access since it began.
+    """Return whether a request to rotate the root key should be treated as a retry.
 
-    Before format 3 the store cannot record that, so every request is a new rotation.
+    This is the case if the last rotation is recent, and no unlock key, operator or manager was
+    removed since it began. Store formats before 3 do not track such removals, so there the result
+    is always False.
     """
     return cluster.root_key_fresh and now_s - cluster.root_key_at < REPEATED_S
 
 
 def expose_root_key(view: View) -> list[Replace]:
-    """Return the step that notes that a removed key, operator or manager may know the root key."""
+    """Return the write steps that record that the root key may be known outside the cluster.
+
+    Use them when removing a manager, an operator, or a key that gives access to the root key.
+    """
     stored = view.cluster.get_intact(CLUSTER_ID)
     if stored is None or not stored.record.root_key_fresh:
         return []

@@ -5,10 +5,11 @@ from typing import Final
 from strongroom.cluster.store.records.members import JoinTokenRecord
 
 TRUST_PREFIX: Final = "trust/"
-"""The prefix of a trust token's name; the id of its node follows.
+"""The prefix that marks a stored join token as a trust token.
 
-A trust token (`node_trust`) is stored as a worker token. No node can have such a name, so managers
-of earlier releases let nobody join with it.
+A trust token (see `node_trust`) is stored as a node's join token that is restricted to the name
+`trust/<node id>`. That is not a valid node name, so managers of earlier releases, which do not know
+trust tokens, let nobody join with the token.
 """
 
 

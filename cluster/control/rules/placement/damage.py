@@ -1,7 +1,8 @@
-"""What placement and rollouts must not do while a record is damaged. Pure.
+"""Restricts task placement and rollouts while a record in the store is damaged. Pure.
 
-The tasks of a service whose files cannot be delivered are neither moved nor added: a move would
-remove files that no other node can get. Source: docs/how-to/audit.md#integrity.
+If damage prevents the delivery of a service's files, no task of that service is added or moved. A
+move would delete the files on the old node, and the new node could not get them. Source:
+docs/how-to/audit.md#integrity.
 """
 
 from collections.abc import Collection
@@ -18,18 +19,19 @@ NEEDED_BY_SESSIONS: Final = (
 )  # fmt: skip
 """The kinds of records that a manager needs in order to serve an agent.
 
-While such a record is damaged, a node may look down only because no manager can serve it.
+While such a record is damaged, a healthy node can appear to be down, because no manager can serve
+its agent.
 """
 
 
 def check_sessions_possible(view: View) -> None:
-    """Raise IntegrityError if damage may keep any node from getting its files."""
+    """Raise IntegrityError if a record that managers need for serving agents is damaged."""
     for kind in NEEDED_BY_SESSIONS:
         view.check(kind)
 
 
 def without_services(changes: Changes, services: Collection[str]) -> Changes:
-    """Return `changes` without those that affect the tasks of `services`."""
+    """Return a copy of `changes` that neither creates nor removes tasks of `services`."""
     if not services:
         return changes
     # A task that stays keeps its uid, which a new task on that node may have been given.

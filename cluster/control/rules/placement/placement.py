@@ -1,26 +1,27 @@
 """Decides which node runs which service. Pure: equal input gives equal output on every manager.
 
-A service asks for a number of replicas, or, if it is *global* (`replicas` is None), for one on
-every node that fits. Each is a *task*, which entitles its node to the service's secrets. When a
-task moves, one more node learns those secrets, and the program does not move with it. So placement
-changes as little as it can. Its rules, in this order:
+A service asks for a number of replicas. A *global* service (`replicas` is None) asks for one
+replica on every suitable node. Each replica is a *task*, which entitles its node to the service's
+secrets. Moving a task reveals those secrets to another node, and does not move the running program.
+So tasks move as rarely as possible. The rules, in order of priority:
 
-- A task stays while its node may keep it; no task moves just to improve the spread.
-- A task leaves a node that is drained, removed, or no longer satisfies the constraints.
-- No task is on a node that a rule of `delivery` closes to its service.
-- A task on a node that is down is replaced on another node. If none fits, it stays, because the
-  node may return with it.
-- A node that has returned and may still run the program gets the service's next task;
-  `returned_nodes` decides whether the replacement ends for that.
-- An unhealthy task moves if its service asks for that, but only to a node not tried before.
-- New tasks go to nodes with a session: first by the preferences, then to the least loaded node. The
-  oldest service chooses first.
-- Two services with the same uid never share a node, because the uid separates services there. The
-  service that had the uid first keeps the node; the other waits, even if it is older.
+- A task stays on its node as long as it is allowed there. No task moves just to balance the load.
+- A task leaves a node that is drained, removed, or no longer satisfies the service's constraints.
+- A task is never on a node where the rules in `delivery` forbid the service.
+- A task on a node that is down is replaced on another node. If no other node is suitable, the task
+  stays, because its node may come back.
+- A node that is back and may still be running the service's program is the first choice for a new
+  task. `returned_nodes` decides whether a replaced task moves back to such a node.
+- An unhealthy task moves if its service is configured that way, but only to a node where the
+  service has not been unhealthy before.
+- New tasks go to connected nodes, chosen by the service's placement preferences and then by lowest
+  load. Older services are placed first.
+- Two services with the same uid never share a node, because uids isolate services from each other.
+  The service that had the uid first keeps the node, even if the other service is older.
 
 Begin with `Plan.steps`, which makes two passes: it decides which tasks stay, and then places the
-missing ones. A first reading can skip `Part`, which only saves work in a large cluster. The
-functions before `Skipped` decide nothing: they tell an operator why a service lacks tasks. Source:
+missing tasks. On a first reading, skip `Part`, an optimisation for large clusters. The functions
+above the class `Skipped` only explain to operators why a service lacks tasks. Source:
 docs/how-to/grow.md#place-tasks.
 """
 
@@ -71,20 +72,26 @@ from strongroom.cluster.store.view import View
 
 
 SHORT_NAMED: Final = 10
-"""The most services that `status` names; finding each reason takes a look at all nodes."""
+"""The most services with missing tasks that `strongroom status` lists by name.
+
+The number is limited because diagnosing each service requires a scan of all nodes.
+"""
 
 
 def uid_seniority(service: ServiceRecord) -> tuple[float, float, str]:
-    """Return a sort key that puts the service that had its uid first before the others.
+    """Return a sort key that orders services by how long they have had their uid, longest first.
 
-    Two services get the same uid only by an update of one of them, and the next round resolves
-    that. So the one updated last is the one that took the uid.
+    The key is the time of the service's last update. This is sufficient because a uid conflict
+    arises only from an update, and the next placement round resolves the conflict.
     """
     return service.updated_at, service.created_at, service.id
 
 
 def _describe_shortage(replicas: int, missing: int, taken: int) -> str:
-    """Return why replicas wait; `taken`: the number of nodes where only the uid is in conflict."""
+    """Return a message that explains why `missing` of a service's replicas have no node.
+
+    `taken` is the number of otherwise suitable nodes on which another service has the same uid.
+    """
     if taken:
         return (
             f"{missing} of {replicas} replicas wait for a node: another service has its uid on "
@@ -105,7 +112,10 @@ def _describe_left_out(taken: int) -> str:
 
 
 def shortage_reason(view: View, service: ServiceRecord) -> str:
-    """Return why tasks of a service have no node, from the recorded states, or ""."""
+    """Return why some tasks of a service cannot be placed, or "" if all can be placed.
+
+    The result is based on the node states that are recorded in the store.
+    """
     statuses = {stored.record.id: stored.record for stored in view.node_statuses.values()}
     tasks = view.tasks_of_service(ServiceId(service.id))
     with_task = {str(stored.record.node_id) for stored in tasks}
@@ -153,9 +163,10 @@ def _select_permitted(
 
 
 def _select_without_image_check(view: View, service: ServiceRecord, node_ids: set[str]) -> set[str]:
-    """Return those nodes whose agents cannot check images, if the service has a signing policy.
+    """Return the nodes in `node_ids` that cannot enforce the service's signing policy.
 
-    `node_ids`: nodes that are permitted and ready.
+    The result is empty if the service has no signing policy. All nodes in `node_ids` must be ready,
+    and otherwise allowed to run the service.
     """
     needs, pool = needs_of(view, service), NodePool()
     if not needs.has_policy:
@@ -168,7 +179,7 @@ def _select_without_image_check(view: View, service: ServiceRecord, node_ids: se
 def _explain_obstacle(
     view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord]
 ) -> str:
-    """Return the first requirement of a service that no node meets, with advice."""
+    """Return a message that says why no node can take a task of `service`, and what to do."""
     constraints = [parse_constraint(text) for text in service.spec.constraints]
     nodes = [stored.record for stored in view.nodes.values() if stored.record.revoked_at is None]
     if not nodes:
@@ -204,7 +215,10 @@ def _explain_obstacle_among(
     nodes: Iterable[NodeRecord],
     which: str,
 ) -> str:
-    """Return why none of the nodes that a service may use takes a task; `which` describes them."""
+    """Return why none of `nodes` can take a new task of `service`.
+
+    `which` is the phrase that the message uses for these nodes, such as "permitted node".
+    """
     nodes = [node for node in nodes if not unfit(node, ())]
     if not nodes:
         return f"every {which} is drained; see `strongroom node ls`"
@@ -222,7 +236,7 @@ def _explain_obstacle_among(
 
 
 def short_of_tasks(view: View, service: ServiceRecord) -> bool:
-    """Return whether a service has fewer tasks than it should on nodes that are not down."""
+    """Return whether a service has too few tasks. Tasks on nodes that are down do not count."""
     up = len(view.tasks_of_service(ServiceId(service.id))) - _count_down(view, service)
     # A global service is to run wherever it fits, but at least somewhere.
     return up < (1 if service.spec.replicas is None else service.spec.replicas)
@@ -236,7 +250,10 @@ def _count_down(view: View, service: ServiceRecord) -> int:
 
 
 def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding]:
-    """Yield a finding for each service that lacks tasks; beyond `SHORT_NAMED`, only a count."""
+    """Yield a `status` finding for each service that has too few tasks.
+
+    After the first `SHORT_NAMED` services, a single finding counts the remaining services.
+    """
     short = [service for service in services if short_of_tasks(view, service)]
     for service in short[:SHORT_NAMED]:
         if service.spec.replicas is None:
@@ -283,9 +300,10 @@ def _propose_update(view: View, service: ServiceRecord) -> Fix | None:
 def _find_uid_conflicts(
     view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord], with_task: set[str]
 ) -> set[str]:
-    """Return the nodes where another service has this one's uid.
+    """Return the nodes that `service` cannot use because another service there has its uid.
 
-    `with_task`: the nodes where this service has a task; it loses them only to a senior service.
+    `with_task` are the nodes on which `service` already has a task. Such a node is returned only if
+    the other service had the uid first.
     """
     earlier_uids = view.holds.earlier_uids()
     uids = {service.spec.uid, *earlier_uids.get(service.id, ())}
@@ -309,22 +327,22 @@ def _find_uid_conflicts(
 
 _GLOBAL: Final = "global: the node fits"
 _RANKED_PER_LOOK: Final = 16
-"""How many nodes can be ranked by load for the cost of evaluating one task (one *look*)."""
+"""A cost estimate: ranking this many nodes by load takes as long as examining one task."""
 
 
 @dataclass(frozen=True, slots=True)
 class Skipped:
-    """Why a service gets fewer new tasks than it could use; for the log."""
+    """A note for the log that says why some tasks of a service could not be placed."""
 
     service_id: ServiceId
     reason: str
     is_short: bool = True
-    """Whether the service lacks replicas. False for a global one, which asks for no number."""
+    """Whether the service has fewer replicas than requested. False for a global service."""
 
 
 @dataclass(frozen=True, slots=True)
 class Changes:
-    """The changes that placement requests."""
+    """The result of a placement round: the tasks to create and the tasks to remove."""
 
     create: tuple[TaskRecord, ...]
     remove: tuple[TaskRecord, ...]
@@ -375,33 +393,36 @@ def place(
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Limits a plan to the services and nodes that changed, to save work in a large cluster.
+    """Limits a placement plan to the services and nodes that changed, to save work.
 
-    The plan is given all tasks of the services in `whole`, and all tasks on the nodes in
-    `node_ids`. The other tasks were judged before, and stay; the remaining fields sum them up. If a
-    decision needs more than that, the plan names the service in `Plan.undecided`.
+    The plan examines all tasks of the services in `whole`, and all tasks on the nodes in
+    `node_ids`. All other tasks stay where they are, and the other fields summarise them. If the
+    summary is not enough to place a service, the plan adds that service to `Plan.undecided`.
     """
 
     whole: Collection[str]
-    """The services that are judged on all nodes: those that changed or have a task to move, and all
-    that share a uid with one of them."""
+    """The ids of the services to plan across all nodes.
+
+    A service is included if it has changed, has a task to move, or shares a uid with such a
+    service.
+    """
     node_ids: Collection[str]
-    """The nodes that changed."""
+    """The ids of the nodes that have changed since the last placement round."""
     placed: Mapping[str, AbstractSet[str]]
-    """Service id -> the nodes of all its tasks."""
+    """For each service id, the ids of all nodes on which the service has a task."""
     competing: Collection[str]
-    """The services that share a uid with another one."""
+    """The ids of the services that share a uid with another service."""
     short: Collection[str]
-    """The replicated services for which no node was left when they were last judged."""
+    """The ids of the services that had more replicas than suitable nodes when last planned."""
     load: Counter[str]
-    """Node id -> the number of all its tasks."""
+    """The total number of tasks on each node, keyed by node id."""
     pool: NodePool
     """All nodes that are ready."""
 
 
 @dataclass(slots=True)
 class _ExistingTasks:
-    """A service's existing tasks, grouped by the result of the plan's first pass."""
+    """A service's existing tasks, grouped by whether they can stay on their nodes."""
 
     steady: list[TaskRecord] = field(default_factory=list)
     """The tasks that stay where they are."""
@@ -412,18 +433,19 @@ class _ExistingTasks:
     left: list[task_history.Ending] = field(default_factory=list)
     """Tasks that ended and are to be replaced."""
     elsewhere: int = 0
-    """The number of the service's tasks outside the `Part` that is being planned."""
+    """The number of the service's tasks on nodes that this partial plan does not examine."""
 
     @property
     def all(self) -> list[TaskRecord]:
-        """Return every task that may stay."""
+        """Return the tasks that may stay on their nodes: `steady`, `stranded` and `unhealthy`."""
         return [*self.steady, *self.stranded, *self.unhealthy]
 
 
 class Plan:
-    """One round of placement. The arguments are those of `place`.
+    """One round of assigning tasks to nodes. See `place` for the constructor's arguments.
 
-    Call `set_needs` and any other setter, run `steps` to its end, and then read `changes`.
+    Call `set_needs` and optionally the other setters, exhaust the generator `steps`, and then get
+    the result from `changes`.
     """
 
     def __init__(
@@ -446,11 +468,11 @@ class Plan:
         for task in sorted(tasks, key=lambda task: task.id):
             self._tasks.setdefault(task.service_id, []).append(task)
         self._load: Counter[str] = Counter()
-        """Node id -> its number of tasks. With a `Part`, only the difference to `Part.load`."""
+        """The number of tasks on each node. In a partial plan, it is relative to `Part.load`."""
         self._all_loads: dict[str, int] | None = None
-        """Node id -> the number of all its tasks; computed when a service first has a choice."""
+        """A cache of the total number of tasks on each node, or None until it is first needed."""
         self._uid_owners = defaultdict[int, dict[str, str]](dict)
-        """Uid -> node id -> the service that has the uid there."""
+        """The id of the service that uses a uid on a node, indexed as `[uid][node_id]`."""
         self._pool: NodePool | None = None
         self._existing: dict[str, _ExistingTasks] = {}
         self._create: list[TaskRecord] = []
@@ -465,8 +487,11 @@ class Plan:
         self._part_pool: NodePool | None = None
         self._looks = 0
         self.undecided: set[str] = set()
-        """The services that must be added to `Part.whole`; if there are any, the changes are not
-        valid."""
+        """The services that this partial plan has too little information to place.
+
+        If there are any, discard the plan's changes, add these services to `Part.whole`, and plan
+        again.
+        """
 
     def steps(self) -> Iterator[int]:
         """Compute the plan, one service at a time.
@@ -494,7 +519,7 @@ class Plan:
             yield self._looks
 
     def changes(self) -> Changes:
-        """Return the decided changes."""
+        """Return the tasks to create and to remove. Call this after `steps` has finished."""
         remove = tuple(ending.task for ending in self._endings)
         return Changes(
             tuple(self._create), remove, tuple(self._skipped), endings=tuple(self._endings)
@@ -512,15 +537,20 @@ class Plan:
         self._unhealthy, self._avoided = unhealthy, avoided
 
     def set_returned_nodes(self, returned: Mapping[str, Collection[str]]) -> None:
-        """Set, by service id, the nodes that lost a task while down and may still run it."""
+        """Set the reconnected nodes to prefer for each service's new tasks.
+
+        `returned` maps a service id to the nodes that lost a task of the service while they were
+        down, and that may still be running its program.
+        """
         self._returned = returned
 
     def set_needs(
         self, needs: Mapping[str, Needs], checks_images: Mapping[str, bool | None]
     ) -> None:
-        """Set what the delivery rules need to know; a plan cannot run without it.
+        """Supply the input for the delivery rules. This must be called before `steps`.
 
-        `needs`: by service id. `checks_images`: by node id, whether its agent can check images.
+        `needs` maps each service id to the service's requirements. `checks_images` maps each node
+        id to whether the node's agent can verify image signatures.
         """
         self._needs, self._checks_images = needs, checks_images
 
@@ -569,10 +599,10 @@ class Plan:
         return {task.node_id for task in self._tasks.get(service.id, ())}
 
     def _add_tasks(self, service: ServiceRecord) -> None:
-        """Place the missing tasks of a service, and end those that the new ones replace.
+        """Place the missing tasks of a service, and end any old tasks that are thereby replaced.
 
-        A global service gets a task on every candidate node. A replicated service gets as many as
-        it lacks, on the nodes that `_choose_nodes` prefers.
+        A global service gets a task on every suitable node. Other services get enough tasks to
+        reach their replica count, on the nodes that `_choose_nodes` picks.
         """
         existing = self._existing[service.id]
         replicas = service.spec.replicas
@@ -613,9 +643,10 @@ class Plan:
             )
 
     def _add_on_changed_nodes(self, service: ServiceRecord, part: Part) -> None:
-        """Place a service that is global or short of nodes, on the changed nodes only.
+        """Place new tasks of a service, considering only the changed nodes in `part`.
 
-        It has a task on every other node that fits, so those need no look.
+        The service must be global, or have more replicas than suitable nodes. Such a service
+        already has a task on every unchanged node that is suitable.
         """
         if self._part_pool is None:
             self._part_pool = self._pool_of(part.node_ids)
@@ -633,7 +664,10 @@ class Plan:
                 self._place_task(service, node, self._explain_choice(service, existing, number))
 
     def _explain_hindrance(self, service: ServiceRecord, task: TaskRecord) -> str:
-        """Return why a task ends although its node is suitable, or ""."""
+        """Return why `task` must end even though its node meets the service's constraints.
+
+        Returns "" if the task may stay.
+        """
         if task.state is not TaskState.RUNNING:
             return "it was shut down"
         node, checks_images = self._nodes[task.node_id], self._checks_images.get(task.node_id)
@@ -658,7 +692,10 @@ class Plan:
     def _choose_nodes(
         self, service: ServiceRecord, existing: _ExistingTasks, candidates: set[str], number: int
     ) -> list[NodeRecord]:
-        """Return at most `number` nodes for new tasks, beginning with those that returned."""
+        """Choose at most `number` of the `candidates` for a service's new tasks.
+
+        Nodes that lost a task of this service while they were down are chosen first.
+        """
         avoided = self._avoided.get(service.id, ())
         occupied = [self._nodes[task.node_id] for task in (*existing.steady, *existing.unhealthy)]
         returned = candidates.intersection(self._returned.get(service.id, ()))
@@ -696,7 +733,10 @@ class Plan:
     def _move_unhealthy_task(
         self, service: ServiceRecord, existing: _ExistingTasks, candidates: Iterable[NodeRecord]
     ) -> None:
-        """Move one unhealthy task to a node not tried recently; the others stay for now."""
+        """Move one unhealthy task to a node on which the service was not recently unhealthy.
+
+        The service's other unhealthy tasks are not moved in this round.
+        """
         avoided = self._avoided.get(service.id, ())
         untried = [node for node in candidates if node.id not in avoided]
         # After so many nodes, the service is at fault, and each move gives its secrets to one more.
@@ -723,7 +763,10 @@ class Plan:
             self._all_loads[node_id] += tasks
 
     def _explain_choice(self, service: ServiceRecord, existing: _ExistingTasks, number: int) -> str:
-        """Return why a new task is on its node; `number` counts the service's new tasks from 0."""
+        """Return the reason to show to operators for the placement of a new task.
+
+        `number` is the task's zero-based index among the service's new tasks.
+        """
         if number < len(existing.left):
             ending = existing.left[number]
             return task_history.in_place_of(self._node_name_of(ending.task), ending.reason)
@@ -738,7 +781,10 @@ class Plan:
     def _remove_surplus(
         self, service: ServiceRecord, existing: _ExistingTasks, replicas: int
     ) -> None:
-        """Remove surplus tasks: those on nodes that are down first, then unhealthy ones."""
+        """Remove a service's tasks in excess of `replicas`.
+
+        Tasks on nodes that are down are removed first, followed by unhealthy tasks.
+        """
         for group in (existing.stranded, existing.unhealthy, existing.steady):
             surplus = len(existing.all) - replicas
             if surplus <= 0:
@@ -764,8 +810,10 @@ class Plan:
         return pool
 
     def _find_candidates(self, service: ServiceRecord, pool: NodePool) -> tuple[set[str], int]:
-        """Return the nodes that may get a new task of a service, and the number of nodes where only
-        its uid is in conflict."""
+        """Find the nodes in `pool` that may get a new task of `service`.
+
+        Returns their ids, and the number of nodes that were excluded only by a uid conflict.
+        """
         fitting = pool.fitting(service.spec.constraints) - self._nodes_of(service)
         fitting = select_nodes(self._needs[service.id], pool, fitting)
         free = fitting.difference(*(self._uid_owners[uid] for uid in self._uids_of(service)))
@@ -778,8 +826,10 @@ class Plan:
     def _create_ending(
         self, task: TaskRecord, reason: str, *, unhealthy: bool = False
     ) -> task_history.Ending:
-        """Return the end of a task. It is *orphaned* if its node is away, and may still have the
-        files.
+        """Return an `Ending` that records why `task` ends.
+
+        If the task's node is not connected, the task's final state is ORPHANED, because the node
+        may still have the files.
         """
         ready = self._states.get(task.node_id) is NodeState.READY
         state = EndedState.SHUTDOWN if ready else EndedState.ORPHANED
@@ -792,7 +842,7 @@ class Plan:
     def _drop_task(
         self, service: ServiceRecord, existing: _ExistingTasks, ending: task_history.Ending
     ) -> None:
-        """End a task that the first pass had left in place, and free its node and uid."""
+        """End a task that `_keep_tasks` had retained, and release its load and uids on its node."""
         task = ending.task
         self._end_task(existing, ending)
         self._add_load(task.node_id, -1)
@@ -801,7 +851,7 @@ class Plan:
                 del self._uid_owners[uid][task.node_id]
 
     def _occupy(self, service: ServiceRecord, node_id: str) -> None:
-        """Count a task in its node's load, and reserve the service's uids there."""
+        """Add one task to the load of `node_id`, and reserve the service's uids on that node."""
         self._add_load(node_id, 1)
         if node_id not in self._shared_uids:
             for uid in self._uids_of(service):
@@ -814,7 +864,7 @@ class Plan:
         )
 
     def _uids_of(self, service: ServiceRecord) -> set[int]:
-        """Return the uids its tasks may run with: during an update also the previous one."""
+        """Return the service's uid, and any previous uids that its tasks still use in a rollout."""
         return {service.spec.uid, *self._earlier_uids.get(service.id, ())}
 
     def _state_of(self, node: NodeRecord) -> NodeState:

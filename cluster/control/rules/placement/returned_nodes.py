@@ -1,18 +1,19 @@
-"""Decides about a task that moved because its node was down, once that node is back. Pure.
+"""Decides what happens when a node comes back after its task was moved to another node. Pure.
 
-Only files move with a task; its program stays where it was. So the ended task is a *former task* of
-its node, and both agents report whether a program uses the files. Their reports decide:
+Moving a task moves only its files, so the program may still be running on the returned node. The
+ended task is called a *former task* of that node. The returned node and the replacement node each
+report whether a program is using the files, with this result:
 
     returned node       replacement     result
     idle                any             the returned node loses the files
-    running, unknown    running         the same: another program has taken over
+    running, unknown    running         the returned node loses the files
     running             idle            the task moves back
-    all other cases                     the returned node keeps what it holds, until that changes
+    all other cases                     the returned node keeps its files until a report changes
 
-The two agents may be at different managers. The returned node's manager writes that node's use into
-the service's history (`FormerTaskState`), and the replacement's manager decides. A former task also
-ends when the service could no longer be placed on the node, and never opens again. Source: ADR
-0030.
+The two agents may be connected to different managers. So the returned node's manager stores that
+node's report in the service's task history (`FormerTaskState`), and the replacement node's manager
+makes the decision. The returned node also loses the former task's files, for good, once the service
+is no longer allowed on that node. Source: ADR 0030.
 """
 
 from collections.abc import Iterable, Iterator
@@ -40,18 +41,18 @@ from strongroom.cluster.store.view import Stored, View
 
 @dataclass(frozen=True, slots=True)
 class FormerTask:
-    """An ended task whose node may still need its files."""
+    """A task that was moved away while its node was down. The node may still need the files."""
 
     service: services.ServiceRecord
     history: Stored[services.TaskHistoryRecord]
     ended: services.EndedTask
 
     def as_task(self, now_s: float = 0.0, reason: str = "") -> services.TaskRecord:
-        """Return the task that the node would have again."""
+        """Return a new task record that places the service on the original node again."""
         return services.new_task(ServiceId(self.service.id), self.ended.node_id, now_s, reason)
 
     def history_with(self, state: services.FormerTaskState) -> services.TaskHistoryRecord:
-        """Return the service's task history, with this task's files set to `state`."""
+        """Return a copy of the service's task history with this task's `files_state` changed."""
         record = self.history.record
         ended = (
             entry.with_files_state(state) if entry is self.ended else entry
@@ -61,13 +62,13 @@ class FormerTask:
 
 
 def list_of_node(view: View, node_id: NodeId) -> list[FormerTask]:
-    """Return a node's former tasks whose files it may still need."""
+    """Return the tasks that were moved off a node, but whose files the node may still need."""
     former_tasks = _former_tasks_in(view, view.histories_with_former_task_of(node_id))
     return [former for former in former_tasks if former.ended.node_id == node_id]
 
 
 def list_reported(view: View) -> list[FormerTask]:
-    """Return the unresolved former tasks of the nodes that have returned and are ready."""
+    """Return the former tasks whose original node has reconnected and still has the files."""
     return [
         former
         for former in _former_tasks_in(view, view.histories_with_retained_files())
@@ -78,12 +79,18 @@ def list_reported(view: View) -> list[FormerTask]:
 
 
 def list_retained_tasks(view: View) -> list[services.TaskRecord]:
-    """Return the ended tasks whose files a ready node keeps, for previews of restrictions."""
+    """Return a task record for each moved task whose files are still on a reconnected node.
+
+    Previews of node reservations and secret confinements count these tasks as affected too.
+    """
     return [former.as_task() for former in list_reported(view)]
 
 
 def nodes_left_behind(view: View, rollout: RolloutRecord) -> list[str]:
-    """Return the names of the nodes that retain a former task's files without the new version."""
+    """Return the names of the nodes that hold an outdated version which `rollout` will not replace.
+
+    These nodes retain the files of a task that was moved away while they were down.
+    """
     histories = view.task_histories.intact(
         frozenset(target.service_id for target in rollout.targets)
     )
@@ -114,7 +121,10 @@ def _former_tasks_in(
 
 
 def find_replacements(view: View, former: FormerTask) -> list[services.TaskRecord]:
-    """Return the task that replaced a former task, or all candidates if that is not certain."""
+    """Return a list with the task that replaced `former` on another node.
+
+    If the replacement cannot be identified, the list has all tasks that might be the replacement.
+    """
     ended = former.ended
     tasks = [stored.record for stored in view.tasks_of_service(ServiceId(former.service.id))]
     if former.service.spec.replicas == 1 and len(tasks) == 1 and tasks[0].created_at > ended.since:
@@ -127,7 +137,7 @@ def find_replacements(view: View, former: FormerTask) -> list[services.TaskRecor
 
 
 def is_permitted(view: View, former: FormerTask) -> bool:
-    """Return whether the service could be placed on the node, and delivered there."""
+    """Return whether the service of `former` is still allowed on the task's original node."""
     service, task = former.service, former.as_task()
     node, status = view.nodes.get(task.node_id), view.node_statuses.get(task.node_id)
     if node is None or status is None or view.tasks.get(task.id) is not None:
@@ -157,9 +167,10 @@ def _is_uid_taken(view: View, service: services.ServiceRecord, node_id: NodeId) 
 def decide_at_replacement(
     view: View, former: FormerTask, node_id: NodeId, use: Use, now_s: float
 ) -> list[Step]:
-    """Return the steps that resolve a former task, given the replacement node's report of use.
+    """Return the write steps that move `former` back to its node, or make the move final.
 
-    The list is empty if the report decides nothing.
+    `node_id` is the replacement node, and `use` is its report of whether a program uses the
+    service's files. The list is empty if no decision is possible yet.
     """
     replacements = {task.node_id: task for task in find_replacements(view, former)}
     if (
@@ -191,7 +202,7 @@ def decide_at_replacement(
 
 
 def findings(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield findings about nodes that retain files without a task, with advice."""
+    """Yield `status` findings about nodes that still have the files of a task that has moved."""
     former_tasks = [former for former in list_reported(view) if is_permitted(view, former)]
     visible = [former for former in former_tasks if in_reach(principal, former.service.spec.labels)]
     named = sorted(visible, key=lambda former: former.service.name)[:SHORT_NAMED]
