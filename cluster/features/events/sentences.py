@@ -1,4 +1,4 @@
-"""Events as sentences, for a terminal."""
+"""Prints the cluster's events as readable sentences for a terminal."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -9,7 +9,10 @@ from strongroom.cluster.client.terminal import Span, Tone, write_wrapped
 from strongroom.cluster.protocol.api.events import Attributes, EventLine
 
 _NO_TIME: Final = " " * len("2026-01-01 00:00:00")
-"""Padding for events without a time: state changes, which are not audited."""
+"""Blanks that fill the time column for an event without a timestamp.
+
+Timestamps come from the audit log, which does not record state changes.
+"""
 
 
 def print_event(event: EventLine) -> None:

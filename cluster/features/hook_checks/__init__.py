@@ -1,4 +1,4 @@
 """`strongroom hook`: lists and tests hooks.
 
-Hooks run without this feature, and it needs no other feature.
+This feature is not needed to run hooks, and needs no other feature.
 """

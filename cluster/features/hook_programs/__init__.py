@@ -1,6 +1,6 @@
-"""The hooks that come with Strongroom, for PostgreSQL, MariaDB and Redis.
+"""The built-in hooks, which change passwords in PostgreSQL, MariaDB and Redis.
 
-After a restore, it also finds the PostgreSQL roles that it created for lost versions.
-Hooks that are an operator's own programs or web services work without it (`cluster.hook`).
-It needs no other feature.
+After a restore, this feature also finds PostgreSQL roles whose secret versions the backup lacks.
+Custom hooks (programs or web services) are run by `cluster.hook`, and do not need this feature.
+This feature needs no other feature.
 """

@@ -1,7 +1,8 @@
-"""Judges the logins with which the database hooks check their own result.
+"""Evaluates the test logins by which a database hook verifies a password change.
 
-A refused login alone proves little: the server may not admit the account from a manager at all. So
-a login with a credential that is in use, the control, is compared with the login under test.
+A refused login alone proves little, because the server may refuse all of the account's logins from
+the manager's address. So the test login is compared with a *control* login, which uses a password
+that is known to be in use.
 """
 
 from dataclasses import dataclass
@@ -17,9 +18,9 @@ class Outcome(Enum):
 
     ACCEPTED = auto()
     NO_SESSION = auto()
-    """The password is right, but a limit or a missing privilege prevents the session."""
+    """The password is correct, but a limit or a missing privilege prevents a database session."""
     WRONG_PASSWORD = auto()
-    """The server admits the account from here, and refuses this password."""
+    """The server lets the account log in from this manager, but rejects this password."""
     REFUSED = auto()
     """The server refuses the login, possibly for a reason other than the password."""
     NOT_TRIED = auto()
@@ -33,16 +34,16 @@ class Login:
     reason: str = ""
     """Why the login was not accepted. It never contains a secret value."""
     output: str = ""
-    """What the session's query returned; never part of a message."""
+    """The output of the query that ran after the login. It must not appear in any message."""
 
     @property
     def is_accepted(self) -> bool:
-        """Whether the login opened a session."""
+        """Whether the login succeeded and opened a database session."""
         return self.outcome is Outcome.ACCEPTED
 
     @property
     def has_valid_password(self) -> bool:
-        """Whether the server took the password as right."""
+        """Whether the server accepted the password, even if the login then failed."""
         return self.outcome in {Outcome.ACCEPTED, Outcome.NO_SESSION}
 
 
@@ -55,15 +56,15 @@ CLEARTEXT: Final = Login(
 
 
 def not_checked(reason: str) -> HookResult:
-    """Return the result of a change that was made, but not verified."""
+    """Return a `HookResult` for a password change that was made, but could not be verified."""
     return HookResult(checked=False, not_checked_reason=reason)
 
 
 def judge_new_login(control: Login, new: Login, advice: str = "") -> HookResult:
-    """Return whether a login has verified the new credential.
+    """Return a result that says whether the login `new` has verified the new password.
 
-    Raises CredentialRefused if it would lock out clients that can log in now. `advice` is appended
-    to that error's message.
+    `control` is a login with the current password, for comparison. Raises CredentialRefused, with
+    `advice` appended to the message, if the new password would lock clients out.
     """
     if new.is_accepted:
         return HookResult()
@@ -79,7 +80,11 @@ def judge_new_login(control: Login, new: Login, advice: str = "") -> HookResult:
 
 
 def judge_revoked_login(credential: Credential, revoked: Login, control: Login) -> HookResult:
-    """Return whether a revocation was verified. Raises HookFailed if the password still works."""
+    """Return a result that says whether the login `revoked` proves that a password is invalid.
+
+    `control` is a login with a valid password, for comparison. Raises HookFailed if the revoked
+    password still works.
+    """
     if revoked.has_valid_password:
         raise HookFailed(
             f"the server still accepts version {credential.version}; look for another account "

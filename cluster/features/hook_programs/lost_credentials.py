@@ -1,9 +1,9 @@
-"""Finds the PostgreSQL roles of versions that a restored store lacks, and revokes them on request.
+"""Finds and revokes PostgreSQL roles whose secret versions were lost in a restore.
 
-A hook of type `postgresql` marks the roles that it creates, so the server can list them. A role
-that matches no stored value may belong to a lost version. But if this restore is only a drill, it
-may belong to the production cluster. So a role is revoked only if an operator names it, and after
-its replacement is delivered.
+A `postgresql` hook creates a role for each version of a secret, and marks these roles so that they
+can be listed. A marked role that matches no stored version may belong to a lost version. But if the
+restore is only a drill, the production cluster may still use that role. So a role is revoked only
+if an operator names it, and only after a new version of the secret has been delivered.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ TIMEOUT_S: Final = 5.0
 
 @dataclass(eq=False, repr=False)
 class LostCredentials:
-    """Operators' operations on the credentials of lost versions."""
+    """Lists and revokes the PostgreSQL roles of secret versions that a restored backup lacks."""
 
     requests: Requests
     hooks: HookDirectory
@@ -44,7 +44,10 @@ class LostCredentials:
     lost: LostVersions
 
     async def list(self, principal: Principal) -> api.LostCredentialList:
-        """Return the roles of lost versions, each with any reason not to revoke it yet."""
+        """Return the PostgreSQL roles of secret versions that the restored backup lacks.
+
+        If a role cannot be revoked yet, its row gives the reason.
+        """
         self.requests.check(principal, Action.HOOK_USE, Resource("hook"))
         if not restored.is_copy(self.requests.store.view):
             return {"credentials": []}
@@ -53,7 +56,10 @@ class LostCredentials:
         return {"credentials": [*(row for rows in found for row in rows), *self._find_unusable()]}
 
     async def revoke(self, context: RequestContext, body: api.Revocation) -> api.LostCredential:
-        """Revoke one of the listed roles. Raises NotFound, Conflict and HookFailed."""
+        """Revoke the PostgreSQL role of a secret version that the restored backup lacks.
+
+        Raises NotFound, Conflict and HookFailed.
+        """
         role = body.credential
         rows = (await self.list(context.principal))["credentials"]
         row = next(
@@ -77,7 +83,7 @@ class LostCredentials:
         return {**row, "detail": "revoked", "open_sessions": sessions}
 
     def _find_unusable(self) -> Iterator[api.LostCredential]:
-        """Yield a row for each hook that a secret has and this manager cannot call."""
+        """Yield a "not checked" row for each hook that is in use but this manager cannot run."""
         secrets = (stored.record for stored in self.requests.store.view.secrets.intact())
         users = {hook_of(secret): secret.name for secret in secrets if hook_of(secret)}
         for hook, secret in sorted(users.items()):
@@ -106,7 +112,10 @@ class LostCredentials:
         )
 
     def _find_stored_roles(self, server: RoleServer) -> Iterator[str]:
-        """Yield the roles of all stored values, also of other secrets for the same account."""
+        """Yield the PostgreSQL role name of every stored secret version for `server.account`.
+
+        If several secrets use that database account, the versions of all of them are included.
+        """
         store = self.requests.store
         for other in self.hooks.find_role_servers().values():
             stored = store.view.secret_by_name(other.secret)
@@ -124,7 +133,7 @@ class LostCredentials:
                     value.wipe()
 
     def _find_obstacle(self, view: View, name: str) -> str:
-        """Return why the lost credentials of a secret may still be needed, or ""."""
+        """Return why the lost versions of the secret `name` must not be revoked yet, or ""."""
         if restored.may_be_drill(view):
             return "no node of the backup is admitted, so it may be the running cluster's"
         if restored.has_awaited_nodes(view) or any(
@@ -145,7 +154,10 @@ class LostCredentials:
         return ""
 
     async def _record_revocation(self, principal: Principal, row: api.LostCredential) -> None:
-        """Remove a revoked role from the other passwords that `status` reports for its secret."""
+        """Remove the warning about a now revoked PostgreSQL role from its secret's record.
+
+        The warning is in `other_passwords`, and is shown by `strongroom status`.
+        """
         role, hook = row["credential"], Resource("hook", row["hook"])
         note = describe_stray_role(role)
 
@@ -162,7 +174,10 @@ class LostCredentials:
         await self.requests.store.update(decide)
 
     async def _discard_lost_versions(self, principal: Principal, name: str) -> None:
-        """Record a secret's lost versions as discarded, after its last lost role was revoked."""
+        """Record that the lost versions of the secret `name` are discarded.
+
+        This is called once the PostgreSQL roles of all those versions have been revoked.
+        """
         stored = self.requests.store.view.secret_by_name(name)
         secret_id = stored.record.id if stored is not None else ""
         reports = [
@@ -178,7 +193,7 @@ def _tasks(view: View, secret: SecretRecord) -> Iterator[TaskRecord]:
 
 
 def _has_new_version(view: View, task: TaskRecord, secret: SecretRecord) -> bool:
-    """Return whether a task has acknowledged a version that was created since the restore."""
+    """Return whether `task` has a version of `secret` that was created after the last restore."""
     new = {version.number for version in secret.versions if restored.is_new_version(view, version)}
     status = view.task_statuses.get(task.id)
     mounted = status.record.mounted if status is not None else ()

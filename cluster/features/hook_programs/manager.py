@@ -1,4 +1,7 @@
-"""Attaches the hooks and the routes of lost credentials; their modules are loaded at first use."""
+"""Connects the built-in database hooks and the `/v1/lost-credentials` routes to a manager.
+
+The modules that implement them are imported on first use.
+"""
 
 from functools import partial
 from pathlib import Path
@@ -12,7 +15,10 @@ from strongroom.cluster.protocol.api import lost as api
 
 
 def read_database_hook(description: Path, fields: dict[str, str]) -> DatabaseHook:
-    """Return the hook that a description names. Raises HookFailed, naming the field."""
+    """Create a database hook from `fields`, the settings in the hook's file `description`.
+
+    Raises HookFailed with the name of an invalid setting.
+    """
     from strongroom.cluster.features.hook_programs import mariadb, postgresql, redis
     from strongroom.cluster.features.hook_programs.server import ONE_ROLE, read_server
 

@@ -1,8 +1,11 @@
-"""Changes passwords in MariaDB, where an account can have several.
+"""The hook that changes passwords in MariaDB, where an account can have several passwords.
 
-The hook reads the account's rules from mysql.global_priv or, without that right, in a session of
-the account. It adds or removes one password, and retains every other rule. Where it can read
-neither, it sets the passwords of the valid versions, and reports that as not checked.
+The hook reads the account's authentication rules from mysql.global_priv. If it lacks the privilege
+for that, it logs in as the account to read them. It then adds or removes one password, and
+preserves all other rules.
+
+If the rules cannot be read either way, the hook replaces them with the passwords of the secret's
+valid versions, and reports the change as not checked.
 """
 
 from collections.abc import Sequence
@@ -47,15 +50,15 @@ SELECT '@sessions', COUNT(*) FROM information_schema.processlist
 SHOW CREATE USER;
 """
 _COMPATIBLE: Final = frozenset({NATIVE, "unix_socket", "named_pipe", "gssapi"})
-"""The supported authentication plugins: the hook's own, and those without a password."""
+"""The supported authentication plugins: `mysql_native_password`, and passwordless plugins."""
 _BUILT_IN: Final = _COMPATIBLE | {"mysql_old_password"}
 _MOST_FAILED_LOGINS: Final = 16
-"""An upper bound on the consecutive failed logins that a call and its retries cause."""
+"""An upper bound on the consecutive failed logins that a hook call and its retries cause."""
 
 
 @dataclass(slots=True, repr=False)
 class _Inspection:
-    """The account's state as the hook has read it, and the settings for connecting."""
+    """The state of the MariaDB account to be rotated, and the settings for connecting."""
 
     server: Server
     timeout_s: float
@@ -63,7 +66,10 @@ class _Inspection:
     account: Account | None = None
     """The account's authentication rules, or None if the hook cannot read them."""
     other_hosts: dict[str, Account] = field(default_factory=dict)
-    """The entries with the same user name, if mysql.global_priv can be read."""
+    """The accounts with the same user name but another host, keyed by host.
+
+    This is empty if mysql.global_priv cannot be read.
+    """
     control: login.Login = login.NO_CREDENTIAL
 
     @property
@@ -103,7 +109,7 @@ class _Inspection:
 
 
 async def change(server: Server, call: HookCall, timeout_s: float) -> HookResult:
-    """Perform one hook action on the server.
+    """Perform one step of a password rotation, given by `call.action`, in MariaDB.
 
     Raises HookFailed. No error message or SQL statement contains a password.
     """
@@ -124,8 +130,10 @@ async def change(server: Server, call: HookCall, timeout_s: float) -> HookResult
 
 
 async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
-    """Check the set-up, and change a locked account that exists only for the test. Raises
-    HookFailed."""
+    """Check that a rotation would work, without changing the account's password.
+
+    The SQL statements are tried on a temporary, locked account. Raises HookFailed.
+    """
     found = await _inspect(server, timeout_s, passwords_of([call.previous]))
     _check_setup(found, call)
     name = f"'strongroom-{call.operation[:12]}'@localhost"
@@ -140,7 +148,10 @@ async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
 
 
 async def _inspect(server: Server, timeout_s: float, passwords: Sequence[str]) -> _Inspection:
-    """Read the account's state, and try `passwords` in turn to get a working reference login."""
+    """Read the state of the account to be rotated, and try `passwords` until a login works.
+
+    That login is the baseline with which later test logins are compared.
+    """
     found = _Inspection(server, timeout_s)
     found.settings = await found.execute(_SETTINGS) or []
     entries = await found.execute(_ENTRIES.format(name=found.name))
@@ -214,7 +225,11 @@ def _check_no_hidden_plugin(found: _Inspection) -> None:
 
 
 def _find_other_entry(found: _Inspection, call: HookCall) -> str:
-    """Return another entry of the same user name that the account's clients can be using."""
+    """Return another `user@host` account that the clients may be logging in to, or "".
+
+    Such an account has the same user name as the rotated account, but would not get the new
+    password.
+    """
     if found.control.is_accepted and _entry_of(found.control) != found.entry:
         return _entry_of(found.control)
     in_use = {rule_of(password) for password in passwords_of([call.previous, *call.active])}
@@ -268,7 +283,10 @@ async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResul
 
 
 def _was_refused_unchanged(found: _Inspection, call: HookCall) -> bool:
-    """Return whether `prepare` would refuse this unreadable account before changing it."""
+    """Return whether the account fails the checks at the start of a rotation's `prepare` step.
+
+    If so, `prepare` has changed nothing, and there is nothing to roll back.
+    """
     try:
         _check_setup(found, call)
     except CredentialRefused:
@@ -291,7 +309,10 @@ def _name_other_rules(
 
 
 def _add_blind_spots(found: _Inspection, result: HookResult) -> HookResult:
-    """Extend an unchecked result's reason with the risks that the hook could not rule out."""
+    """Return `result` with the risks that the hook could not rule out added to its message.
+
+    For example, the account may have other passwords that the hook cannot read.
+    """
     reason = result.not_checked_reason
     if found.account is None:
         reason += (
@@ -304,7 +325,7 @@ def _add_blind_spots(found: _Inspection, result: HookResult) -> HookResult:
 
 
 def _is_own_account(found: _Inspection) -> bool:
-    """Return whether the hook logs in by a password of the account that it changes."""
+    """Return whether a rotation would change the password that the hook itself logs in with."""
     is_same = _values(found.settings, "@user") == [found.entry]
     return is_same and (
         found.server.password is not None
@@ -314,7 +335,10 @@ def _is_own_account(found: _Inspection) -> bool:
 
 
 def _is_first_generated_version(call: HookCall) -> bool:
-    """Return whether the secret seems to have been created without a file."""
+    """Return whether the version being replaced is version 1 and looks randomly generated.
+
+    Such a value is probably not the account's real password.
+    """
     return call.previous.version == 1 and any(
         map(GENERATED.fullmatch, passwords_of([call.previous]))
     )

@@ -1,6 +1,7 @@
-"""Parses and formats a MariaDB account's authentication rules. Any one rule allows a login.
+"""Parses and formats the authentication rules of a MariaDB account.
 
-ALTER USER replaces the whole list, so a change must start from the list as it is.
+A login succeeds if it satisfies any of the rules. ALTER USER replaces all rules at once, so the
+existing rules must be read before a change.
 """
 
 import hashlib
@@ -25,34 +26,37 @@ _OLD_HASH_SIZE: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """An authentication plugin, and what it stores of a password."""
+    """One way to log in to a MariaDB account: an authentication plugin and its password hash."""
 
     plugin: str
     stored: str = field(default="", repr=False)
 
 
 NO_PASSWORD: Final = Rule(NATIVE)
-"""The rule of an account without a password. Setting the first password replaces it."""
+"""The authentication rule of an account without a password.
+
+The rule is removed when the hook sets the account's first password.
+"""
 _NO_LOGIN: Final = Rule(NATIVE, "invalid")
-"""The rule with MariaDB's placeholder password, which allows no login."""
+"""The authentication rule with MariaDB's placeholder password, which allows no login."""
 
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """One entry of mysql.global_priv."""
+    """A MariaDB account's authentication rules and lock state, as in mysql.global_priv."""
 
     rules: tuple[Rule, ...]
     is_locked: bool
 
 
 def rule_of(password: str) -> Rule:
-    """Return the rule for a password, with the hash that the function PASSWORD() computes."""
+    """Return an authentication rule for `password`, hashed as by MariaDB's PASSWORD()."""
     once = hashlib.sha1(password.encode(), usedforsecurity=False).digest()
     return Rule(NATIVE, "*" + hashlib.sha1(once, usedforsecurity=False).hexdigest().upper())
 
 
 def parse_privileges(text: str) -> Account:
-    """Return the account in the column Priv of mysql.global_priv. Raises HookFailed."""
+    """Parse an account from the JSON column `Priv` of mysql.global_priv. Raises HookFailed."""
     with suppress(ValueError, AttributeError, TypeError, RecursionError):
         entry = json.loads(text)
         # An empty element of auth_or stands for the rule at the top level.
@@ -68,7 +72,7 @@ def parse_privileges(text: str) -> Account:
 
 
 def parse_definition(output: str) -> Account:
-    """Return the account in the output of SHOW CREATE USER, run in a session of that account."""
+    """Parse an account from the output of SHOW CREATE USER, run while logged in as that user."""
     found = _RULES.search(output)
     rules = [NO_PASSWORD]
     if found is not None and found["rules"]:
@@ -85,7 +89,10 @@ def quote_account(account: str) -> str:
 
 
 def format_rules(rules: Sequence[Rule]) -> str:
-    """Return the clause that sets rules. Raises HookFailed for one that would need quoting."""
+    """Return the SQL clause `IDENTIFIED VIA ...` for `rules`.
+
+    Raises HookFailed if a rule contains characters that would need escaping.
+    """
     clauses = []
     for rule in dict.fromkeys(rules):
         if not _PLAIN.fullmatch(rule.stored) or not rule.plugin.isidentifier():

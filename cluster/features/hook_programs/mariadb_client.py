@@ -1,4 +1,8 @@
-"""Runs MariaDB's client as the hook's user or the account, with passwords in a memory file."""
+"""Runs the `mariadb` client program for the MariaDB hook.
+
+The client logs in either as the hook's own database user, or as the account being rotated.
+Passwords are passed in an in-memory file.
+"""
 
 import asyncio
 import re
@@ -30,11 +34,18 @@ _DENIED: Final = frozenset({1045, 1130, 1251, 1275, 1524, 1698, 2059, 4150})
 
 
 class NotMariaDb(CredentialRefused):
-    """The server is MySQL or an old MariaDB: it lacks a variable that the hook reads first."""
+    """The server is MySQL or a MariaDB before 10.4, which the hook does not support.
+
+    Such a server is recognised by a missing system variable, before anything is changed.
+    """
 
 
 async def execute(server: Server, script: str, timeout_s: float) -> list[list[str]] | None:
-    """Return the rows of a script, or None without the right to read them. Raises HookFailed."""
+    """Run an SQL script as the hook's own database user, and return the result rows.
+
+    Returns None if that user lacks the SELECT privilege for the query. Raises HookFailed for other
+    errors.
+    """
     password = None if server.password is None else server.password.reveal()
     status, output = await _run(server, [f"--user={server.user}"], password, script, timeout_s)
     if status == 0:
@@ -52,7 +63,10 @@ async def execute(server: Server, script: str, timeout_s: float) -> list[list[st
 
 
 async def log_in(server: Server, password: str, script: str, timeout_s: float) -> Login:
-    """Run a script as the account. Raises HookFailed if the server is not reached."""
+    """Try to log in as `server.account` with `password`, and run the SQL `script`.
+
+    Raises HookFailed if the server is unreachable.
+    """
     options = [f"--user={server.account.partition('@')[0]}"]
     if not server.may_send_password:
         # The plugins that send the password itself are files there; the built-in one sends a proof.
@@ -72,7 +86,10 @@ async def log_in(server: Server, password: str, script: str, timeout_s: float) -
 
 
 def rows_of(output: str) -> list[list[str]]:
-    """Return the rows whose first column starts with `@`, which sets them apart from warnings."""
+    """Parse the result rows in the output of the `mariadb` client.
+
+    The hook's queries start each row with `@`. Other lines, such as warnings, are skipped.
+    """
     return [line.split("\t") for line in output.splitlines() if line.startswith("@")]
 
 

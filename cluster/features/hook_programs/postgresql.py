@@ -1,8 +1,11 @@
-"""Changes passwords in PostgreSQL, by psql.
+"""The hooks that change passwords in PostgreSQL, using psql.
 
-PostgreSQL has one password for each role. So each version of a secret gets a role of its own, a
-member of the service's role: the value's first characters are the end of its name, the rest is its
-password. For clients with a fixed user name, `postgresql-one-role` changes the role's one password.
+A PostgreSQL role can have only one password. So the hook type `postgresql` creates a separate role
+for each version of a secret, as a member of the application's role. The first characters of the
+secret's value are the suffix of the new role's name, and the remaining characters are the password.
+
+The hook type `postgresql-one-role` is for clients with a fixed user name. It replaces the password
+of a single role.
 """
 
 import re
@@ -43,7 +46,7 @@ _ROLE_NAME: Final = re.compile(r"[\w.%:/@-]+", re.ASCII)
 
 @dataclass(frozen=True, slots=True, repr=False)
 class _Inspection:
-    """The account's state as the hook has read it, and the settings for connecting."""
+    """The state of the PostgreSQL role to be rotated, and the settings for connecting."""
 
     server: Server
     timeout_s: float
@@ -76,7 +79,7 @@ class _Inspection:
 
 
 async def change(server: Server, call: contract.HookCall, timeout_s: float) -> contract.HookResult:
-    """Perform one hook action on the server.
+    """Perform one step of a password rotation, given by `call.action`, in PostgreSQL.
 
     Raises HookFailed. No error message or SQL statement contains a password.
     """
@@ -88,9 +91,11 @@ async def change(server: Server, call: contract.HookCall, timeout_s: float) -> c
 
 
 async def test(server: Server, call: contract.HookCall, timeout_s: float) -> contract.HookResult:
-    """Try the statements in a transaction that is rolled back, and the logins. Raises HookFailed.
+    """Check that a rotation would work, without changing any existing password.
 
-    A version's role can log in only once it is committed, so one exists for the time of the test.
+    The SQL statements run in a transaction that is rolled back, and a login is tried. An
+    uncommitted role cannot log in, so a hook that uses one role per version also creates and drops
+    a temporary role. Raises HookFailed.
     """
     found = await _inspect(server, timeout_s)
     if server.type == ONE_ROLE:
@@ -107,7 +112,10 @@ async def test(server: Server, call: contract.HookCall, timeout_s: float) -> con
 
 
 class VersionRoles:
-    """The `RoleServer` of a hook of type `postgresql`."""
+    """Lists and revokes the roles that a `postgresql` hook creates for a secret's versions.
+
+    It implements the `RoleServer` protocol.
+    """
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -115,7 +123,7 @@ class VersionRoles:
         self.account = server.account
 
     async def list_roles(self, timeout_s: float) -> list[str]:
-        """Return the roles of versions that can log in; changes nothing. Raises HookFailed."""
+        """Return the roles that the hook has created and that can log in. Raises HookFailed."""
         roles = (await _inspect(self._server, timeout_s)).version_roles
         # The server chose these names, and one may be put into a statement.
         return [role for role in roles if _ROLE_NAME.fullmatch(role)]
@@ -130,7 +138,10 @@ class VersionRoles:
         return after.sessions.get(role, 0)
 
     def find_role(self, value: SecretBytes) -> str:
-        """Return the role name derived from a value, or "" if it is no generated password."""
+        """Return the name of the PostgreSQL role for the secret version with this `value`.
+
+        Returns "" if `value` does not look like a generated password.
+        """
         passwords = passwords_of([contract.Credential(VersionNumber(0), value)])
         return next((_role_of(self._server, password) for password in passwords), "")
 
@@ -183,9 +194,10 @@ async def _add_role(found: _Inspection, call: contract.HookCall) -> contract.Hoo
 
 
 async def _check_not_ordinary_password(found: _Inspection, current: contract.Credential) -> None:
-    """Raise CredentialRefused if the current value is the account's own password.
+    """Raise CredentialRefused if `current` is the password of the application's main role.
 
-    Its clients would be locked out by a separate role for each version.
+    Clients then log in with a fixed user name, and would be locked out by a rotation that creates a
+    new role for each version.
     """
     account = found.server.account
     for password in passwords_of([current]):
@@ -236,7 +248,10 @@ async def _revoke_role(found: _Inspection, call: contract.HookCall) -> contract.
 async def _check_not_account_password(
     found: _Inspection, revoked: contract.Credential, value: str
 ) -> contract.HookResult:
-    """Verify that a revoked value, which was set by hand and has no role, cannot log in."""
+    """Verify that the revoked `value` is not the password of the application's main role.
+
+    This is for a version that was set by hand, and so has no PostgreSQL role of its own.
+    """
     account = found.server.account
     login = await found.log_in(account, value)
     if login.has_valid_password:
@@ -260,7 +275,7 @@ def _name_other_logins(found: _Inspection, valid_roles: set[str]) -> tuple[str, 
 
 
 async def _log_in_as_version(found: _Inspection, values: list[str]) -> Login:
-    """Log in with the first of the values that has a role."""
+    """Try to log in with the first secret value in `values` whose PostgreSQL role exists."""
     for value in values:
         if (role := _role_of(found.server, value)) in found.version_roles:
             return await found.log_in(role, value[ROLE_SUFFIX_SIZE:])
@@ -268,13 +283,16 @@ async def _log_in_as_version(found: _Inspection, values: list[str]) -> Login:
 
 
 def _role_of(server: Server, value: str) -> str:
-    """Return the role name derived from a value, or "" if it is no generated password."""
+    """Return the name of the PostgreSQL role for the secret version with this `value`.
+
+    Returns "" if `value` does not look like a generated password.
+    """
     name = f"{server.account}_{value[:ROLE_SUFFIX_SIZE]}"
     return name[:_LONGEST_NAME] if GENERATED.fullmatch(value) else ""
 
 
 def _split_version(server: Server, credential: contract.Credential) -> tuple[str, str]:
-    """Return name and password of a version's role."""
+    """Derive a PostgreSQL role name and password from the value of a secret version."""
     value = text_of(credential)
     role = _role_of(server, value)
     if not role:

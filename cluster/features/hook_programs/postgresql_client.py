@@ -1,7 +1,10 @@
-"""Runs psql, as the hook's user or as a client. Passwords are passed in a memory file.
+"""Runs psql for the PostgreSQL hooks, to execute SQL and to test logins.
 
-psql shows no SQLSTATE for a refused connection, and the server may write in any language. So logins
-are told apart mostly by libpq's own messages, which are English in an empty environment.
+Passwords are passed in an in-memory file.
+
+psql shows no SQLSTATE for a refused connection, and the server's messages may be in any language.
+So failed logins are classified mostly by libpq's own messages, which are in English because psql
+runs without locale variables.
 """
 
 import asyncio
@@ -43,9 +46,10 @@ _AFTER_AUTHENTICATION: Final = re.compile(
 
 
 async def execute(server: Server, script: str, timeout_s: float) -> list[list[str]]:
-    """Run a script as the hook's user. Raises HookFailed.
+    """Run an SQL script as the hook's own database user, and return the result rows.
 
-    Returns the rows whose first column starts with `@`, which sets them apart from notices.
+    The script must start each row with `@`. Other output, such as notices, is skipped. Raises
+    HookFailed.
     """
     password = None if server.password is None else server.password.reveal()
     settings = {"user": server.user, "dbname": "postgres"}
@@ -68,7 +72,10 @@ async def execute(server: Server, script: str, timeout_s: float) -> list[list[st
 
 
 async def probe(server: Server, database: str, role: str, timeout_s: float) -> Login:
-    """Connect without a password: WRONG_PASSWORD means that the server requests one."""
+    """Try to connect as `role` without a password.
+
+    The outcome WRONG_PASSWORD means that the server asks for a password.
+    """
     status, output = await _run(server, {"user": role, "dbname": database}, None, "", timeout_s)
     if status == 0:
         return ANY_PASSWORD
@@ -84,7 +91,7 @@ async def probe(server: Server, database: str, role: str, timeout_s: float) -> L
 async def log_in(
     server: Server, database: str, role: str, password: str, timeout_s: float
 ) -> Login:
-    """Log in as a client does. Raises HookFailed if the server is not reached."""
+    """Try to log in as `role` with `password`. Raises HookFailed if the server is unreachable."""
     request = await probe(server, database, role, timeout_s)
     if request.outcome is not Outcome.WRONG_PASSWORD:
         return request

@@ -1,4 +1,7 @@
-"""The SQL of the PostgreSQL hooks. Every name in it has been checked to need no quoting."""
+"""The SQL templates of the PostgreSQL hooks.
+
+Role names are inserted without escaping, so they must have been validated first.
+"""
 
 import base64
 import hashlib
@@ -85,9 +88,10 @@ SET_PASSWORD: Final = """ALTER ROLE "{account}" PASSWORD '{verifier}';
 
 
 def make_verifier(password: str, operation: str, version: int) -> str:
-    """Return what PostgreSQL stores of a password: SCRAM-SHA-256 (RFC 5803).
+    """Return the SCRAM-SHA-256 verifier (RFC 5803) that PostgreSQL stores for `password`.
 
-    The salt must be unique, not secret; operations have random ids.
+    The salt is derived from `operation`, which is a random id, and `version`. That suffices because
+    a salt must be unique, but need not be secret.
     """
     salt = hashlib.sha256(f"{operation}/{version}".encode()).digest()[:16]
     key = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, _ROUNDS)

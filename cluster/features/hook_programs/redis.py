@@ -1,7 +1,7 @@
-"""Changes passwords of Redis users, which can have several at a time.
+"""The hook that changes passwords in Redis, where a user can have several passwords.
 
-Redis holds users in memory, so each change is also saved. Passwords that no version has are never
-removed, only named.
+Redis holds its users in memory, so the hook also saves each change to disk. A password that matches
+no version of the secret is reported, but never removed.
 """
 
 import hashlib
@@ -34,7 +34,10 @@ class _State:
 
 
 async def change(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
-    """Perform one hook action on the server. Raises HookFailed, never with a password."""
+    """Perform one step of a password rotation, given by `call.action`, in Redis.
+
+    Raises HookFailed. No error message contains a password.
+    """
     state = await _fetch_state(server)
     if call.action in {HookAction.RETIRE, HookAction.ROLLBACK}:
         return _mention_replicas(state, await _revoke(server, call, state))
@@ -55,8 +58,10 @@ async def change(server: Server, call: HookCall, _timeout_s: float) -> HookResul
 
 
 async def test(server: Server, call: HookCall, _timeout_s: float) -> HookResult:
-    """Check the set-up, and change a disabled user that exists only for the test. Raises
-    HookFailed."""
+    """Check that a rotation would work, without changing the Redis user's password.
+
+    The commands are tried on a temporary, disabled user. Raises HookFailed.
+    """
     state = await _fetch_state(server)
     _check_setup(server, call, state)
     if "nopass" in state.flags:
@@ -168,7 +173,10 @@ def _name_other_passwords(server: Server, state: _State, known: set[str]) -> tup
 
 
 async def _count_sessions(server: Server) -> int | None:
-    """Count the user's connections. Returns None without the right `+client|list`."""
+    """Count the open Redis connections of the user `server.account`.
+
+    Returns None if the hook lacks the ACL permission `+client|list`.
+    """
     (clients,) = await redis_client.attempt(server, ("CLIENT", "LIST"))
     if not isinstance(clients, str):
         return None
@@ -189,7 +197,7 @@ async def _log_in_as_control(server: Server, call: HookCall) -> login.Login:
 
 
 def _was_rotated(call: HookCall, state: _State) -> bool:
-    """Return whether the server has the password of a version that a rotation generated."""
+    """Return whether the Redis user already has a password that a rotation generated."""
     rotated = [
         credential
         for credential in (call.new, call.previous, *call.active)
@@ -202,7 +210,10 @@ def _was_rotated(call: HookCall, state: _State) -> bool:
 
 
 def _own_digest(server: Server) -> str:
-    """Return the digest of the hook's password if it is one of the account's, or ""."""
+    """Return the SHA-256 digest of the password with which the hook itself logs in.
+
+    Returns "" if the hook has no password, or logs in as a different user than the user it rotates.
+    """
     if server.user != server.account or server.password is None:
         return ""
     return hashlib.sha256(server.password.reveal()).hexdigest()
@@ -213,5 +224,5 @@ def _is_among(digest: str, others: Iterable[str]) -> bool:
 
 
 def _digest(password: str) -> str:
-    """Return what Redis stores of a password."""
+    """Return the SHA-256 hex digest of `password`, which is the form that Redis stores."""
     return hashlib.sha256(password.encode()).hexdigest()

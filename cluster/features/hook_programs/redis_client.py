@@ -24,7 +24,7 @@ _REASONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class ErrorResponse:
-    """A Redis error, reduced to its first word because the rest can quote a command."""
+    """The code of a Redis error. The message is dropped, because it could quote a password."""
 
     code: str
 
@@ -39,7 +39,10 @@ async def execute(server: Server, *commands: Command) -> list[Response]:
 
 
 async def attempt(server: Server, *commands: Command) -> list[Response]:
-    """Run commands and return all responses, even errors. Raises HookFailed without a login."""
+    """Run Redis commands and return all responses, including error responses.
+
+    Raises HookFailed if the hook cannot connect or log in.
+    """
     encoded = [[part.encode() for part in command] for command in commands]
     if server.password is None:
         return await _exchange(server, None, encoded)
@@ -48,7 +51,11 @@ async def attempt(server: Server, *commands: Command) -> list[Response]:
 
 
 async def log_in(server: Server, password: str) -> Login:
-    """Log in as the account. AUTH sends the password itself."""
+    """Try to log in as `server.account` with `password`.
+
+    Redis's AUTH sends the password unhashed, so the login is skipped unless
+    `server.may_send_password` is true.
+    """
     if not server.may_send_password:
         return CLEARTEXT
     command = [b"AUTH", server.account.encode(), password.encode()]
@@ -60,7 +67,7 @@ async def log_in(server: Server, password: str) -> Login:
 
 
 def strings_of(response: Response) -> list[str]:
-    """Return the strings in an array."""
+    """Return the strings in a Redis array response, or an empty list for any other response."""
     return (
         [item for item in response if isinstance(item, str)] if isinstance(response, list) else []
     )

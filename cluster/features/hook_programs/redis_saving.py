@@ -1,9 +1,11 @@
-"""Saves Redis's users to disk, so that Redis can restart and still has the new passwords.
+"""Saves Redis's users to disk, so that new passwords survive a restart of Redis.
 
-With an aclfile that is ACL SAVE. Without one, CONFIG REWRITE copies every user and module into the
-main configuration file, and Redis refuses to start if an included file or an argument defines one
-of them too. No command shows where they were defined, so the hook rewrites only with evidence that
-this is safe, or with the operator's permission.
+If Redis has an aclfile, the hook runs ACL SAVE. Otherwise it needs CONFIG REWRITE, which copies
+every user and module into the main configuration file. That is risky: Redis then refuses to start
+if an included file or a command-line argument defines the same user or module.
+
+No Redis command shows where a user or module was defined. So the hook runs CONFIG REWRITE only with
+evidence that it is safe, or with the operator's permission.
 """
 
 import glob
@@ -38,19 +40,22 @@ _Directives: TypeAlias = list[tuple[str, str]]
 
 
 async def save_users(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> None:
-    """Write the users to the server's disk. Raises CredentialRefused if it cannot do so safely.
+    """Make Redis save its users to disk. Raises CredentialRefused if that fails or is unsafe.
 
-    `was_rotated`: the server has a password of an earlier rotation, which saved them the same way.
+    `was_rotated` says that an earlier rotation has already saved the users in the same way.
     """
     command, _file = await _choose_command(server, info, was_rotated=was_rotated)
     await _save(server, command)
 
 
 async def check_saving(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> str:
-    """Test whether users can be saved, and return a warning if that may do harm, or "".
+    """Test whether Redis can save its users to disk, and return a warning or "".
 
-    Raises CredentialRefused where `save_users` would. Redis has no dry run, so this really saves,
-    unless it returns a warning or local file permissions show that saving would work.
+    The warning says that saving may prevent Redis from restarting. Raises CredentialRefused in the
+    same cases as `save_users`.
+
+    Redis has no dry run, so the test really saves the users. That step is skipped if there is a
+    warning, or if local file permissions show that saving would work.
     """
     command, file = await _choose_command(server, info, was_rotated=was_rotated)
     is_allowed = command == _REWRITE and "config_rewrite" in server.allowed
@@ -68,7 +73,10 @@ async def check_saving(server: Server, info: Mapping[str, str], *, was_rotated: 
 
 
 def _can_replace(process_id: str, file: Path) -> bool:
-    """Return whether a local Redis process that shares our mounts can replace a file."""
+    """Return whether the local Redis process `process_id` has permission to replace `file`.
+
+    The result is False if Redis sees other mounts than this process, as in a container.
+    """
     with suppress(OSError, ValueError):
         process = Path("/proc", str(int(process_id)))
         mounts = (process / "mountinfo").read_text()
@@ -103,7 +111,7 @@ async def _save(server: Server, command: redis_client.Command) -> None:
 async def _choose_command(
     server: Server, info: Mapping[str, str], *, was_rotated: bool
 ) -> tuple[redis_client.Command, Path]:
-    """Return the command that saves the users, and the file that it writes."""
+    """Return the command that makes Redis save its users, and the file that Redis then writes."""
     (setting,) = await redis_client.execute(server, ("CONFIG", "GET", "aclfile"))
     if aclfile := redis_client.fields_of(setting).get("aclfile"):
         return _ACL_SAVE, Path(str(aclfile))
@@ -134,9 +142,9 @@ async def _check_rewrite_is_safe(
 async def _explain_harm(
     server: Server, info: Mapping[str, str], directives: _Directives | None
 ) -> str:
-    """Return the sign that Redis would not start after CONFIG REWRITE, or "" if there is none.
+    """Return why Redis may fail to start after CONFIG REWRITE, or "" if no reason is known.
 
-    `directives`: of the main configuration file; None if it cannot be read.
+    `directives` comes from the main configuration file, and is None if that file cannot be read.
     """
     in_file = sum(directive == "loadmodule" for directive, _ in directives or ())
     has_other_modules = await _count_modules_of_start(server, info) > in_file
@@ -161,9 +169,10 @@ async def _explain_harm(
 
 
 async def _count_modules_of_start(server: Server, info: Mapping[str, str]) -> int:
-    """Count the modules loaded at startup that CONFIG REWRITE would write to the file.
+    """Count the modules that Redis loaded at startup and that CONFIG REWRITE would save.
 
-    INFO names a module, but not its path, so modules can only be counted.
+    Only the count can be compared with the `loadmodule` lines of the configuration file, because
+    INFO does not show a module's path.
     """
     if info.get("redis_version", "").startswith("6."):
         return 0  # it saves none
@@ -196,7 +205,10 @@ def _read_directives(path: Path) -> _Directives | None:
 
 
 def _includes_users(directives: _Directives, depth: int) -> bool:
-    """Return whether an included file is known to define a user."""
+    """Return whether a file named by an `include` in `directives` defines a Redis user.
+
+    Includes are followed `depth` levels deep. Unreadable files are skipped.
+    """
     patterns = [word for directive, word in directives if directive == "include" and depth]
     for name in (name for pattern in patterns for name in glob.glob(pattern)):  # noqa: PTH207  # absolute patterns
         included = _read_directives(Path(name)) or []
@@ -206,10 +218,11 @@ def _includes_users(directives: _Directives, depth: int) -> bool:
 
 
 async def _has_users_from_elsewhere(server: Server, in_file: set[str]) -> bool:
-    """Return whether some users must have been defined outside the main configuration file.
+    """Return whether Redis has users from an included file or from its command line.
 
-    That is so if the file lacks more users than ACL SETUSER can have created. Redis overwrites its
-    command line, so this is the only trace of `--user` arguments.
+    `in_file` contains the users of the main configuration file. The result is True if the number of
+    other users exceeds the number of ACL SETUSER calls. This is the only way to detect `--user`
+    arguments, because Redis overwrites its command line.
     """
     users, requirepass, statistics = await redis_client.execute(
         server, ("ACL", "LIST"), ("CONFIG", "GET", "requirepass"), ("INFO", "commandstats")
