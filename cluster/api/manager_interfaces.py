@@ -1,4 +1,4 @@
-"""The interfaces through which routes call the running manager, which they may not import."""
+"""Protocols that let API routes call the running manager without importing its package."""
 
 from typing import Protocol
 
@@ -13,15 +13,15 @@ class StatusSource(Protocol):
 
     @property
     def requests(self) -> Requests:
-        """The store and the clock that the status is read from."""
+        """The `Requests` object, which gives access to the manager's store and clock."""
         ...
 
     def check(self, principal: Principal) -> None:
-        """Raise PermissionDenied unless the caller may see the status."""
+        """Raise PermissionDenied unless `principal` may see the cluster's status."""
         ...
 
     async def read(self, principal: Principal) -> Status:
-        """Return the status as the caller may see it."""
+        """Return the cluster's status, limited to the parts that `principal` may see."""
         ...
 
     async def managers(self, principal: Principal) -> list[Manager]:

@@ -1,7 +1,8 @@
-"""Refuses a write whose query misspells a restriction.
+"""Refuses a write request that misspells the query parameter `confine` or `canary`.
 
-Unknown query parameters are ignored, and released clients may rely on that. But a write without its
-restriction sends a value to nodes that should not get it, which cannot be undone.
+Other unknown query parameters are ignored, and released clients may rely on that. But these two
+parameters restrict which nodes get a secret. Ignoring a misspelling would send the secret to nodes
+that should not have it, which cannot be undone.
 """
 
 from collections.abc import Iterable
@@ -12,21 +13,25 @@ from strongroom.cluster.protocol.api.declaration import Operation
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _STEMS: Final = {"confine": "confin", "canary": "canar"}
-"""Each parameter that restricts delivery, with the stem that its other word forms contain."""
-_SIMILARITY: Final = 0.82
-"""The similarity from which an unknown parameter counts as a misspelling.
+"""The parameters that restrict a secret's delivery, mapped to their word stems.
 
-One wrong, missing, added or swapped letter reaches it; `config` and `confirm` do not.
+A stem detects wrong forms of the name, such as `confined` or `canaries`.
+"""
+_SIMILARITY: Final = 0.82
+"""The minimum difflib ratio at which an unknown parameter counts as a misspelling.
+
+A name with one wrong, missing, extra or swapped letter reaches this ratio. `config` and `confirm`
+do not count as misspellings of `confine`.
 """
 
 
 def restrictions_of(operation: Operation[..., object]) -> list[str]:
-    """Return the restrictions that an operation takes, in its query or in its body."""
+    """Return which of `confine` and `canary` the `operation` accepts, in its query or body."""
     return [name for name in _STEMS if name in operation.types or hasattr(operation.body, name)]
 
 
 def refuse_near_misses(operation: Operation[..., object], sent: Iterable[str]) -> None:
-    """Raise InvalidRequest for an unknown query parameter that resembles a restriction."""
+    """Raise InvalidRequest if a query parameter in `sent` misspells `confine` or `canary`."""
     unknown = [name.lower() for name in sent if name not in operation.types]
     for right in restrictions_of(operation) if unknown else ():
         has_stem = any(_STEMS[right] in name for name in unknown)

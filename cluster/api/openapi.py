@@ -1,7 +1,7 @@
-"""Describes declared operations as an OpenAPI 3.1 document.
+"""Generates an OpenAPI 3.1 document from the API's declared operations.
 
-Each listener serves the description of its own routes at `/openapi.json`, and
-docs/reference/openapi.json has those of all listeners.
+Each of a manager's HTTP servers describes its own routes at `/openapi.json`.
+docs/reference/openapi.json describes the routes of all the servers.
 """
 
 import importlib
@@ -71,12 +71,12 @@ def declared_operations() -> tuple[Operation[..., object], ...]:
 
 @cache
 def openapi_document() -> Schema:
-    """Return the description of all listeners."""
+    """Return the OpenAPI document for all operations of all of a manager's HTTP servers."""
     return describe("Strongroom API", declared_operations())
 
 
 def describe(title: str, operations: Iterable[Operation[..., object]]) -> Schema:
-    """Return the OpenAPI document of some operations."""
+    """Return an OpenAPI document with the given `title` that describes `operations`."""
     schemas = _Schemas()
     paths: dict[str, Schema] = {}
     for operation in operations:
@@ -151,14 +151,14 @@ def _with_default(schema: Schema, default: object) -> Schema:
 
 
 class _Schemas:
-    """Translates annotations to JSON Schema, and collects the classes in them as components."""
+    """Translates type annotations to JSON Schema, and collects classes as OpenAPI components."""
 
     def __init__(self) -> None:
         self.components: dict[str, Schema] = {}
         self._names: dict[type, str] = {}
 
     def of(self, hint: Any, *, null: bool = True) -> Schema:  # noqa: ANN401  # any annotation
-        """Return the schema of an annotation; without `null`, None is left out of a union."""
+        """Return the JSON Schema for the type `hint`. If `null` is false, unions omit None."""
         origin, arguments = get_origin(hint), get_args(hint)
         if origin is None:
             return self._of_class(getattr(hint, "__supertype__", hint))

@@ -1,15 +1,17 @@
-"""Authenticates connections by their TLS certificates, and closes them when the certificate ends.
+"""Authenticates connections by their TLS client certificates, and closes them on expiry.
 
-TLS checks a certificate once, in the handshake, but an agent's connection stays open for days. So
-every authenticated connection is tracked in a register, and closed when its certificate expires or
-its owner is removed. The register also limits how many connections one peer may have.
+TLS checks a certificate only in the handshake, but an agent's connection stays open for days. So a
+registry tracks every authenticated connection, and closes the connection when the certificate
+expires or the certificate's owner is removed. The registry also limits how many connections one
+peer may have.
 
-This is the only place where an identity enters the API; no header is trusted for it. Rights are
-checked for each request, in `control.callers` and `control.policy`.
+This module is the API's only source of client identities. No HTTP header is trusted to identify a
+client. Rights are checked for each request, in `control.callers` and `control.policy`.
 
-uvicorn does not give the application the peer's certificate. Its protocol classes copy `app_state`
-into `scope["state"]` of every request and pass it to the WebSocket protocol. This is not public:
-tests/unit/api/test_peer.py checks it with the version that the lock pins.
+uvicorn does not give the application the peer's certificate. So this module puts the identity into
+the protocol's `app_state`, which uvicorn copies into `scope["state"]` of every request and
+WebSocket. That behaviour is not a public API, so tests/unit/api/test_peer.py checks it against the
+pinned version of uvicorn.
 """
 
 import asyncio
@@ -38,18 +40,24 @@ log = structlog.get_logger()
 _CALLER: Final = "strongroom.caller"
 _WHO: Final = "strongroom.who"
 CONNECTIONS_PER_PEER: Final = 128
-"""The most open connections for one identity, or for one address without a certificate.
+"""The maximum number of open connections per identity, or per anonymous IP address.
 
 Without this limit, one peer could take all file descriptors.
 """
 OTHER_DESCRIPTORS: Final = 2_048
-"""File descriptors set aside for handshakes, anonymous connections, the engine and files."""
-RESERVED_CONNECTIONS: Final = 256
-"""Connections that nodes may not use, so that operators can always connect and remove nodes."""
-MAX_ANONYMOUS_CONNECTIONS: Final = 512
-"""The most open connections without a certificate.
+"""The number of file descriptors that authenticated connections may not use.
 
-At this limit, the address with the most connections loses its oldest.
+They are reserved for TLS handshakes, anonymous connections, the storage engine and files.
+"""
+RESERVED_CONNECTIONS: Final = 256
+"""How many connection slots nodes may not use, so that operators can always connect.
+
+An operator can then still remove a node that floods the manager.
+"""
+MAX_ANONYMOUS_CONNECTIONS: Final = 512
+"""The maximum number of open connections without a client certificate.
+
+At this limit, the oldest connection of the busiest IP address is closed to make room.
 """
 
 
@@ -60,14 +68,14 @@ def caller_of(scope: Mapping[str, Any]) -> Caller | None:
 
 
 def is_preferred(caller: Caller) -> bool:
-    """Return whether a caller may use the reserved slots. Operators and managers may."""
+    """Return whether `caller` may use the capacity reserved for operators and managers."""
     return caller.identity.kind is not Kind.NODE
 
 
 def caller_identity(scope: Mapping[str, Any]) -> tuple[str, bool] | None:
-    """Return the caller's identity and `is_preferred`, or None without a client certificate.
+    """Return the client's SPIFFE id, and whether the client is an operator or a manager.
 
-    The result is computed once for each connection.
+    Return None if there is no client certificate. The result is cached for each connection.
     """
     known: tuple[str, bool] | None = scope.get("state", {}).get(_WHO)
     return known or _identify(caller_of(scope))
@@ -78,7 +86,7 @@ def _identify(caller: Caller | None) -> tuple[str, bool] | None:
 
 
 def connection_places() -> FairSlots:
-    """Return the slots for authenticated connections, from this process's descriptor limit."""
+    """Return a pool of slots for authenticated connections, sized by the open file limit."""
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     total = max(descriptors - OTHER_DESCRIPTORS, descriptors // 2)
     return FairSlots(total, min(RESERVED_CONNECTIONS, total // 4), CONNECTIONS_PER_PEER)
@@ -94,10 +102,10 @@ class Connection:
 
 
 class ConnectionRegistry:
-    """Knows every authenticated connection, and closes it at its expiry or by `cut`.
+    """Tracks authenticated connections, and closes them on certificate expiry or revocation.
 
-    Use it on the event loop's thread only. Connections are aborted, because an orderly TLS close
-    would wait for the revoked peer.
+    Use the registry only from the event loop's thread. Connections are aborted, because an orderly
+    TLS shutdown would wait for the revoked peer.
     """
 
     def __init__(
@@ -109,10 +117,12 @@ class ConnectionRegistry:
         places: FairSlots | None = None,
         limited: LimitedLog | None = None,
     ) -> None:
-        """`look_again_s`: how often expiry is checked, in case the system clock jumps.
+        """Create an empty registry of connections.
 
-        `on_eviction` is called for each unauthenticated connection that is closed for another one;
-        `limited` logs each identity that exceeds its share of `places`.
+        Certificate expiry is rechecked every `look_again_s` seconds, in case the system clock
+        jumps. `on_eviction` is called whenever an unauthenticated connection is closed to make room
+        for a new connection. `places` is the pool of connection slots, and `limited` logs each
+        identity that exceeds its share of the pool.
         """
         self._on_eviction = on_eviction
         self._places = places or connection_places()
@@ -134,10 +144,11 @@ class ConnectionRegistry:
         return self._places.of(identity)
 
     def admit(self, transport: asyncio.Transport) -> Caller | None:
-        """Register a connection and return its caller; None without a certificate.
+        """Register a new connection, and return its authenticated client, or None if anonymous.
 
-        Raises Unauthenticated for a certificate that TLS accepts but that is expired or of another
-        trust domain, and TooManyRequests if the peer has too many connections.
+        Raises Unauthenticated if the client's certificate has expired or belongs to another trust
+        domain, even though TLS accepted it. Raises TooManyRequests if the client has too many
+        connections.
         """
         connection = transport.get_extra_info("ssl_object")
         der = connection.getpeercert(True) if isinstance(connection, _TLS_ENDS) else None
@@ -161,7 +172,7 @@ class ConnectionRegistry:
         return caller
 
     def forget(self, transport: asyncio.BaseTransport) -> None:
-        """Remove a closed connection from the register; may be repeated."""
+        """Remove a closed connection from the registry. Do nothing if it is not registered."""
         address = self._anonymous.pop(cast("asyncio.Transport", transport), None)
         if address is not None:
             self._by_address[address] -= 1
@@ -180,11 +191,11 @@ class ConnectionRegistry:
             del self._by_identity[identity]
 
     def cut(self, identity: str) -> int:
-        """Close every connection of this SPIFFE id, with any certificate; return their number."""
+        """Close all connections of the SPIFFE id `identity`, and return how many were closed."""
         return self._cut_all(list(self._by_identity.get(identity, ())), "revoked")
 
     def cut_untrusted(self, authorities: Collection[str]) -> int:
-        """Close every connection whose certificate has an untrusted issuer; return their number.
+        """Close the connections whose certificate has an untrusted issuer; return how many.
 
         `authorities` are the key ids of the trusted certificate authorities.
         """
@@ -203,9 +214,10 @@ class ConnectionRegistry:
         self._anonymous[transport] = address
 
     def _has_room(self, address: str) -> bool:
-        """Return whether one more unauthenticated connection is allowed.
+        """Return whether `address` may open one more unauthenticated connection.
 
-        At the limit, closes the oldest one of the address with the most, if that is another one.
+        At the total limit, make room by closing the oldest connection of the busiest address,
+        provided that it has at least two more connections than `address`.
         """
         if len(self._anonymous) < MAX_ANONYMOUS_CONNECTIONS:
             return True
@@ -242,7 +254,10 @@ _TLS_ENDS = (ssl.SSLObject, ssl.SSLSocket)
 
 
 class PeerHttpProtocol(BoundedHttpProtocol):
-    """uvicorn's HTTP protocol with the caller in each request; use it through `peer_protocols`."""
+    """uvicorn's HTTP protocol, extended to add the client's identity to each request's scope.
+
+    Call `peer_protocols` to get a configured subclass.
+    """
 
     registry: ConnectionRegistry
 
@@ -266,13 +281,13 @@ class PeerHttpProtocol(BoundedHttpProtocol):
         self.app_state = {**self.app_state, _CALLER: caller, _WHO: _identify(caller)}
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Forget the connection."""
+        """Remove the closed connection from the connection registry."""
         self.registry.forget(self.transport)
         super().connection_lost(exc)
 
 
 class PeerWebSocketProtocol(WebSocketsSansIOProtocol):
-    """uvicorn's WebSocket protocol, which takes over the transport and must unregister it."""
+    """uvicorn's WebSocket protocol, extended to remove closed connections from the registry."""
 
     registry: ConnectionRegistry
 
@@ -282,7 +297,7 @@ class PeerWebSocketProtocol(WebSocketsSansIOProtocol):
             super().shutdown()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Forget the connection."""
+        """Remove the closed connection from the connection registry."""
         self.registry.forget(self.transport)
         super().connection_lost(exc)
 
@@ -292,7 +307,7 @@ def peer_protocols(
 ) -> tuple[type[PeerHttpProtocol], type[PeerWebSocketProtocol]]:
     """Return the classes for uvicorn's `http=` and `ws=`, which report to `registry`.
 
-    The register is a class attribute, because uvicorn creates the instances.
+    The registry is a class attribute, because uvicorn creates the instances.
     """
     own = {"registry": registry, "count_refused": staticmethod(count_refused)}
     http = type("BoundPeerHttpProtocol", (PeerHttpProtocol,), own)

@@ -1,11 +1,11 @@
-"""The reasons for which a listener refuses connections and requests before any work, and the log of
-callers that exceed a limit.
+"""Defines why a manager refuses connections and requests, and logs clients that exceed limits.
 
-The metrics count the refusals. They are neither audited nor logged one by one, so that a
-flood fills neither. `LimitedLog` writes `request.limited`, at most once a minute for each caller,
-and a bounded number of lines a minute. Callers are counted by identity, because one identity can
-have many certificates. Unauthenticated clients are not logged: they can choose their addresses and
-would fill the table.
+Refusals are counted in the metrics. They are not recorded individually, so that a flood cannot fill
+the log or the audit log. `LimitedLog` writes the event `request.limited` at most once a minute for
+each client, and for a bounded number of clients.
+
+Clients are told apart by identity, because one identity can have many certificates. Unauthenticated
+clients are not logged, because they could vary their IP address and crowd out all other clients.
 """
 
 from collections.abc import Callable
@@ -22,28 +22,28 @@ log = structlog.get_logger(__name__)
 
 LOG_INTERVAL_S: Final = 60.0
 MAX_LOGGED_CALLERS: Final = 1_000
-"""The most callers that are logged within one `LOG_INTERVAL_S`."""
+"""The maximum number of clients logged for exceeding a limit, per `LOG_INTERVAL_S`."""
 
 
 class Refused(StrEnum):
     """Why a connection or a request was refused."""
 
     CROWD = "crowd"
-    """Too many unfinished handshakes, from its address or in total."""
+    """Too many TLS handshakes are unfinished, either from the client's address or in total."""
     HANDSHAKE = "handshake"
     """The TLS handshake failed: no trusted certificate, a timeout, or a disconnect."""
     CERTIFICATE = "certificate"
-    """TLS accepts the certificate, but it is of another trust domain or has expired since."""
+    """The client's certificate passed TLS, but has expired or has the wrong trust domain."""
     CONNECTIONS = "connections"
-    """Too many open connections, of its identity or address, or in total."""
+    """Too many connections are open, either from this client or in total."""
     SLOW = "slow"
-    """The request was not complete in time."""
+    """The client did not finish sending its request before the timeout."""
     LARGE = "large"
-    """The head is too large, or the message is larger than any route's body."""
+    """The request's headers, or the request as a whole, exceed the server's size limit."""
     RATE = "rate"
     """429: the caller sends requests too often."""
     CONCURRENCY = "concurrency"
-    """429: too many requests at the same time, of this caller or in total."""
+    """HTTP 429: too many requests are in progress, either from this client or in total."""
     BODY = "body"
     """413: the body is larger than the route allows."""
     SESSIONS = "sessions"
@@ -54,7 +54,7 @@ CountRefused = Callable[[Refused], None]
 
 
 def ignore_refusal(_why: Refused) -> None:
-    """Count nothing: for listeners that only this machine can reach."""
+    """Do nothing. Local-only servers use this callback instead of counting refusals."""
 
 
 @dataclass(slots=True)
@@ -64,7 +64,7 @@ class LimitedLog:
     clock: Clock
     listener: str
     _logged_at_s: dict[str, float] = field(default_factory=dict)
-    """Identity -> when it was last logged, oldest first."""
+    """When each client identity was last logged for exceeding a limit, oldest first."""
 
     def note(self, caller: Caller | None, address: str, why: Refused) -> None:
         """Log a caller that exceeded a limit, unless it was logged within the last minute."""

@@ -1,11 +1,14 @@
-"""Logs one event per request: route, status, caller, milliseconds. Adds the request id.
+"""Middleware that gives each request an id, and logs its route, status, client and duration.
 
-The request id is in every response and in every log event of its request. A request without a valid
-one gets a new one here. Nothing else that a client sends is copied into a response's headers.
+The request id appears in the response and in every log event of the request. If the client sends no
+valid id, a new id is generated. Nothing else that a client sends is copied into the response's
+headers.
 
-The event has the route's template, not the path, which the client chooses. Successful reads are not
-logged, because there are too many. If the manager stops during a request, the error response is
-sent from here. uvicorn would send a 500, after which no client tries another manager.
+The log shows the route's template instead of the actual path, because the client controls the path.
+Successful reads are not logged, because there are too many.
+
+This middleware also sends the error response if the manager stops during a request. uvicorn would
+send a 500, which does not make clients try another manager.
 """
 
 import asyncio
@@ -28,24 +31,27 @@ HTTP_ERROR: Final = 400
 _READS: Final = frozenset({"GET", "HEAD"})
 REQUEST_ID_HEADER: Final = "strongroom-request-id"
 REQUEST_ID: Final = "strongroom.request_id"
-"""Scope key of the request id."""
+"""The key under which the request id is stored in the ASGI scope."""
 _HEADER: Final = REQUEST_ID_HEADER.encode()
 RENEW: Final = "strongroom.renew"
-"""Scope key that is true if the calling operator has to renew their certificate early."""
+"""The ASGI scope key of the flag that tells an operator to renew their certificate early."""
 _RENEW_HEADER: Final = b"strongroom-renew"
 MANAGERS: Final = "strongroom.managers"
-"""Scope key of the managers' API addresses, if the caller is an operator."""
+"""The ASGI scope key of the managers' API addresses, which responses to operators include."""
 _MANAGERS_HEADER: Final = b"strongroom-managers"
 
 
 class RequestCounters:
-    """The interface for counting requests. It counts nothing until a feature overrides it."""
+    """The base class for request metrics. Its methods do nothing unless they are overridden."""
 
     def request(self, listener: str, method: str, route: str, status: int, took_s: float) -> None:
-        """Count a completed request; `route` is a template, or empty if no route matched."""
+        """Count a completed request in the metrics.
+
+        `route` is the route's path template, or "" if no route matched.
+        """
 
     def refusing(self, _listener: str, _reasons: Iterable[str], /) -> Callable[[str], None]:
-        """Return a function that counts refusals of one listener, by reason."""
+        """Return a callback that takes a reason, and counts one request refused by a listener."""
         return lambda _reason: None
 
 
@@ -60,7 +66,7 @@ class RequestLog:
     listener: str
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Pass the request on and log the result."""
+        """Pass the request to the wrapped application, and log the outcome."""
         if scope["type"] != "http":
             await self.app(scope, receive, send)
             return
@@ -114,7 +120,10 @@ class RequestLog:
 
 
 def _interruption_error(method: str) -> Unavailable:
-    """Return the error for a request that was interrupted: a write may have been applied."""
+    """Return the error for an interrupted request with the HTTP method `method`.
+
+    A read gets Unavailable. A write gets OutcomeUnknown, because it may have been applied.
+    """
     return Unavailable() if method in _READS else OutcomeUnknown()
 
 

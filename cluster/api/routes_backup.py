@@ -12,7 +12,7 @@ from strongroom.cluster.protocol.api import recovery_keys as api
 
 
 def routes(edge: Edge, requests: Requests, enrolment: Enrolment) -> Router:
-    """Return the routes of recovery keys, and the one that admits a node."""
+    """Return the routes that manage recovery keys and that admit a node after a restore."""
     recovery_keys = RecoveryKeys(requests)
     router = Router(edge)
     router.read(api.list_recovery_keys)(recovery_keys.list)
