@@ -16,12 +16,15 @@ Of all copies of such a transaction, at most one is applied. The reply to any co
     "else", record CANCELLED   the id was cancelled, so no copy will ever be committed
     "else", no record          one of the caller's compares failed
 
-To *cancel* an id is to write its record first. If no reply comes in time, the outcome stays
-unknown: the write may lie in a member's log, and be committed when a majority returns.
+A request id is *cancelled* by writing its record before the transaction does. If no reply comes in
+time, the outcome stays unknown: the write may be in a member's Raft log, and be committed when a
+majority is available again.
 
-What the failed compares found is read afterwards, at the revision of the refusal. It could be read
-in the "else" part, but each member keeps and parses the whole of every transaction, and those reads
-would take a sixth of the members' processor time. Timeouts run on the event loop's clock.
+After a compare has failed, a second request reads the compared keys at the revision of the failure.
+These reads could be in the "else" branch. But every member stores and parses each whole
+transaction, so the extra reads would take a sixth of the members' CPU time.
+
+Timeouts use the event loop's clock.
 """
 
 import asyncio
@@ -39,10 +42,10 @@ from strongroom.cluster.protocol import errors
 
 APPLIED = b"+"
 CANCELLED = b"x"
-"""The two values that the record of a request id can have."""
+"""The value stored in etcd under a cancelled request id. A committed id has `APPLIED` instead."""
 READ_GIVE_UP_S: Final = 5.0
 RETRY_S: Final = (0.02, 0.1)
-"""The pause before another attempt is drawn from this range."""
+"""The range, in seconds, of the random delay before a request to etcd is retried."""
 
 Result = TypeVar("Result")
 
@@ -53,9 +56,10 @@ def build_transaction(
     operations: Sequence[interface.Operation],
     lease: int,
 ) -> pb.TxnRequest:
-    """Return etcd's form of a transaction, as in the module's docstring.
+    """Build an etcd transaction that is applied at most once, however often it is sent.
 
-    etcd deletes the record of the request id when `lease` expires, so these records do not pile up.
+    The transaction also writes a record of `request_id`, and applies only if that record does not
+    exist yet. etcd deletes the record when `lease` expires, so these records do not pile up.
     """
     return pb.TxnRequest(
         compare=[_build_id_compare(request_id), *map(_build_compare, compares)],
@@ -75,7 +79,7 @@ def build_cancellation(request_id: bytes, lease: int) -> pb.TxnRequest:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """One of the caller's compares failed at this revision; etcd does not say which."""
+    """The outcome of a transaction in which a condition was false; etcd does not say which."""
 
     revision: int
 
@@ -83,7 +87,7 @@ class Refused:
 def outcome_of_transaction(
     reply: pb.TxnResponse,
 ) -> interface.Committed | interface.Cancelled | Refused:
-    """Return the outcome in a reply to `build_transaction`."""
+    """Return the outcome of a transaction from `build_transaction`, given etcd's `reply`."""
     revision = reply.header.revision
     if reply.succeeded:
         return interface.Committed(revision)
@@ -91,7 +95,7 @@ def outcome_of_transaction(
 
 
 def outcome_of_cancellation(reply: pb.TxnResponse) -> interface.Committed | interface.Cancelled:
-    """Return the outcome in a reply to `build_cancellation`."""
+    """Return the outcome of a cancellation from `build_cancellation`, given etcd's `reply`."""
     if reply.succeeded:
         return interface.Cancelled()
     outcome = outcome_of_record(_kv_of(reply.responses[0]))
@@ -101,9 +105,10 @@ def outcome_of_cancellation(reply: pb.TxnResponse) -> interface.Committed | inte
 
 
 def outcome_of_record(kv: pb.KeyValue | None) -> interface.Committed | interface.Cancelled | None:
-    """Return the outcome that the record of a request id states; None if there is no record.
+    """Return a transaction's outcome from `kv`, the record stored under its request id.
 
-    The record is written by the transaction itself, so it has that transaction's revision.
+    Returns None if `kv` is None. The transaction writes the record itself, so the record's revision
+    is the revision of the commit.
     """
     if kv is None:
         return None
@@ -111,7 +116,7 @@ def outcome_of_record(kv: pb.KeyValue | None) -> interface.Committed | interface
 
 
 def _build_id_compare(request_id: bytes) -> pb.Compare:
-    """Return the compare that holds while a request id has no record."""
+    """Return the transaction condition that etcd has no record of `request_id` yet."""
     return pb.Compare(
         key=etcd_channel.REQUEST + request_id,
         target=pb.Compare.CREATE,
@@ -127,7 +132,7 @@ def _build_id_record(request_id: bytes, value: bytes, lease: int) -> pb.RequestO
 
 
 def _stored_key_of(compare: interface.Compare) -> bytes:
-    """Return the key in etcd that a compare is about, with the prefix of its keyspace."""
+    """Return the full etcd key that `compare` tests, including the prefix of its keyspace."""
     return (
         etcd_channel.CAMPAIGN if isinstance(compare, interface.StillElected) else etcd_channel.DATA
     ) + compare.key
@@ -164,7 +169,7 @@ def _kv_of(response: pb.ResponseOp) -> pb.KeyValue | None:
 
 
 class EtcdCalls:
-    """Sends requests to one member, and repeats those that get no reply."""
+    """Sends requests to the local etcd member, and retries each request that gets no reply."""
 
     def __init__(
         self, channel: etcd_channel.EtcdChannel, clock: Clock, entropy: Entropy, *, give_up_s: float
@@ -177,12 +182,14 @@ class EtcdCalls:
     async def send_until_reply(
         self, request_id: bytes, build: Callable[[int], pb.TxnRequest]
     ) -> pb.TxnResponse | interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
-        """Send a transaction again and again, until etcd replies or `give_up_s` has passed.
+        """Send a transaction repeatedly, until etcd replies or `give_up_s` seconds have passed.
 
-        `build` returns the transaction, given the lease for the record of `request_id`. The result
-        is normally etcd's reply. It is OutcomeUnknown if the time runs out, as it does without a
-        majority. Committed or Cancelled is returned only if etcd is full, and the outcome was read
-        from the record of the id. Raises StorageFull or TransactionTooLarge if nothing was written.
+        `build` takes the id of the etcd lease under which `request_id` is recorded, and returns the
+        transaction.
+
+        Normally returns etcd's reply. Returns OutcomeUnknown after a timeout, for example if there
+        is no majority. If etcd is full, the outcome is looked up by `request_id`, and may be
+        Committed or Cancelled. Raises StorageFull or TransactionTooLarge if nothing was written.
         """
         attempts = _Attempts()
         try:
@@ -205,9 +212,9 @@ class EtcdCalls:
     async def _send_once(
         self, build: Callable[[int], pb.TxnRequest], attempts: "_Attempts"
     ) -> pb.TxnResponse | None:
-        """Send the transaction once, and return the reply.
+        """Send the transaction from `build` to etcd once, and return the reply.
 
-        If there is none, notes the reason in `attempts` and returns None. Raises
+        If no reply arrives, records the reason in `attempts` and returns None. Raises
         TransactionTooLarge.
         """
         lease = 0  # while it is 0, the transaction has not been sent
@@ -233,11 +240,11 @@ class EtcdCalls:
     async def _find_outcome_when_full(
         self, request_id: bytes, attempts: "_Attempts"
     ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
-        """Find the outcome after the error "database space exceeded".
+        """Return the outcome of a transaction for which etcd said "database space exceeded".
 
-        etcd may report that error for a transaction that it has applied, so the record of the
-        request id decides. Raises StorageFull if there is none, and no earlier attempt can still
-        write one.
+        etcd may report that error even if it has applied the transaction, so this method looks up
+        the record of `request_id`. Raises StorageFull if the record is missing and no earlier
+        attempt can still be applied.
         """
         request = pb.RangeRequest(key=etcd_channel.REQUEST + request_id)
         reply = await self.retry(lambda: self._terms.ask(etcd_channel.RANGE, request))
@@ -287,7 +294,10 @@ class EtcdCalls:
     async def fetch_compared(
         self, compares: Sequence[interface.Compare], revision: int
     ) -> interface.CompareFailed:
-        """Return what the compares of a refused transaction found; raises as `retry` does."""
+        """Read the entries that `compares` tested in a transaction that failed at `revision`.
+
+        Raises the same errors as `retry`.
+        """
         reads = [_build_read(_stored_key_of(compare), revision) for compare in compares]
         reply = await self.retry(
             lambda: self._terms.ask(etcd_channel.TXN, pb.TxnRequest(success=reads))
@@ -298,26 +308,26 @@ class EtcdCalls:
         )
 
     async def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        """Return the reply to a read; raises as `retry` does."""
+        """Read a range of keys from etcd, with retries. Raises the same errors as `retry`."""
         return await self.retry(lambda: self._terms.ask(etcd_channel.RANGE, request))
 
     def close(self) -> None:
-        """Stop polling the member for a change of leader."""
+        """Stop polling the local etcd member for a change of leader."""
         self._terms.close()
 
 
 class _Attempts:
-    """What is known about the attempts with one request id."""
+    """The results so far of the attempts to send one transaction to etcd."""
 
     def __init__(self) -> None:
         self.may_be_applied = False
-        """Whether any attempt may have been applied, or may still be."""
+        """Whether etcd may have applied the transaction in any attempt, or may still apply it."""
         self.found_engine_full = False
         """Whether the last attempt got "database space exceeded"."""
         self.reason = "the storage engine does not answer"
 
     def note(self, fate: etcd_channel.Fate, reason: str) -> None:
-        """Record an attempt without a reply."""
+        """Record that an attempt to send the transaction failed, and why."""
         self.may_be_applied = self.may_be_applied or fate is etcd_channel.Fate.UNKNOWN
         self.found_engine_full = fate is etcd_channel.Fate.FULL
         self.reason = reason

@@ -1,16 +1,16 @@
 """The gRPC connection to the local etcd member, and what each of its errors means.
 
-After an error, a sender needs to know one thing: can the request have been applied? gRPC's codes do
-not say that, so `fate_of` translates them. One error misleads: a member may return "database space
-exceeded" after it has applied a transaction. It is a refusal only if the record of the request id
-is absent as well (see `etcd_calls`).
+After an error, the sender must know whether etcd may have applied the request. gRPC's status codes
+do not say so directly, so `fate_of` classifies them. One error is misleading: a member may return
+"database space exceeded" after it has applied a transaction. The transaction has failed only if
+etcd has no record of its request id (see `etcd_calls`).
 
-Silence is the second problem. A member forwards each write to the leader. If that leader has died,
-the write is lost, and the member reports that only after 7 s, although a new leader is usually
-elected within one. Raft numbers its elections, and calls that number the *term*. So while a reply
-is late, `TermWatch` polls the member for the term. Once the member follows a leader of a newer
-term, the request fails with `NewTerm`, and the caller sends it again. This is only for requests
-that are safe to repeat: reads, and transactions with a request id.
+A missing reply is the second problem. A member forwards each write to the leader. If that leader
+has died, the write is lost. The member reports the loss only after 7 seconds, although a new leader
+is usually elected within one second. So while a reply is late, `TermWatch` polls the member for its
+Raft *term*, the number of the latest election. Once there is a leader with a newer term, the
+request fails with `NewTerm` and can be sent again. This is used only for requests that are safe to
+repeat: reads, and transactions with a request id.
 
 Source: etcd's api/etcdserverpb/rpc.proto (service paths) and api/v3rpc/rpctypes/error.go (texts).
 """
@@ -38,10 +38,11 @@ REQUEST = b"r"
 CAMPAIGN = b"c"
 
 RECEIVE_BYTES = 256 << 20
-"""The size limit of a gRPC message.
+"""The size limit of a gRPC message to or from etcd.
 
-A failed transaction may return every compared value. A page may hold a hundred or more values of
-the largest size, since its limit is estimated from earlier, smaller values.
+The limit is high because two kinds of reply can be large. After a failed transaction, the values of
+all compared keys are read. And a page of a listing may contain a hundred or more values of the
+maximum size, because the page's length is chosen from the sizes of earlier values.
 """
 
 OPTIONS: tuple[tuple[str, int], ...] = (
@@ -55,9 +56,9 @@ OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.max_reconnect_backoff_ms", 250),
 )
 LATE_S: Final = 0.2
-"""How long a request waits for its reply before polling for a new leader begins.
+"""How long a request waits for etcd's reply before polling for a new leader begins.
 
-A busy member replies sooner, and an election takes longer.
+This is longer than even a busy member needs to reply, but shorter than an election.
 """
 POLL_S: Final = 0.025
 STATUS_S: Final = 0.5
@@ -67,15 +68,15 @@ class Fate(enum.Enum):
     """What an error says about the outcome of a request."""
 
     NOT_SENT = enum.auto()
-    """The member was not reached."""
+    """The request did not reach the etcd member."""
     REFUSED = enum.auto()
     """The request is invalid and will never be accepted."""
     FULL = enum.auto()
-    """The quota is reached. Not a certain refusal: see the module docstring."""
+    """etcd's database has reached its size quota. The request may have been applied anyway."""
     LEASE_GONE = enum.auto()
-    """The lease has expired; nothing was applied."""
+    """The etcd lease named in the request has expired, so nothing was applied."""
     COMPACTED = enum.auto()
-    """The revision read was compacted."""
+    """The request asked for an old revision that etcd has discarded by compaction."""
     UNKNOWN = enum.auto()
     """The request may have been applied, or may be applied later."""
 
@@ -136,7 +137,7 @@ DEFRAGMENT = Method("Maintenance/Defragment", pb.DefragmentRequest, pb.Defragmen
 
 
 class EtcdChannel:
-    """One gRPC channel over the member's unix socket."""
+    """A gRPC channel to the local etcd member, over a unix socket."""
 
     def __init__(self, socket_path: Path) -> None:
         # Open while the channel lives, because it connects again after etcd restarted.
@@ -144,19 +145,28 @@ class EtcdChannel:
         address = self._address.enter_context(short_address(socket_path))
         self._channel = grpc.aio.insecure_channel(f"unix:{address}", options=OPTIONS)
         self._methods: dict[str, Any] = {}
-        """Callables by service path, cached because a manager makes thousands of calls a second."""
+        """A cache of gRPC callables by method path.
+
+        The cache matters because a manager makes thousands of calls a second.
+        """
         self.closed = False
 
     async def ask(
         self, method: Method[Request, Reply], request: Request, *, timeout_s: float | None = None
     ) -> Reply:
-        """Return the member's reply. Raises AioRpcError, Unavailable once closed."""
+        """Send a request to etcd and return the reply.
+
+        Raises AioRpcError, or Unavailable if the channel is closed.
+        """
         return await self.reply(self.begin(method, request, timeout_s=timeout_s))
 
     def begin(
         self, method: Method[Request, Reply], request: Request, *, timeout_s: float | None = None
     ) -> "grpc.aio.UnaryUnaryCall[Request, Reply]":
-        """Send a request; `reply` waits for its reply. Raises Unavailable once closed."""
+        """Send a request to etcd without waiting, and return the call to pass to `reply`.
+
+        Raises Unavailable if the channel is closed.
+        """
         self.check_open()
         if method.path not in self._methods:
             path = f"/etcdserverpb.{method.path}"
@@ -168,7 +178,10 @@ class EtcdChannel:
         return call
 
     async def reply(self, call: "grpc.aio.UnaryUnaryCall[Request, Reply]") -> Reply:
-        """Return the reply. Raises AioRpcError, Unavailable once closed."""
+        """Wait for etcd's reply to `call`, and return it.
+
+        Raises AioRpcError, or Unavailable if the channel is closed.
+        """
         try:
             return await call
         except asyncio.CancelledError:
@@ -181,7 +194,10 @@ class EtcdChannel:
     def stream(
         self, method: Method[Request, Reply], *, needs_leader: bool
     ) -> "grpc.aio.StreamStreamCall[Request, Reply]":
-        """Open a stream; with `needs_leader` it ends when the member has no leader."""
+        """Open a bidirectional gRPC stream to etcd.
+
+        If `needs_leader` is true, the stream ends when the etcd member has no leader.
+        """
         self.check_open()
         path = f"/etcdserverpb.{method.path}"
         call: grpc.aio.StreamStreamMultiCallable[Request, Reply] = self._channel.stream_stream(
@@ -190,7 +206,7 @@ class EtcdChannel:
         return call(metadata=(("hasleader", "true"),) if needs_leader else None)
 
     def check_open(self) -> None:
-        """Raise Unavailable once closed."""
+        """Raise Unavailable if this channel has been closed."""
         if self.closed:
             raise Unavailable("the storage engine is closed; restart the manager")
 
@@ -202,7 +218,7 @@ class EtcdChannel:
 
 
 class NewTerm(Exception):  # noqa: N818  # an event, caught by the sender
-    """The request may have been lost with an earlier leader."""
+    """Raised if etcd elects a new leader while a request is pending, which may lose the request."""
 
 
 @dataclass(slots=True, eq=False)
@@ -211,15 +227,18 @@ class _Outstanding:
 
     call: "grpc.aio.UnaryUnaryCall[Any, Any]"
     term: int
-    """The Raft term when the request was sent, or the first term that became known later."""
+    """The Raft term in which the request was sent.
+
+    If no term was known at that time, this is the first term learnt afterwards.
+    """
     is_given_up: bool = False
 
 
 class TermWatch:
-    """Sends requests, and cancels those that still wait when a new leader is elected.
+    """Sends requests to etcd, and cancels the pending requests when a new leader is elected.
 
-    One task polls the member for all late requests. A request that gets its reply within `LATE_S`
-    costs only a timer.
+    If a reply takes longer than `LATE_S`, one shared asyncio task starts to poll etcd for a new
+    leader. Faster requests cause no polling.
     """
 
     def __init__(self, channel: EtcdChannel) -> None:
@@ -227,10 +246,14 @@ class TermWatch:
         self._late: set[_Outstanding] = set()
         self._polling: asyncio.Task[None] | None = None
         self.term = 0
-        """The newest term known to have a leader; 0 before the first reply."""
+        """The newest Raft term that is known to have a leader, or 0 if none is known yet."""
 
     async def ask(self, method: Method[Request, Reply], request: Request) -> Reply:
-        """Send a request and return the reply. Raises AioRpcError, or NewTerm: send it again."""
+        """Send a request to etcd and return the reply.
+
+        Raises NewTerm if the leader changed, in which case the request should be sent again. Raises
+        AioRpcError for other failures.
+        """
         call = self._channel.begin(method, request)
         outstanding = _Outstanding(call, self.term)
         timer = asyncio.get_running_loop().call_later(LATE_S, self._note_late, outstanding)
@@ -252,7 +275,7 @@ class TermWatch:
             self._polling = asyncio.create_task(self._poll(), name="etcd-term")
 
     async def _poll(self) -> None:
-        """Poll the term while any request is late."""
+        """Poll etcd's Raft term while replies are late, and cancel requests from older terms."""
         while self._late:
             await self._fetch_term()
             for outstanding in tuple(self._late):
@@ -274,6 +297,6 @@ class TermWatch:
             self.term = max(self.term, status.raftTerm)
 
     def close(self) -> None:
-        """Stop polling."""
+        """Stop polling etcd for a change of leader."""
         if self._polling is not None:
             self._polling.cancel()

@@ -1,12 +1,13 @@
 """Reads the cluster version and the members from etcd's data directory, and changes nothing.
 
-Before a manager starts etcd, it must know whether that version of the program may open the data
-(`etcd_version`). No etcd program can tell: the server opens the data for writing, and the tools
-that only read them are not part of a server's package. So this module reads the file itself.
+Before a manager starts etcd, it must know whether the installed version of etcd may open the data
+(`etcd_version`). etcd's own programs cannot be used for this check: the server opens the data for
+writing, and the read-only tools are not in the server's package. So this module parses the database
+file itself.
 
-The database is a bbolt file: a B+ tree of named *buckets*, each a tree of its own. Only the pages
-on the way to two small buckets are read, never a stored record. Whatever is damaged counts as
-unknown; etcd then reports it at its start.
+The database is a bbolt file: a B+ tree of named *buckets*, each of which is another tree. Only the
+pages needed for two small buckets are read, never one of Strongroom's records. If the file is
+damaged, the version and members are treated as unknown, and etcd reports the damage when it starts.
 
 Source: bbolt's file format, version 2; etcd's buckets `cluster` and `members`.
 """
@@ -25,32 +26,38 @@ DATABASE: Final = Path("member/snap/db")
 _MAGIC: Final = 0xED0CDAED
 _FORMAT: Final = 2
 _PAGE: Final = struct.Struct("=8xHHI")
-"""A page's header: type, number of elements, number of further pages that it fills."""
+"""The layout of a bbolt page header: page type, number of elements, number of overflow pages."""
 _META: Final = struct.Struct("=16xIII4xQ24xQQ")
-"""Magic, format, page size, root page, transaction, checksum."""
+"""The layout of a bbolt meta page: magic, format, page size, root page, transaction, checksum."""
 _BRANCH: Final = struct.Struct("=8xQ")
-"""An element of a branch: the child's page."""
+"""The layout of an element in a bbolt branch page. Only the child's page number is read."""
 _LEAF: Final = struct.Struct("=4xIII")
-"""An element of a leaf: the distance to its key, the size of the key and of the value behind it."""
+"""The layout of an element in a bbolt leaf page: key offset, key size and value size."""
 _BUCKET: Final = struct.Struct("=Q8x")
-"""A bucket's header: its root page, or 0 if its only leaf is stored inline after the header."""
+"""The layout of a bbolt bucket header, from which the number of the root page is read.
+
+The number is 0 if the bucket's only leaf is stored inline after the header.
+"""
 _BRANCH_PAGE: Final = 1
 _LEAF_PAGE: Final = 2
 _READ_LIMIT: Final = 1 << 20
-"""The most bytes of pages, keys and values to read. It ends the walk through a damaged tree."""
+"""The maximum number of bytes to read from etcd's database, in case its tree is damaged."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoredCluster:
-    """What a member has stored about its cluster."""
+    """The cluster version and the list of members, as stored in an etcd member's database."""
 
     version: Minor | None = None
     peers: Mapping[str, str] = field(default_factory=dict)
-    """Name -> host:port of the members, including this one."""
+    """The host:port of every etcd member, including the local member, by member name."""
 
 
 def load_stored_cluster(data_dir: Path) -> StoredCluster:
-    """Read the cluster version and members from a data directory; empty if that fails. Blocking."""
+    """Read the cluster version and members from etcd's data directory, with blocking I/O.
+
+    Returns an empty `StoredCluster` if the database cannot be read.
+    """
     try:
         with (data_dir / DATABASE).open("rb") as file:
             return read_stored_cluster(file)
@@ -94,7 +101,10 @@ class _Database:
         return dict(self._read_entries(self._read_page(root) if root else bucket[_BUCKET.size :]))
 
     def _read_meta(self, offset: int) -> tuple[int, int, int] | None:
-        """Return the transaction, page size and root page of a meta page, if it is intact."""
+        """Return (transaction id, page size, root page) from the bbolt meta page at `offset`.
+
+        Returns None if the page is damaged.
+        """
         page = self._read(offset, _META.size)
         magic, version, page_size, root, transaction, checksum = _META.unpack(page)
         if (magic, version, checksum) != (_MAGIC, _FORMAT, meta_checksum(page[_PAGE.size : -8])):

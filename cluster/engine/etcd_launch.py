@@ -1,9 +1,12 @@
 """Starts the etcd member so that it cannot outlive the manager.
 
-The manager's interpreter runs this file by path, as `etcd_launch.py PARENT_PID PROGRAM
-ARGUMENT...`; it imports nothing of ours. A `preexec_fn` would run Python code in a fork of a
-threaded process, where it may deadlock on a lock. Source: prctl(2), PR_SET_PDEATHSIG: the signal is
-sent when the thread that started the process ends, and the setting survives execve.
+The manager runs this file as a script: `etcd_launch.py PARENT_PID PROGRAM ARGUMENT...`. The script
+asks the kernel for SIGKILL when the parent dies, and then executes PROGRAM. It imports no
+Strongroom module. A `preexec_fn` is not used for this, because it would run Python code in a fork
+of a threaded process, which can deadlock.
+
+Source: prctl(2), PR_SET_PDEATHSIG: the signal is sent when the thread that started the process
+ends, and the setting survives execve.
 """
 
 import ctypes
@@ -14,11 +17,11 @@ import sys
 
 PR_SET_PDEATHSIG = 1
 ORPHANED = 125
-"""Exit status when the manager was gone before the signal was set, or the kernel refused it."""
+"""The exit status if the manager has already died, or the parent-death signal cannot be set."""
 
 
 def main() -> None:
-    """Tie this process to its parent, turn core dumps off, and become the program."""
+    """Disable core dumps, arrange to be killed when the parent dies, and exec the given program."""
     parent_pid, *command = sys.argv[1:]
     # 1 byte, not 0: no dump fits, and a core_pattern that is a program ignores 0 (core(5)).
     limit = 0 if resource.getrlimit(resource.RLIMIT_CORE)[1] == 0 else 1

@@ -1,16 +1,16 @@
-"""Keys that must disappear by themselves: the records of request ids, and the holders of duties.
+"""Manages the etcd keys that expire: the records of request ids, and the holders of duties.
 
-An etcd *lease* is a timer with a time to live (TTL). When it expires, etcd deletes the keys that
-were written with it. There are two uses here:
+An etcd *lease* is a timer with a time to live (TTL). When a lease expires, etcd deletes the keys
+attached to it. Leases have two uses here:
 
 - Each transaction leaves a record of its request id (`etcd_calls`), which is needed for a limited
-  time. Many of these share one lease, which is never renewed (`RollingLease`).
-- A *duty* is work that only one manager may do at a time. To win it is to write the duty's key,
+  time. Many records share one lease, which is never renewed (`RollingLease`).
+- A *duty* is work that only one manager may do at a time. A manager wins it by writing a key,
   with a lease that the winner keeps renewing. If the winner dies, the key disappears, and another
   manager can write it (`EtcdCampaigns`, `EtcdDuty`).
 
-A lease must never be assumed to last longer than the member keeps it. So its age is counted from
-before the request was sent, on the clock that includes the machine's sleep.
+A manager must never believe that a lease is valid after etcd has expired it. So a lease's age is
+counted from before it was requested, on a clock that keeps running while the machine is suspended.
 
 Source: etcd's concurrency recipes, with one key per duty.
 """
@@ -32,24 +32,32 @@ from strongroom.cluster.host.system import Clock
 log = structlog.get_logger()
 
 ROLL_S = 60
-"""How long a lease accepts new request ids; a short time limits how many expire at once."""
+"""For how many seconds new request ids are attached to the same etcd lease.
+
+A short time limits the number of ids that expire at once.
+"""
 FEW_IDS: Final = 100
 IDLE_ROLL_S: Final = 600
-"""Replaces `ROLL_S` while a lease has fewer than `FEW_IDS`. Granting a lease and its expiry are
-writes too, and the expiry makes the next barrier write: a lease a minute would keep an idle cluster
-writing."""
+"""For how many seconds an etcd lease is reused while it has fewer than `FEW_IDS` request ids.
+
+This is longer than `ROLL_S` to let an idle cluster stop writing. Granting a lease is a write, its
+expiry is another, and after an expiry the next barrier must write too.
+"""
 MARGIN_S = 60
 CALL_S = 2.0
 WRITE_S: Final = 8.0
-"""The time limit of a campaign's writes, which wait for the disks of a majority."""
+"""The timeout for writes in the election for a duty. They must reach a majority's disks."""
 SHORTEST_TTL_S = 2
 RETRY_S: Final = 0.2
 RECHECK_S: Final = 5.0
-"""How long to wait for the watch before reading the key again."""
+"""How long a candidate for a duty watches the duty's etcd key before reading the key again."""
 
 
 class RollingLease:
-    """The lease for new request ids. It is replaced from time to time, and the old one expires."""
+    """Provides the etcd lease that makes the records of new request ids expire.
+
+    A new lease is created periodically, and the previous lease is left to expire.
+    """
 
     def __init__(self, terms: etcd_channel.TermWatch, clock: Clock) -> None:
         self._terms = terms
@@ -83,7 +91,7 @@ class RollingLease:
 
 
 async def grant(channel: etcd_channel.EtcdChannel, ttl_s: int) -> int:
-    """Return a new lease's id. Raises AioRpcError."""
+    """Create an etcd lease of `ttl_s` seconds and return its id. Raises AioRpcError."""
     reply = await channel.ask(
         etcd_channel.LEASE_GRANT, pb.LeaseGrantRequest(TTL=ttl_s), timeout_s=WRITE_S
     )
@@ -91,7 +99,10 @@ async def grant(channel: etcd_channel.EtcdChannel, ttl_s: int) -> int:
 
 
 async def revoke(channel: etcd_channel.EtcdChannel, lease: int) -> None:
-    """Revoke a lease, which deletes its keys; if that fails, it expires later."""
+    """Revoke an etcd lease, which deletes the keys attached to it.
+
+    A failure is only logged, because the lease expires anyway.
+    """
     try:
         await channel.ask(
             etcd_channel.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=lease), timeout_s=CALL_S
@@ -115,16 +126,16 @@ class EtcdDuty:
         self._channel = channel
         self._clock = clock
         self.guard = guard
-        """The compare that fails once the duty is lost."""
+        """A transaction condition that is true only while this process holds the duty."""
         self._lease = lease
         self._ttl_s = ttl_s
         self._until_s = sent_s + ttl_s
-        """The time until which the lease is certain to last."""
+        """The time, on the boot clock, until which the duty's etcd lease is certain to last."""
         self._ended = asyncio.Event()
         self._keeping = asyncio.create_task(self._keep_lease_alive(), name="etcd-duty")
 
     def confirm(self, revision: int) -> None:
-        """Record the revision at which the duty's key was written."""
+        """Update `guard` with the revision of the write by which this process won the duty."""
         self.guard = StillElected(self.guard.key, revision)
 
     @property
@@ -133,7 +144,7 @@ class EtcdDuty:
         return self._ended.is_set()
 
     async def lost(self) -> None:
-        """Wait until the duty is or may be lost."""
+        """Wait until this process has lost the duty, or can no longer be sure that it holds it."""
         await self._ended.wait()
 
     async def resign(self) -> None:
@@ -142,12 +153,12 @@ class EtcdDuty:
         await revoke(self._channel, self._lease)
 
     def stop(self) -> None:
-        """Stop renewing the lease; the duty ends when it expires."""
+        """Stop renewing the duty's etcd lease. The duty becomes vacant when the lease expires."""
         self._keeping.cancel()
         self._ended.set()
 
     async def _keep_lease_alive(self) -> None:
-        """Renew the lease three times per TTL, until it is gone or a renewal is too late."""
+        """Renew the duty's etcd lease three times per TTL, until the lease may have expired."""
         try:
             # The time that the grant took is part of the first third.
             pause_s = max(0.0, self._until_s - self._clock.boottime_s() - self._ttl_s * 2 / 3)
@@ -168,7 +179,10 @@ class EtcdDuty:
             self._ended.set()
 
     async def _renew_lease(self) -> int | None:
-        """Return the lease's new TTL, 0 if it no longer exists, None without a reply."""
+        """Renew the duty's etcd lease, and return its new TTL in seconds.
+
+        Returns 0 if the lease no longer exists, and None if etcd does not reply.
+        """
         left_s = max(self._until_s - self._clock.boottime_s(), 0.01)
         call = self._channel.stream(etcd_channel.LEASE_KEEP, needs_leader=True)
         try:
@@ -217,7 +231,10 @@ class EtcdCampaigns:
     async def _try_to_win(
         self, name: bytes, holder: str, ttl_s: int, *, take_over: bool
     ) -> EtcdDuty | None:
-        """Try once to win the duty; None if another has it. The new lease is then revoked."""
+        """Try once to win the duty `name`; return None if another process holds it.
+
+        A lease that was created for a failed attempt is revoked.
+        """
         read = pb.RangeRequest(key=etcd_channel.CAMPAIGN + name)
         holders = (await self._channel.ask(etcd_channel.RANGE, read, timeout_s=CALL_S)).kvs
         if holders and not take_over:
@@ -239,10 +256,11 @@ class EtcdCampaigns:
         return duty
 
     async def _write_duty_key(self, name: bytes, holder: str, lease: int, seen: int) -> int | None:
-        """Return the revision at which this process took the duty; None if its key has changed.
+        """Take the duty `name` by writing its etcd key, and return the revision of that write.
 
-        `seen` is the key's revision, or 0 if it was absent. Comparing it also keeps the delayed
-        request of an earlier attempt from replacing a later one.
+        `seen` is the key's revision when it was last read, or 0 if the key was absent. If the key
+        has changed since, nothing is written and None is returned. This check also prevents a
+        delayed request from an earlier attempt from overwriting the key.
         """
         key = etcd_channel.CAMPAIGN + name
         put = pb.PutRequest(key=key, value=holder.encode(), lease=lease)
