@@ -369,16 +369,17 @@ def place(
     unhealthy: Mapping[str, str] | None = None,
     avoided: Mapping[str, Collection[str]] | None = None,
 ) -> Changes:
-    """Return the changes that put every task on a node that suits it, by one plan of everything.
+    """Plan the whole cluster at once, and return the tasks to create and to remove.
 
-    - `states`: node id -> state; a node without an entry is unknown.
-    - `shared_uids`: ids of nodes with given volumes, where several services may have one uid.
-    - `earlier_uids`: service id -> uids of previous specs that its tasks still run with.
-    - `unhealthy`: task id -> why the task should move to another node.
-    - `avoided`: service id -> nodes where its tasks were unhealthy.
+    - `states` maps node ids to states. A missing node has the state "unknown".
+    - `shared_uids` has the ids of the nodes on which services may share a uid, because Docker
+      mounts a separate volume for each service.
+    - `earlier_uids` maps a service id to the previous uids that some of its tasks still use.
+    - `unhealthy` maps a task id to the reason why the task should move to another node.
+    - `avoided` maps a service id to the nodes on which its tasks were unhealthy.
 
-    Of the delivery rules, it applies only those that depend on a service's labels. For the others,
-    use a `Plan` and its `set_needs`, as `duties.planner` does.
+    This function respects node reservations, but ignores confined secrets and signing policies. To
+    apply all delivery rules, use `Plan` and `Plan.set_needs`, as `duties.planner` does.
     """
     by_id = {node.id: node for node in nodes}
     plan = Plan(services, by_id, states, tasks, now_s, shared_uids, earlier_uids or {})
