@@ -1,8 +1,11 @@
-"""Hooks that come with Strongroom: they change an account's password at a database server.
+"""The settings and helper functions that the built-in database hooks share.
 
-A description names the server, the login of the hook there, and the account. Each kind of server
-has a module of its own. Its statements contain no password, only what the server stores of one, so
-no log of the server has a password. Reference: docs/how-to/hooks.md#rotate-a-database-password.
+A hook is configured by a file, called its *description*. That file names the database server, the
+user as which the hook logs in, and the account whose password the hook changes.
+
+Each type of database has its own module. The statements that change a password contain only its
+hash, so the password cannot appear in the server's logs.
+Reference: docs/how-to/hooks.md#rotate-a-database-password.
 """
 
 import codecs
@@ -23,7 +26,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 ONE_ROLE: Final = "postgresql-one-role"
 PORTS: Final = {"postgresql": 5432, ONE_ROLE: 5432, "mariadb": 3306, "redis": 6379}
-"""The types of servers, and the default port of each."""
+"""The default server port for each type of built-in database hook."""
 _NEEDED: Final = frozenset({"type", "address", "user", "account", "secret"})
 _OPTIONAL: Final = frozenset(
     {"password_file", "ca_file", "certificate_file", "key_file", "cleartext_check"}
@@ -34,11 +37,11 @@ _OPTIONAL_BY_TYPE: Final = {
     "redis": {"config_rewrite", "replica"},
 }
 _PERMISSIONS: Final = ("cleartext_check", "config_rewrite", "replica")
-"""Fields that take "allow" or "refuse"."""
+"""The settings in a hook's configuration file whose value is "allow" or "refuse"."""
 MANUAL: Final = "docs/how-to/hooks.md#rotate-a-database-password"
 NO_MYSQL: Final = "MySQL has no built-in hook; see docs/how-to/hooks.md#write-a-hook"
 GENERATED: Final = re.compile(r"[\w-]{24,}", re.ASCII)
-"""What a value of `--generate password` looks like."""
+"""Matches values that look as if `--generate password` created them."""
 _NAME: Final = re.compile(r"[\w.%:/-]{1,63}(@[\w.%:/-]{1,255})?", re.ASCII)
 """Matches the account and user names that need no quoting in SQL or connection strings."""
 _LAST_PORT: Final = 65_535
@@ -47,34 +50,37 @@ _LINE: Final = 200
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """A server, the hook's login there, and the account whose password it changes."""
+    """The settings of a built-in database hook.
+
+    The hook logs in to the server as `user`, and changes the password of `account`.
+    """
 
     type: str
     host: str
-    """A host, or the absolute path of a socket."""
+    """The database server's host name or address, or the absolute path of its Unix socket."""
     port: int
     user: str
     password: SecretBytes | None
     authorities: str | None
-    """The certificates in ca_file, as PEM; None: a connection without TLS."""
+    """The CA certificates from `ca_file` as PEM, or None to connect without TLS."""
     account: str
     secret: str
-    """The only secret that this hook is for."""
+    """The name of the only secret that this hook may rotate."""
     client_certificate: tuple[Path, Path] | None = None
-    """The files with the certificate and the key that the hook presents."""
+    """The paths of the hook's TLS client certificate and private key."""
     database: str = ""
     """The PostgreSQL database for test logins, or "" to let the hook choose."""
     allowed: frozenset[str] = frozenset()
-    """The fields that are set to "allow"."""
+    """The names of the hook's settings, such as `replica`, that are set to "allow"."""
 
     @property
     def is_local(self) -> bool:
-        """Whether connections stay on this machine."""
+        """Whether the database server is reached by loopback or a Unix socket."""
         return _is_local(self.host)
 
     @property
     def may_send_password(self) -> bool:
-        """Whether a check may send the account's password itself, and not only a proof of it."""
+        """Whether a test login may send the unhashed password to the database server."""
         return self.is_local or self.authorities is not None or "cleartext_check" in self.allowed
 
     @property
@@ -84,7 +90,7 @@ class Server:
 
 
 def read_server(description: Path, fields: dict[str, str]) -> Server:
-    """Parse the server settings in a hook's description file. Raises HookFailed."""
+    """Parse the server settings from a hook's configuration file. Raises HookFailed."""
     if fields["type"] not in PORTS:
         hint = f"; {NO_MYSQL}" if fields["type"].lower() == "mysql" else ""
         raise HookFailed(f"type of {description.name} takes {', '.join(PORTS)}{hint}")
@@ -121,7 +127,7 @@ def read_server(description: Path, fields: dict[str, str]) -> Server:
 
 
 def explain_own_account(account: str) -> str:
-    """Return why a hook must not change the password with which it logs in."""
+    """Return the error message for a hook that would change its own login password."""
     return (
         f"the hook logs in as {account}, whose password it changes, and would lock itself out; "
         f"create a user for the hook, see {MANUAL}"
@@ -129,7 +135,7 @@ def explain_own_account(account: str) -> str:
 
 
 def passwords_of(credentials: Iterable[Credential]) -> list[str]:
-    """Return the credentials as text, skipping any that is destroyed or not a valid password."""
+    """Return the credentials' values as strings, skipping destroyed and invalid passwords."""
     passwords = []
     for credential in credentials:
         with suppress(HookFailed):
@@ -138,7 +144,10 @@ def passwords_of(credentials: Iterable[Credential]) -> list[str]:
 
 
 def revoked_password(call: HookCall) -> str:
-    """Return the password that a call revokes. Raises HookFailed if a valid version shares it."""
+    """Return the password that the hook is asked to revoke.
+
+    Raises HookFailed if a version of the secret that is still valid has the same password.
+    """
     password = text_of(call.revoked)
     for retained in call.retained:
         if password in passwords_of([retained]):
@@ -150,7 +159,10 @@ def revoked_password(call: HookCall) -> str:
 
 
 def text_of(credential: Credential) -> str:
-    """Return a password as text, without the end of line that editors add. Raises HookFailed."""
+    """Return a credential's password as a string, without a trailing newline.
+
+    Raises HookFailed if the value was destroyed, or is not one line of printable ASCII.
+    """
     if credential.value is None:
         raise HookFailed(f"the value of version {credential.version} is no longer stored")
     try:
@@ -165,9 +177,10 @@ def text_of(credential: Credential) -> str:
 
 
 def first_line(output: str) -> str:
-    """Return the first line of a client's output, as the reason why it got no connection.
+    """Return the first line of a database client's output, to explain a failed connection.
 
-    Only for output from before a statement was sent.
+    Use this only if no SQL statement was sent, because the output could otherwise quote the
+    statement.
     """
     line = next((line for line in output.splitlines() if line.strip()), "no reason given")
     return "".join(part for part in line if part.isprintable())[:_LINE]
@@ -200,7 +213,7 @@ def _password(directory: Path, fields: dict[str, str]) -> SecretBytes | None:
 def _read_authorities(description: Path, fields: dict[str, str], host: str) -> str | None:
     """Return the certificates in `ca_file`, or None for a connection without TLS.
 
-    For a remote host, doing without TLS requires an explicitly empty `ca_file`.
+    To connect to a remote host without TLS, `ca_file` must be set explicitly to "".
     """
     if fields.get("ca_file"):
         return read_ca_file(description.parent / fields["ca_file"])

@@ -1,5 +1,5 @@
-"""`strongroom image` and `operator signing-key`: the commands of those who sign images.
+"""`strongroom image` and `operator signing-key`: the commands for signing container images.
 
-They are only clients. The core verifies, stores and withdraws signatures, and enforces signing
-policies. It needs no other feature.
+These commands are only API clients. The manager's core verifies, stores and withdraws signatures,
+and enforces signing policies. This feature needs no other feature.
 """

@@ -163,7 +163,7 @@ def _submit(args: Namespace, connection: Connection, document: str) -> int:
 
 
 def _find_digests(images: Sequence[str]) -> list[str]:
-    """Return the digests of one image, given by its name or by its digests."""
+    """Return an image's digests. `images` is either one image name or a list of digests."""
     digests = [digest for digest in map(digest_of, images) if digest]
     if len(digests) == len(images):
         return list(dict.fromkeys(digests))

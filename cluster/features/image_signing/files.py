@@ -1,4 +1,7 @@
-"""Reads public keys and signatures for requests. A private key is refused before it is sent."""
+"""Reads the public key files and signature files that are sent to a manager.
+
+A private key given by mistake is refused locally, and never sent.
+"""
 
 import sys
 from pathlib import Path
@@ -16,9 +19,10 @@ def read_public_key(file: str) -> SigningKey:
 
 
 def read_signature(file: str) -> str:
-    """Return the document in a file. ssh-keygen's FILE.sig is joined with the FILE that it signs.
+    """Return the image signature in `file`, as text to send to a manager.
 
-    The managers verify it, so that a malformed or foreign signature reaches the audit log.
+    For a FILE.sig from ssh-keygen, the content of the signed FILE is prepended. Verification is
+    left to the manager, so that an invalid signature is recorded in the audit log.
     """
     content = _read_file(file, "signature")
     signed = file.removesuffix(".sig")
@@ -34,9 +38,9 @@ def read_signature(file: str) -> str:
 
 
 def _read_file(file: str, what: str) -> bytes:
-    """Read a file, up to one byte more than the size limit.
+    """Read at most `MAX_SIGNATURE_BYTES + 1` bytes, so that an oversized file can be detected.
 
-    Errors do not quote `file`, because the user may have passed a key in place of a path.
+    Error messages omit `file`, because the user may have passed a private key instead of a path.
     """
     if file == "-":
         return sys.stdin.buffer.read(MAX_SIGNATURE_BYTES + 1)

@@ -1,10 +1,15 @@
 """`strongroom secret import`: takes secrets from .env files, directories, Kubernetes and Vault.
 
-`formats` chooses the reader for an input, and `importing` plans and reports the import.
-`marked_values` stores the values, and `ownership` decides which existing objects may change.
-`manager/` serves their requests. `service_files` gives the secrets to a service. `replacements`
-protects values that are newer than the file's. `copies` finds a secret inside another entry, and
-`template_plan` turns such entries into `templates`.
+The main modules are:
 
-This feature needs `backup_export`, whose format it reads.
+- `formats` chooses the parser for the input.
+- `importing` plans the import and reports the result.
+- `marked_values` stores the values, and `manager/` handles those requests on the manager.
+- `ownership` decides which existing objects may be changed.
+- `replacements` protects stored values that may be newer than the imported file.
+- `service_files` attaches the secrets to a service.
+- `copies` finds values that contain another secret, such as a URL with a password.
+- `template_plan` and `templates` turn such values into templates.
+
+This feature needs the `backup_export` feature, to read the output of `backup export`.
 """

@@ -1,4 +1,7 @@
-"""Finds entries that contain another entry's secret, and so would miss its rotations. Pure."""
+"""Finds imported values that contain a copy of another secret, such as a URL's password. Pure.
+
+Such a copy would not be updated when the secret is rotated.
+"""
 
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
@@ -8,22 +11,23 @@ from strongroom.cluster.features.imports.patterns import Needle, find_embedded, 
 from strongroom.cluster.protocol.entry_parts import is_part_of
 
 _SEARCHED_BYTES: Final = 2048
-"""How many bytes at the start of each value are searched.
+"""How many leading bytes of each imported value are searched for copies of other secrets.
 
 The limit is needed because every pair of entries is compared. URLs are shorter than this.
 """
 _SHORTEST: Final = 4
 _UNIQUE_LENGTH: Final = 12
-"""The length from which any occurrence of a password counts as a copy.
+"""The minimum length at which a password found in another value always counts as a copy.
 
-A shorter password may also be a user or host name, so the surrounding text decides.
+A shorter password could equal a user or host name by chance, so it counts only after a hint such as
+`password=`.
 """
 
 
 def find_copies(entries: Sequence[Entry], attached: Collection[str]) -> Iterator[tuple[Entry, str]]:
-    """Yield each entry that contains another's secret, with the other's key.
+    """Yield `(entry, name)` whenever an entry's value contains the secret variable `name`.
 
-    `attached`: keys that the service has from earlier imports.
+    `attached` contains the names of the variables that earlier imports gave to the service.
     """
     texts = {
         entry.key: _read_start(entry) for entry in entries if not is_part_of(entry.key, entry.field)
@@ -55,7 +59,11 @@ def _read_start(entry: Entry) -> str:
 
 
 def _find_expanded(entry: Entry, text: str) -> Iterator[str]:
-    """Yield the variables in an entry that look secret, or stand in the place of a password."""
+    """Yield the names of the secret variables that were expanded into an entry's value.
+
+    A variable counts as secret if it looks like a credential, or is used as a password, as in a
+    URL.
+    """
     if not entry.expansions:
         return
     passwords = {text[found.start : found.end] for found in find_embedded(text)}

@@ -11,10 +11,10 @@ class Encryption(NamedTuple):
 
     tool: str
     decrypt_command: str = ""
-    """The command that prints the plaintext of FILE, or "" if the tool has none."""
+    """An example command that decrypts a file to stdout, or "" if the tool has none."""
 
     def refusal(self, what: str) -> InvalidRequest:
-        """Return the error for `what`: "the file", or "the value in line 3"."""
+        """Return an error that says that `what`, such as "the file", must be decrypted first."""
         step = "decrypt it first"
         if self.decrypt_command:
             step += f", such as by `{self.decrypt_command} | strongroom secret import -`"
@@ -32,7 +32,7 @@ _ANYWHERE: Final = {
     SOPS: re.compile(rb"ENC\[AES256_GCM,"),
     _ANSIBLE: re.compile(rb"\$ANSIBLE_VAULT;\d"),
 }
-"""The markers of tools that can encrypt single values inside a readable file."""
+"""Patterns that detect encrypted values inside an otherwise readable file, by tool."""
 _AT_START: Final = {
     Encryption("age", "age --decrypt --identity KEY FILE"): re.compile(
         rb"age-encryption\.org/v\d|\s*+-----BEGIN AGE ENCRYPTED FILE-----"
@@ -72,9 +72,10 @@ def find_whole_encryption(content: bytes) -> Encryption | None:
 
 
 def _is_binary_pgp_message(content: bytes) -> bool:
-    """Return whether an encrypted session key is followed by another packet of a message.
+    """Return whether `content` is an encrypted OpenPGP message in binary form.
 
-    The format has no magic number, and a random key must not be taken for it (RFC 9580 §4.2).
+    The format has no magic number (RFC 9580 §4.2). To avoid mistaking random bytes for a message,
+    two packets must match: an encrypted session key, then another session key or encrypted data.
     """
     first, end = _read_packet(content)
     if first not in _SESSION_KEYS:
@@ -84,7 +85,7 @@ def _is_binary_pgp_message(content: bytes) -> bool:
 
 
 def _read_packet(content: bytes) -> tuple[tuple[int, int], int]:
-    """Return the type and the version of the first packet, and where it ends."""
+    """Return `((type, version), end_offset)` for the first OpenPGP packet in `content`."""
     header = content[:7].ljust(7, b"\0")
     kind = header[0] & 0x3F
     if not header[0] & _PACKET:

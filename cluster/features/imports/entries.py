@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 EXPANDED_LIMIT: Final = 16 * 1024 * 1024
-"""The most bytes that variables and aliases may expand one file to."""
+"""The maximum size in bytes to which variables and YAML aliases may expand an input file."""
 STORE_WHOLE_FILE: Final = "store the file as one value with `strongroom secret create NAME FILE`"
 
 _JSON_SPACE: Final = re.compile(r"[ \t\r\n]*")
@@ -24,33 +24,37 @@ class Expansion(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """A value with its name in the file, and where it is: "line 3"."""
+    """One value to import, with its name in the input (`key`) and a location like "line 3"."""
 
     where: str
     key: str
     value: SecretBytes
     namespace: str = ""
-    """The Kubernetes namespace, which messages use to distinguish entries with equal keys."""
+    """The Kubernetes namespace, shown in messages to distinguish entries with the same name."""
     labels: Mapping[str, str] | None = None
     """The labels of a secret from `backup export`, or None for any other entry.
 
-    The key of such an entry is used unchanged as the secret's name.
+    For an exported secret, `key` is used unchanged as the secret's name.
     """
     confined_to: tuple[str, ...] = ()
-    """The constraints of a secret from `backup export`."""
+    """For a secret from `backup export`, the constraints on which nodes may receive it."""
     field: str = ""
-    """The file name in a service, if it differs from `key`.
+    """The name of the file in which a service gets this value, or "" to use `key`.
 
-    It is a Kubernetes key without the Secret's name, or the name of a template's part.
+    It is set for a value from a Kubernetes Secret, whose `key` also includes the Secret's name, and
+    for a piece of a value that is stored separately for a template.
     """
     expansions: tuple[Expansion, ...] = ()
-    """The variables expanded in the value, from left to right, outer before nested."""
+    """The variables that were expanded into the value, with their positions.
+
+    They are ordered from left to right, and a variable precedes the variables nested in it.
+    """
     ambiguity: str = ""
-    """Names the syntax in the value that other common parsers read differently, if any."""
+    """The syntax, such as "a backslash", that other `.env` parsers read differently, or ""."""
 
     @property
     def target(self) -> str:
-        """The entry's file name in a service, which is the name that the application uses."""
+        """The name of the file from which the application reads this value."""
         return self.field or self.key
 
 
@@ -61,14 +65,14 @@ class JsonObject(tuple[tuple[str, object], ...]):
 
 
 def is_chosen(key: str, keys: Collection[str]) -> bool:
-    """Return whether the operator imports this key; without `keys` they import all."""
+    """Return whether `key` is selected for import. An empty `keys` selects everything."""
     return not keys or key in keys
 
 
 def read_json_documents(text: str) -> Iterator[tuple[object, slice]]:
-    """Yield each JSON document of a sequence, with its place. Raises InvalidRequest.
+    """Parse concatenated JSON documents, and yield each with its slice of `text`.
 
-    Numbers are returned as they are written: 1.10 is not 1.1.
+    Numbers are returned as strings, so that 1.10 does not become 1.1. Raises InvalidRequest.
     """
     decoder = json.JSONDecoder(
         object_pairs_hook=JsonObject, parse_int=str, parse_float=str, parse_constant=str
@@ -85,6 +89,6 @@ def read_json_documents(text: str) -> Iterator[tuple[object, slice]]:
 
 
 def match_end(pattern: re.Pattern[str], text: str, at: int) -> int:
-    """Return where the match at `at` ends; `at` if there is none."""
+    """Match `pattern` at offset `at`, and return the end offset, or `at` if nothing matches."""
     found = pattern.match(text, at)
     return at if found is None else found.end()

@@ -1,7 +1,7 @@
-"""Reads the output of `backup export`, a stream or a directory, for `secret import`.
+"""Reads the stream or directory that `backup export` wrote, for `secret import`.
 
-These were secrets already, so names and values are taken as they are, also values that look
-encrypted or mistyped. All batches are read before the first secret is stored.
+The data comes from Strongroom itself, so names and values are accepted unchanged, even if a value
+looks encrypted or mistyped. The whole export is read before the first secret is stored.
 """
 
 from collections.abc import Collection, Iterator
@@ -18,7 +18,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 def read_export_stream(start: bytes, rest: BinaryIO, keys: Collection[str] = ()) -> list[Entry]:
-    """Return the chosen entries of a stream; `start` was read from it already."""
+    """Read the secrets in `keys`, or all if `keys` is empty, from a `backup export` stream.
+
+    `start` contains the bytes that were already read from the stream `rest`.
+    """
     return [
         _entry(number, secret, SecretBytes(secret.value))
         for number, secret in export_format.decode_batches(_read_lines(start, rest))
@@ -27,7 +30,7 @@ def read_export_stream(start: bytes, rest: BinaryIO, keys: Collection[str] = ())
 
 
 def read_export_folder(folder: Path, keys: Collection[str] = ()) -> list[Entry]:
-    """Return the chosen entries that the index of a folder lists."""
+    """Read the secrets in `keys`, or all if `keys` is empty, from a `backup export` directory."""
     entries = []
     with open_secret_file(str(folder / export_format.INDEX), "index of the export") as index:
         listed = list(export_format.decode_batches(_read_lines(b"", index)))
@@ -52,7 +55,10 @@ def _entry(batch: int, secret: export_format.ExportedSecret, value: SecretBytes)
 
 
 def _read_lines(start: bytes, rest: BinaryIO) -> Iterator[bytes]:
-    """Yield the lines, of which the first begins with `start`; one that is too long is split."""
+    """Yield the lines of `rest`, with `start` prepended to the first line.
+
+    A line longer than `BATCH_BYTES` is yielded in pieces.
+    """
     yield start + rest.readline(export_format.BATCH_BYTES)
     while line := rest.readline(export_format.BATCH_BYTES):
         yield line

@@ -1,7 +1,10 @@
 """Reads the values to import from a `.env` file, Kubernetes, Vault, or a folder of files.
 
-Chooses the reader, and refuses what is encrypted or has another format. Only the chosen keys are
-checked. No error quotes the file: even a variable's name may be the next line of an unquoted key.
+This module detects the format, and refuses encrypted input and unsupported formats. Only the
+entries that the user has selected are validated.
+
+Error messages never quote the input. Even an apparent variable name could be one line of a private
+key that lacks its quotes.
 """
 
 import re
@@ -60,11 +63,14 @@ _OTHER_FORMATS: Final = {
 
 
 def read_entries(source: str, form: str | None, keys: Collection[str] = ()) -> list[Entry]:
-    """Return the values of `keys`, or all, from a file, a folder or standard input (`-`).
+    """Read the entries to import from `source`: a file, a folder, or `-` for standard input.
 
-    `form`: a key of `READERS`; None: by the content. Raises InvalidRequest. No error quotes
-    `source`: it may be a value that was typed in place of a file name. The limits on size and
-    number apply to each batch of an export, not to all of it.
+    `keys` selects entries by name; if it is empty, all are read. `form` is a format in `READERS`,
+    or None to detect the format. For the output of `backup export`, the limits on size and entry
+    count apply to each JSON line instead of the whole input.
+
+    Raises InvalidRequest. Error messages omit `source`, because the user may have typed a secret
+    value instead of a file name.
     """
     if source != "-" and _is_folder(source):
         if form is not None:
@@ -112,7 +118,11 @@ def _read_rest(start: bytes, file: BinaryIO) -> SecretBytes:
 def read_content(
     content: SecretBytes, form: str | None, keys: Collection[str] = (), suffix: str = ""
 ) -> Iterator[Entry]:
-    """Yield the chosen entries of a file, whose name ends in `suffix`; see `read_entries`."""
+    """Parse a file's `content`, and yield the entries in `keys`, or all if `keys` is empty.
+
+    `form` is a format in `READERS`, or None to detect the format. `suffix` is the file name's
+    extension, by which unsupported formats are recognised.
+    """
     raw = content.reveal()
     content.wipe()
     if encryption := find_whole_encryption(raw):
@@ -183,7 +193,10 @@ def _refuse_encrypted(value: SecretBytes, what: str) -> None:
 
 
 def _read_folder(folder: Path, keys: Collection[str]) -> Iterator[Entry]:
-    """Yield the chosen files of a folder; hidden ones only if `keys` names them."""
+    """Yield an entry for each file in `folder` that `keys` names.
+
+    If `keys` is empty, all files except hidden files are read.
+    """
     inside = folder.resolve()
     for path in sorted(folder.iterdir()):
         if not is_chosen(path.name, keys):
