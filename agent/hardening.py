@@ -1,10 +1,10 @@
-"""Keeps the agent's own memory out of core dumps, debuggers and swap, and lets it open many files.
+"""Protects the agent's memory from core dumps, debuggers and swap.
 
-Services' files stay in memory, but each value also passes through the agent's process. A core dump
-or swap would put it on a disk after all.
+Every secret value passes through the agent's process, so a core dump or swapping could write
+secrets to disk. This module also raises the process's limit on open files.
 
-A container may forbid locking memory. The agent still runs then: this module reports what it
-achieved instead of failing, and `status` shows what is weak. Standard library only.
+Locking memory may be forbidden inside a container. In that case the agent still runs, and its
+status reports the weakness. Standard library only.
 """
 
 import resource
@@ -15,7 +15,7 @@ from strongroom.cluster.host.checks import Check, Strength
 
 
 def harden_process() -> tuple[Check, ...]:
-    """Turn off core dumps and debugging, and lock memory; return the results."""
+    """Disable core dumps and debugging, and lock memory. Return which of the steps succeeded."""
     # Each service needs two descriptors. The usual soft limit, 1,024, exists for select() only.
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))

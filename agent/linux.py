@@ -1,10 +1,10 @@
 """Linux system calls that Python does not wrap: mounts, namespaces, prctl, capabilities.
 
 The agent needs them to give each service a tmpfs, and to run programs in isolation. The functions
-here are thin wrappers, through ctypes, that raise OSError on failure. What to mount or to forbid is
-for their callers to decide. Standard library only.
+here are thin wrappers, through ctypes, that raise OSError on failure. They contain no policy about
+what to mount or restrict. Standard library only.
 
-Most mounts use the calls of Linux 5.2 and later instead of mount(2), because these work on
+Most mounts use the new mount API of Linux 5.2 instead of mount(2), because that API works on file
 descriptors. `new_tmpfs` and `clone_mount` return a *detached* mount, which has no path, so that it
 can be filled and restricted before any other process sees it. `attach_mount` then gives it a path.
 
@@ -100,7 +100,7 @@ def closing(descriptor: int) -> Iterator[int]:
 def opened(
     path: str | Path, flags: int, mode: int = 0o600, *, dir_fd: int | None = None
 ) -> AbstractContextManager[int]:
-    """Open a descriptor for the time of a `with` block."""
+    """Open `path`, and return a context manager that yields and closes the file descriptor."""
     return closing(os.open(path, flags, mode, dir_fd=dir_fd))
 
 
@@ -118,11 +118,11 @@ def _syscall(what: str, number: int, *arguments: int | bytes | None) -> int:
 
 
 def new_tmpfs(source: str, options: Mapping[str, str | None], attributes: int) -> int:
-    """Return the O_PATH descriptor of a new, detached tmpfs.
+    """Create a tmpfs that has no mount point yet, and return its O_PATH file descriptor.
 
-    `options`: tmpfs options; None for an option without a value. `attributes`: MOUNT_ATTR_*. A
-    refused option raises OSError with the kernel's message, such as "tmpfs: Unknown parameter
-    'noswap'".
+    `options` are tmpfs mount options, with None for an option that takes no value. `attributes` is
+    a mask of MOUNT_ATTR_* flags. An invalid option raises OSError with the kernel's message, such
+    as "tmpfs: Unknown parameter 'noswap'".
     """
     with closing(_syscall("fsopen", _FSOPEN, b"tmpfs", _FSOPEN_CLOEXEC)) as context:
         for key, value in {"source": source, **options}.items():
@@ -134,7 +134,10 @@ def new_tmpfs(source: str, options: Mapping[str, str | None], attributes: int) -
 
 
 def reconfigure(mount_fd: int, options: Mapping[str, str]) -> None:
-    """Change options of the filesystem at a mount's root; the others stay. Raises OSError."""
+    """Change `options` of the file system whose root is `mount_fd`, as a remount does.
+
+    Options that are not given keep their values. Raises OSError.
+    """
     context = _syscall("fspick", _FSPICK, mount_fd, b"", _FSPICK_CLOEXEC | _FSPICK_EMPTY_PATH)
     with closing(context):
         for key, value in options.items():
@@ -155,20 +158,26 @@ def _fsconfig(context: int, command: int, key: bytes | None, value: bytes | None
 
 
 def clone_mount(fd: int) -> int:
-    """Return a detached copy of the mount that contains `fd`, with `fd` as root and own flags."""
+    """Create a bind mount of `fd` that has no mount point yet, and return its file descriptor.
+
+    The new mount's flags, such as read-only, can be changed without affecting the original mount.
+    """
     flags = _OPEN_TREE_CLONE | _OPEN_TREE_CLOEXEC | _AT_EMPTY_PATH
     return _syscall("open_tree", _OPEN_TREE, fd, b"", flags)
 
 
 def attach_mount(mount_fd: int, directory_fd: int) -> None:
-    """Attach a detached mount to a directory, by descriptor, so that no symlink can redirect it."""
+    """Attach the mount `mount_fd` at the directory `directory_fd`, using move_mount(2).
+
+    No path is resolved, so a symlink cannot redirect the mount.
+    """
     _syscall("move_mount", _MOVE_MOUNT, mount_fd, b"", directory_fd, b"", _MOVE_MOUNT_BOTH_EMPTY)
 
 
 def set_mount_attributes(
     mount_fd: int, *, set_: int = 0, clear: int = 0, propagation: int = 0
 ) -> None:
-    """Set and clear MOUNT_ATTR_* of one mount; needs Linux 5.12.
+    """Set and clear MOUNT_ATTR_* flags on the mount `mount_fd`. Needs Linux 5.12.
 
     Fails with EBUSY if RDONLY is set while a file is open for writing.
     """
@@ -201,12 +210,15 @@ def unshare(flags: int) -> None:
 
 
 def enter_namespace(pidfd: int, flags: int) -> None:
-    """Call setns(2) with a process's descriptor; for CLONE_NEWPID it applies to later children."""
+    """Enter namespaces of the process `pidfd`, using setns(2).
+
+    CLONE_NEWPID affects only child processes that are created afterwards.
+    """
     _checked(_libc.setns(pidfd, flags), "setns")
 
 
 def open_signals(numbers: Iterable[int]) -> int:
-    """Return a descriptor from which these blocked signals can be read (signalfd(2))."""
+    """Return a signalfd(2) for the signals `numbers`, which the caller must have blocked."""
     mask = ctypes.create_string_buffer(128)
     for number in numbers:
         _libc.sigaddset(mask, number)
@@ -222,10 +234,12 @@ def read_signals(descriptor: int) -> list[tuple[int, int, int]]:
 
 
 def forbid_tracing() -> None:
-    """Deny this process and its children access to the memory and environment of all others.
+    """Prevent this process and its children from reading any outside process's memory.
 
-    Landlock allows tracing only within one domain; the domain restricts nothing else. Needs
-    no_new_privs. No effect on a kernel without Landlock (Linux 5.19). Source: landlock(7).
+    This also hides other processes' environment variables. The process enters a Landlock domain
+    that allows all file access, because Landlock forbids tracing processes outside the domain.
+    no_new_privs must be set. Does nothing without Landlock, or before Linux 5.19. Source:
+    landlock(7).
     """
     handled = struct.pack("=Q", _LANDLOCK_REFER)
     root = os.open("/", os.O_PATH | os.O_CLOEXEC)
@@ -244,7 +258,7 @@ def forbid_tracing() -> None:
 
 
 def prctl(option: int, argument: int = 0) -> int:
-    """Call prctl(2) with one argument and zeros."""
+    """Call prctl(2) with `option` and `argument`, passing zero for the remaining arguments."""
     zeros = [ctypes.c_ulong(0)] * 3
     return _checked(_libc.prctl(option, ctypes.c_ulong(argument), *zeros), f"prctl {option}")
 
@@ -264,7 +278,7 @@ def set_seccomp_filter(instructions: bytes) -> None:
 
 
 def clear_capabilities() -> None:
-    """Empty the effective, permitted and inheritable sets of this thread."""
+    """Clear this thread's effective, permitted and inheritable Linux capabilities."""
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
     _checked(_libc.capset(ctypes.byref(header), ctypes.byref((ctypes.c_uint32 * 6)())), "capset")
 
@@ -342,7 +356,7 @@ def _parse_mount(line: str) -> MountEntry:
 
 
 def mount_of(fd: int) -> MountEntry | None:
-    """Return the mount that `fd` was opened through; None if it is detached."""
+    """Return the mountinfo entry for the open file `fd`, or None if its mount has no path."""
     for line in Path(f"/proc/self/fdinfo/{fd}").read_text().splitlines():
         if line.startswith("mnt_id:"):
             wanted = int(line.split()[1])

@@ -1,4 +1,4 @@
-"""Reads an HTTP request from a local socket and encodes its response. Source: RFC 9112, by h11."""
+"""Helpers for serving HTTP/1.1 (RFC 9112) on a local socket with the h11 library."""
 
 import asyncio
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ _READ_SIZE: Final = 16 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A complete request; `target` has the path and the query."""
+    """A parsed HTTP request. `target` is the URL's path and query string."""
 
     method: str
     target: str
@@ -44,7 +44,7 @@ async def read_request(reader: asyncio.StreamReader, http: h11.Connection) -> Re
 
 
 def encoded_response(http: h11.Connection, status: int, content_type: str, content: bytes) -> bytes:
-    """Return a response that ends the connection."""
+    """Return the bytes of an HTTP response with the header `Connection: close`."""
     headers = [
         ("content-type", content_type),
         ("content-length", str(len(content))),

@@ -1,8 +1,9 @@
-"""The addresses at which this node has reached a manager, but which no manager advertises.
+"""Remembers manager addresses that have worked for this node, but that no manager advertises.
 
-An advertised name may be in no DNS, and an advertised address may be outdated. Advertised addresses
-are not stored here, so that of a removed manager is forgotten. The files are separate from the
-identity: a command may write them while the agent runs, and the node can do without them.
+These are fallbacks, because an advertised address may be outdated or fail to resolve. Advertised
+addresses are never saved here, so that a removed manager's address is forgotten. The fallbacks are
+not part of identity.json, because they are optional, and a command may update them while the agent
+runs.
 """
 
 from contextlib import suppress
@@ -16,27 +17,27 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 class ReachedAddresses:
-    """Stores the last join address that an operator gave, and the last working API address."""
+    """Saves the join address and the API address at which this node last reached a manager."""
 
     def __init__(self, data: DataDirectory) -> None:
         self._joined = data.path / "join-address"
         self._served = data.path / "session-address"
 
     def save_joined(self, address: str, identity: AgentIdentity) -> None:
-        """Store the address at which a join listener has responded. Raises OSError."""
+        """Save a manager's working join address, unless it is advertised. Raises OSError."""
         _save(self._joined, address, identity.join_addresses)
 
     def save_served(self, address: str, identity: AgentIdentity) -> None:
-        """Store the address of a manager that serves this node."""
+        """Save the API address of the connected manager, unless the address is advertised."""
         with suppress(OSError):  # a full disk must not end the session
             _save(self._served, address, identity.managers)
 
     def load_joined(self) -> tuple[str, ...]:
-        """Return the stored join address, if there is one."""
+        """Return the saved join address of a manager as a 1-tuple, or an empty tuple."""
         return _load(self._joined)
 
     def load_fallbacks(self, identity: AgentIdentity) -> tuple[str, ...]:
-        """Return the API addresses to try besides the advertised ones."""
+        """Return manager API addresses to try in addition to the addresses in `identity`."""
         joined = (
             fallback_addresses.guess_api_address(
                 address, identity.managers, identity.join_addresses

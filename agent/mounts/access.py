@@ -1,8 +1,9 @@
-"""Who may enter the directories of a kernel mount: the service, and the owners of its files.
+"""Sets the ACLs that decide who may enter the directories of a service's tmpfs.
 
-A reference can give its file another owner or group, which must then be able to reach it. A mode
-can only open the directory to every account, and with it each file of mode 0444. So the directory
-keeps mode 0750, and its ACL names those accounts. Source: docs/design/mounts.md#who-can-read.
+A service's file can be configured with a different owner or group, which then needs access to the
+directory. Permission bits could grant that only by opening the directory to every user, which would
+expose all files with mode 0444. So the directory keeps mode 0750, and an ACL lists the additional
+users and groups. Source: docs/design/mounts.md#who-can-read.
 """
 
 import errno
@@ -13,16 +14,17 @@ from strongroom.agent import acl
 
 CLOSED_MODE = 0o750
 OPEN_MODE = 0o751
-"""The directory mode on a tmpfs without ACLs. It lets every account open files by name."""
+"""The fallback directory mode if tmpfs lacks ACLs. Every user may enter, but not list, it."""
 
 _ENTER = 0o1
 _LIST_AND_ENTER = 0o5
 
 
 def admit_owners(generation: int, service: tuple[int | None, int]) -> None:
-    """Let the owners and groups of a generation's files enter its directory.
+    """Set the ACL of the directory `generation` so that its files' owners and groups can enter.
 
-    `service`: the service's uid and gid.
+    `generation` is a file descriptor. `service` is the service's uid and gid, which need no ACL
+    entry.
     """
     if os.fstat(generation).st_mode & stat.S_IROTH:
         return  # a volume for containers, whose users are unknown
@@ -38,22 +40,22 @@ def admit_owners(generation: int, service: tuple[int | None, int]) -> None:
 
 
 def is_same(directory: int, generation: int) -> bool:
-    """Return whether a directory admits exactly the accounts that may enter a generation."""
+    """Return whether two directories, given as file descriptors, have the same ACL."""
     return acl.load(directory) == acl.load(generation)
 
 
 def widen(directory: int, generation: int) -> None:
-    """Extend a directory's ACL by the accounts that may enter a generation.
+    """Merge the ACL of the subdirectory `generation` into the ACL of `directory`.
 
-    The entries that both have would not do: one may admit an account as a user and the other by a
-    group, and the agent does not know who is in a group.
+    The result is the union of both ACLs. An intersection could lock out a user who has a user entry
+    in the first ACL and a group entry in the second, and the agent does not know group memberships.
     """
     outer, inner = acl.load(directory), acl.load(generation)
     _store(directory, {key: outer.get(key, 0) | inner.get(key, 0) for key in outer | inner})
 
 
 def copy(directory: int, generation: int) -> None:
-    """Replace a directory's ACL with that of a generation."""
+    """Copy the ACL of the subdirectory `generation` to `directory` (both file descriptors)."""
     _store(directory, acl.load(generation))
 
 

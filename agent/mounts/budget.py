@@ -1,8 +1,8 @@
-"""The node's memory: how much the agent may use, and how much of it the mounts have.
+"""Calculates how much memory the agent may use, and tracks how much the services' files take.
 
-The kernel counts the pages of a tmpfs towards the control group of the process that writes them, so
-files and the agent's own memory share that limit. RLIMIT_DATA and RLIMIT_AS limit only the process.
-Source: docs/design/mounts.md#the-memory-budget.
+The kernel charges tmpfs pages to the cgroup of the process that writes them. The services' files
+and the agent's own memory therefore share the cgroup's memory limit. RLIMIT_DATA and RLIMIT_AS do
+not count the files. Source: docs/design/mounts.md#the-memory-budget.
 """
 
 import resource
@@ -18,7 +18,7 @@ _MOST_RESERVED: Final = 512 * _MIB
 _LEAST_SHARE: Final = _MIB
 _UPDATE_MARGIN: Final = 8 * _MIB
 _KERNEL_BYTES_PER_FILE: Final = 2_560
-"""The kernel's memory for the inodes and directory entries of one file and its link."""
+"""The estimated kernel memory (inodes and directory entries) for each file of a service."""
 _KERNEL_BYTES_PER_MOUNT: Final = 32_768
 _DESCRIPTORS_PER_SERVICE: Final = 2
 _SPARE_DESCRIPTORS: Final = 64
@@ -30,14 +30,17 @@ class NodeLimits:
 
     files_bytes: int
     staged_bytes: int
-    """The memory limit for values that have arrived and are not in a mount yet."""
+    """The memory limit for secret values that were received but not yet written to a tmpfs."""
     assignments_bytes: int
     services: int
-    """The maximum number of mounts, derived from the limit of open files."""
+    """The maximum number of services on this node, derived from the limit on open files."""
 
     @classmethod
     def measure(cls, budget_bytes: int | None) -> Self:
-        """Return the limits of this process; `budget_bytes` lowers that of the files."""
+        """Calculate the limits from the memory and file descriptors available to this process.
+
+        `budget_bytes`, if given, is an upper bound on the memory for the services' files.
+        """
         used = _process_memory()
         free = max(usable_memory() - used.get("VmRSS", 0), 0)
         reserved = min(free // 3, _MOST_RESERVED)
@@ -56,23 +59,24 @@ class NodeLimits:
 
 
 def _process_memory() -> dict[str, int]:
-    """Return the sizes in proc_pid_status(5) by their names, in bytes."""
+    """Return the memory fields of /proc/self/status, such as `VmRSS`, in bytes."""
     lines = (line.split() for line in Path("/proc/self/status").read_text().splitlines())
     return {words[0][:-1]: int(words[1]) * 1024 for words in lines if words[-1] == "kB"}
 
 
 def memory_of(file_sizes: Iterable[int]) -> int:
-    """Return the memory that a mount with files of these sizes takes."""
+    """Estimate the bytes of memory used by a tmpfs that contains files of the given sizes."""
     page = resource.getpagesize()
     files = sum(-(-size // page) * page + _KERNEL_BYTES_PER_FILE for size in file_sizes)
     return _KERNEL_BYTES_PER_MOUNT + files
 
 
 class MemoryBudget:
-    """Tracks the memory of each service's files. An update that does not grow always fits.
+    """Tracks the memory used by each service's files, and enforces the node's total limit.
 
-    New services leave a margin, so that the files of mounted ones can grow. Superseded files do not
-    count: the caller drops them when `take_surplus` names them.
+    An update that needs no additional memory is always accepted. A new service is accepted only if
+    some memory remains free for the existing services to grow. Old copies of replaced files do not
+    count towards the limit, but must be deleted when `take_surplus` says so.
     """
 
     def __init__(self, limits: NodeLimits) -> None:
@@ -84,13 +88,14 @@ class MemoryBudget:
 
     @property
     def _free_bytes(self) -> int:
-        """The unused part of the budget; negative if the budget was lowered below its use."""
+        """The memory still available for services' files. Negative if use exceeds the limit."""
         return self._limits.files_bytes - self._current_bytes
 
     def find_refusal(self, service_id: str, size: int, promised: int = 0) -> str:
-        """Return why a service's files of `size` bytes do not fit, or "" if they do.
+        """Return an error message if the node has no room for a service's `size` bytes of files.
 
-        `promised`: bytes that are already set aside for other services.
+        Otherwise the result is empty. `promised` is the number of bytes already reserved for other
+        services.
         """
         budget, before = self._limits.files_bytes, self._current.get(service_id)
         if before is None and len(self._current) >= self._limits.services:
@@ -107,7 +112,7 @@ class MemoryBudget:
         )
 
     def record(self, service_id: str, size: int) -> None:
-        """Record a service's new files; those before them are superseded."""
+        """Record that a service's files were replaced by new files that take `size` bytes."""
         before = self._current.get(service_id, 0)
         self._current[service_id] = size
         self._current_bytes += size - before
@@ -115,16 +120,19 @@ class MemoryBudget:
         self._superseded_bytes += before
 
     def forget_superseded(self, service_id: str) -> None:
-        """Record that a service's mount has only its current files."""
+        """Record that the old copies of a service's replaced files have been deleted."""
         self._superseded_bytes -= self._superseded.pop(service_id, 0)
 
     def release(self, service_id: str) -> None:
-        """Record that a service has no mount."""
+        """Return a removed service's memory to the node's budget."""
         self._current_bytes -= self._current.pop(service_id, 0)
         self.forget_superseded(service_id)
 
     def take_surplus(self) -> Collection[str]:
-        """Return the services whose superseded files must be dropped now, and forget those."""
+        """Return the ids of services whose old, replaced files must be deleted to free memory.
+
+        The memory is counted as free from now on, so the caller must delete those files.
+        """
         if self._superseded_bytes <= self._free_bytes:
             return ()
         surplus, self._superseded, self._superseded_bytes = self._superseded, {}, 0

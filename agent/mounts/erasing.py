@@ -1,9 +1,10 @@
-"""Reads and erases files that services' programs use too, without ever waiting for a program.
+"""Opens and erases a service's files without letting the service's program block the agent.
 
-The owner of a file can take a *file lease* on it (fcntl(2), "Leases"), which is unrelated to the
-leases that managers grant. The kernel then makes every other `open` wait, by default for 45 s. One
-loop serves all services of a node, so the agent opens their files only with `open_at_once`, which
-fails instead. Such a file is *busy*.
+The owner of a file can take a *file lease* on it (F_SETLEASE in fcntl(2)), which is unrelated to
+the leases that managers grant. The kernel then blocks other processes that open the file, by
+default for 45 s. The code calls such a file *busy*. Blocking would stall the event loop that serves
+all services on the node. The agent therefore opens services' files only with `open_at_once`, which
+raises an error instead of blocking.
 
 Source: docs/design/mounts.md#erasing.
 """
@@ -20,14 +21,20 @@ from strongroom.cluster.host.system import Entropy
 
 
 class Eraser:
-    """Erases files, and holds the busy ones until they can be emptied."""
+    """Erases secret files, and retries later if a program has locked a file with F_SETLEASE."""
 
     def __init__(self) -> None:
         self.busy: list[int] = []
-        """Descriptors of unlinked files that are not emptied yet. O_PATH avoids the file lease."""
+        """File descriptors of deleted files that F_SETLEASE has prevented from being truncated.
+
+        The files were opened with O_PATH, which a file lease does not block.
+        """
 
     def erase(self, directory: int, name: str) -> None:
-        """Unlink a file. If this is its last link, also empty it for all who still use it."""
+        """Delete the file `name`, and also truncate it if no other hard link remains.
+
+        Truncating removes the content even for processes that still have the file open.
+        """
         with linux.opened(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=directory) as file:
             status = os.fstat(file)
             if stat.S_ISREG(status.st_mode) and status.st_nlink == 1:
@@ -39,9 +46,10 @@ class Eraser:
         os.unlink(name, dir_fd=directory)
 
     def retry(self) -> None:
-        """Empty the files that are no longer busy.
+        """Try again to truncate the deleted files that a program had locked with F_SETLEASE.
 
-        The first attempt has told the program to release its lease, and the kernel enforces that.
+        A retry eventually succeeds, because the first attempt made the kernel start breaking the
+        file lease.
         """
         for file in tuple(self.busy):
             with suppress(OSError):
@@ -50,33 +58,37 @@ class Eraser:
                 os.close(file)
 
     def take_over(self, other: "Eraser") -> None:
-        """Take the busy files of another eraser, whose mount is being removed."""
+        """Take over the files that `other` has yet to erase, before `other` is closed."""
         self.busy += other.busy
         other.busy = []
 
     def close(self) -> None:
-        """Make a last attempt to empty the busy files, and close their descriptors."""
+        """Try once more to erase the files that were locked, and close their file descriptors."""
         self.retry()
         while self.busy:
             os.close(self.busy.pop())
 
 
 def open_at_once(path: str | Path, flags: int, *, dir_fd: int | None = None) -> int:
-    """Return a descriptor of a service's file. Raises BlockingIOError if the file is busy."""
+    """Open a file without blocking, and return its file descriptor.
+
+    Raises BlockingIOError if another process has locked the file with F_SETLEASE.
+    """
     return os.open(path, flags | os.O_NONBLOCK, dir_fd=dir_fd)
 
 
 def write_all(fd: int, content: bytes) -> None:
-    """Write all of `content`: a nearly full tmpfs accepts a part before it returns ENOSPC."""
+    """Write all of `content` to `fd`, continuing after short writes, as on a nearly full tmpfs."""
     rest = memoryview(content)
     while rest:
         rest = rest[os.write(fd, rest) :]
 
 
 def _empty(file: int) -> None:
-    """Truncate a file, and overwrite it first if nobody has it open.
+    """Truncate a file, first overwriting it with random bytes if no other process has it open.
 
-    A reader must never take the random filler for a value, so a file that is open is only emptied.
+    An open file is not overwritten, because its reader could mistake the random bytes for the
+    secret.
     """
     with linux.closing(open_at_once(f"/proc/self/fd/{file}", os.O_WRONLY)) as fd:
         try:
@@ -87,11 +99,12 @@ def _empty(file: int) -> None:
 
 
 def _lock_out_readers(fd: int) -> bool:
-    """Make every `open` of a file wait until `fd` is closed; False if somebody has it open.
+    """Take a write lease (F_SETLEASE), so that nobody can open the file until `fd` is closed.
 
-    The kernel grants a write lease only to the file's owner, and only while there is no other
-    descriptor or mapping. It signals each waiting `open`, by default with SIGIO, which would end
-    the agent; SIGURG is ignored.
+    Returns False if the file is already open or mapped elsewhere. The agent takes ownership of the
+    file, because only the owner may take a lease. The kernel signals the lease holder when another
+    process tries to open the file. The default signal, SIGIO, would kill the agent, so the harmless
+    SIGURG is used.
     """
     try:
         # Not earlier: a program that loses a busy file's ownership cannot release its lease.

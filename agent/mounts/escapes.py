@@ -1,6 +1,7 @@
-"""Escapes a value for a file format, so that the format's readers get exactly that value.
+"""Escapes secret values for templates in formats such as JSON, YAML and shell.
 
-A value that a format cannot hold, or that its common readers would read differently, is refused.
+Parsing the result must give back exactly the original value. A value is refused if the format
+cannot represent it, or if common parsers would disagree about it.
 """
 
 import json
@@ -13,7 +14,7 @@ from strongroom.cluster.protocol.templates import Escape
 
 _NOT_PLAIN = re.compile(r'[^ -~]|["\\]')
 _READ_DIFFERENTLY: Final = frozenset("\0\"'\\;#%$")
-"""Characters that some readers of ini files take for a comment, an escape or a variable."""
+"""Characters that some INI parsers treat as a quote, comment, escape or variable."""
 _INVALID_FOR_SYSTEMD: Final = re.compile(
     r"[\0\ufeff\ufdd0-\ufdef{}]".format(
         "".join(rf"\U{plane:04x}fffe\U{plane:04x}ffff" for plane in range(17))
@@ -26,7 +27,10 @@ _SPECIAL_IN_XML: Final = re.compile(r"""[^ -~]|[&<>"'\]]""")
 
 
 class Unwritable(Exception):  # noqa: N818  # ends in the reason
-    """A format or a filter cannot take a value; the message completes "secret NAME ..."."""
+    """A secret's value cannot be escaped or filtered as a template requires.
+
+    The message is written to follow the words "secret NAME", as in "is not UTF-8 text".
+    """
 
 
 def _escape_shell(value: bytes) -> bytes:
@@ -75,7 +79,7 @@ def _escape_pgpass(value: bytes) -> bytes:
 
 
 def _escape_systemd(value: bytes) -> bytes:
-    """Return the value for `EnvironmentFile=`. Source: systemd.exec(5)."""
+    """Quote `value` for a systemd `EnvironmentFile=`. Source: systemd.exec(5)."""
     text = _decode_text(value, "systemd")
     if _INVALID_FOR_SYSTEMD.search(text):
         raise Unwritable(
@@ -86,11 +90,12 @@ def _escape_systemd(value: bytes) -> bytes:
 
 
 def _escape_dotenv(value: bytes) -> bytes:
-    """Return the value in a spelling that docker compose and python-dotenv read alike.
+    """Quote `value` for a .env file, so that Docker Compose and python-dotenv parse it alike.
 
-    In single quotes, python-dotenv halves double backslashes and turns CR into LF. In double
-    quotes, compose needs an escape for `$` that python-dotenv does not have. In both,
-    python-dotenv replaces `${NAME}`, and can take a last backslash for an escape of the quote.
+    Raises Unwritable if that is impossible. In single quotes, python-dotenv turns two backslashes
+    into one, and CR into LF. In double quotes, Compose needs an escape for `$` that python-dotenv
+    does not support. With either kind of quotes, python-dotenv expands `${NAME}`, and may treat a
+    trailing backslash as escaping the closing quote.
     """
     text = _decode_text(value, "a .env file")
     if "\0" in text:
@@ -109,7 +114,10 @@ def _escape_dotenv(value: bytes) -> bytes:
 
 
 def _escape_properties(value: bytes) -> bytes:
-    """Return the value in ASCII, because `java.util.Properties` reads Latin-1 or UTF-8."""
+    """Escape `value` for a Java properties file.
+
+    The result is pure ASCII, because Java may read the file as either Latin-1 or UTF-8.
+    """
 
     def escape_character(found: re.Match[str]) -> str:
         if " " <= found[0] <= "~":
@@ -122,7 +130,7 @@ def _escape_properties(value: bytes) -> bytes:
 
 
 def _escape_xml(value: bytes) -> bytes:
-    """Return the value in ASCII, for text and for attributes. Source: XML 1.0 §2.2, §3.3.3."""
+    """Escape `value` as ASCII for XML text or attributes. Source: XML 1.0 §2.2, §3.3.3."""
     text = _decode_text(value, "XML")
     if _INVALID_IN_XML.search(text):
         raise Unwritable("has a control character or a Unicode noncharacter, which XML cannot hold")

@@ -1,4 +1,4 @@
-"""Builds the complete set of a service's files, and replaces the set in its mount."""
+"""Builds the complete set of a service's files, and writes them to its tmpfs atomically."""
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -23,18 +23,21 @@ from strongroom.cluster.protocol.wire import (
 )
 
 SIGNED_MARK: Final = b"\xc1"
-"""Precedes the manifest of a service with a signing policy. It is no valid msgpack, so an earlier
-release, which would ignore the policy, wipes the mount instead of adopting it."""
+"""The first byte of the `..manifest` file of a service that has a signing policy.
+
+The byte is invalid in msgpack. After a downgrade, an older agent that cannot enforce the policy
+therefore fails to decode the manifest, and wipes the service's files.
+"""
 _AGENT_ONLY: Final = 0o400
 
 
 class FileSet(NamedTuple):
-    """A service's secrets, rendered templates and certificate, and its manifest."""
+    """All files to write to a service's tmpfs: secrets, templates, certificate and manifest."""
 
     files: list[File]
     manifest: bytes
     carried: Collection[str] = ()
-    """The targets of already published files that the new set takes over unchanged."""
+    """The names of existing files in the tmpfs that the update keeps unchanged."""
     directory_mode: int = CLOSED_MODE
 
     @property
@@ -44,12 +47,12 @@ class FileSet(NamedTuple):
 
 
 def read_manifest(mount: ServiceMount) -> ServiceAssignment | None:
-    """Return the assignment stored in a mount; None if there is none or it cannot be decoded."""
+    """Return the service assignment in the mount's `..manifest`, or None if missing or invalid."""
     return decode_manifest(mount.manifest())
 
 
 def decode_manifest(manifest: bytes | None) -> ServiceAssignment | None:
-    """Return the assignment in a mount's manifest; None if it is empty or cannot be decoded."""
+    """Decode the content of a `..manifest` file. Returns None if it is empty or invalid."""
     if not manifest:
         return None
     try:
@@ -59,7 +62,7 @@ def decode_manifest(manifest: bytes | None) -> ServiceAssignment | None:
 
 
 def encode_manifest(service: ServiceAssignment) -> bytes:
-    """Return the manifest of a service's mount."""
+    """Serialise `service` as the content of the `..manifest` file in the service's tmpfs."""
     mark = b"" if service.signing is None else SIGNED_MARK
     return mark + msgspec.msgpack.encode(service)
 
@@ -67,7 +70,10 @@ def encode_manifest(service: ServiceAssignment) -> bytes:
 def check_certificate(
     mount: ServiceMount, service: ServiceAssignment, certificate: CertificateFiles
 ) -> None:
-    """Raise MountRefused if a service needs a certificate, and there is no new or mounted one."""
+    """Raise MountRefused if `service` needs a certificate, but none is available.
+
+    The certificate may be passed in `certificate`, or already be in `mount`.
+    """
     if (
         service.certificate
         and not certificate
@@ -83,10 +89,10 @@ def build_set(
     values: Mapping[VersionKey, SecretBytes],
     certificate: CertificateFiles,
 ) -> Iterator[FileSet]:
-    """Yield a service's files; what was rendered is wiped at the end of the block.
+    """Build and yield all of a service's files, rendering any templates.
 
-    Raises MountRefused if a template cannot be rendered, and StorageFull as soon as the files are
-    larger than the mount.
+    Rendered content is wiped from memory when the `with` block ends. Raises MountRefused if a
+    template cannot be rendered, and StorageFull as soon as the files exceed the size of `mount`.
     """
     files = _list_certificate_files(mount, service, certificate)
     size = 0
@@ -127,7 +133,10 @@ def write_set(mount: ServiceMount, file_set: FileSet, *, complete: bool) -> None
 def replace_certificate(
     mount: ServiceMount, service: ServiceAssignment, certificate: CertificateFiles
 ) -> None:
-    """Publish a new certificate beside a service's other files. After a failure the old stays."""
+    """Replace the certificate files in a service's tmpfs, leaving its other files unchanged.
+
+    On failure, the old certificate stays in place.
+    """
     files = _list_certificate_files(mount, service, certificate)
     file_set = FileSet(files, mount.manifest() or b"", [file.target for file in service.files])
     write_set(mount, file_set, complete=mount.is_complete)
@@ -147,9 +156,11 @@ def _list_certificate_files(
 
 
 def _certificate_mode(mount: ServiceMount, target: str) -> int:
-    """Return a mode that PostgreSQL accepts: it refuses a key that its group can read.
+    """Return the permission bits for the certificate or private key file named `target`.
 
-    On a given volume the agent owns the files, and the service reads them as their group.
+    The private key gets 0400, because PostgreSQL refuses a group-readable key file. In a volume
+    that Docker mounts, the key stays group-readable: the agent owns the files there, and the
+    service has access only through its group.
     """
     is_own_key = target == KEY_TARGET and mount.kind is MountKind.KERNEL
     return 0o400 if is_own_key else DEFAULT_FILE_MODE

@@ -1,6 +1,7 @@
-"""The filters of templates: each takes a part of a value, or changes its encoding.
+"""The template filters, which extract part of a secret's value or change its encoding.
 
-A refusal is raised outside the handler of the decoder's error, which may contain the value.
+Errors are deliberately raised outside `except` blocks. Otherwise Python would chain the decoder's
+exception, which may contain the secret.
 """
 
 import binascii
@@ -20,7 +21,10 @@ _FROM_URL_ALPHABET: Final = bytes.maketrans(b"-_", b"+/")
 
 
 def apply_filter(step: Filter, value: bytes) -> bytes:
-    """Return the filter's result. Raises Unwritable, with a reason that quotes no value."""
+    """Apply the template filter `step` to a secret's value, and return the result.
+
+    Raises Unwritable if the value is unsuitable. The error message never contains the value.
+    """
     match step.name:
         case FilterName.FIELD:
             return _select_field(value, step.argument)
@@ -35,9 +39,10 @@ def apply_filter(step: Filter, value: bytes) -> bytes:
 
 
 def _select_field(value: bytes, name: str) -> bytes:
-    """Return a field of a JSON object: a string decoded, and anything else verbatim.
+    """Return the field `name` of the JSON object in `value`.
 
-    So no number is rounded.
+    A string is decoded. Any other type is returned as its original JSON text, so that numbers are
+    never rounded.
     """
     with suppress(*UNDECODABLE):
         text = value.removeprefix(codecs.BOM_UTF8).decode()
@@ -51,7 +56,7 @@ def _select_field(value: bytes, name: str) -> bytes:
 
 
 def _decode_base64(value: bytes) -> bytes:
-    """Accept both alphabets of RFC 4648, with or without padding and line breaks."""
+    """Decode standard or URL-safe base64 (RFC 4648). Padding and line breaks are optional."""
     letters = value.strip().translate(_FROM_URL_ALPHABET, delete=b"\r\n").rstrip(b"=")
     padding = b"=" * (-len(letters) % 4)
     with suppress(binascii.Error):

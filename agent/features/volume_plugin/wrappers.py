@@ -1,4 +1,7 @@
-"""Recognises the volume of a wrapper from `compose adopt`, which reads its values only once."""
+"""Detects volumes whose secrets are read by a wrapper script from `strongroom compose adopt`.
+
+Such a script reads the secrets only once, when the container starts.
+"""
 
 from pathlib import Path
 
@@ -8,10 +11,14 @@ from strongroom.cluster.protocol.wire import ServiceAssignment
 
 
 def has_wrapper(service: ServiceAssignment, files: Path) -> bool | None:
-    """Return whether a wrapper script reads a volume's files, or None if that is unknown.
+    """Return whether a startup script from `compose adopt` reads the secrets in a volume.
 
-    A health check alone needs `SHELL_FILE` too. But `EXEC_FILE`, which has no secret, begins by
-    reading it only if there is a wrapper. Services without moved variables lack that script.
+    `files` is the volume's directory. The wrapper script sources `SHELL_FILE`, but that file may
+    also exist only for a health check. So this function reads `EXEC_FILE`, which contains no
+    secret, and which starts by sourcing `SHELL_FILE` only if a wrapper is used.
+
+    Returns None (unknown) if `EXEC_FILE` cannot be read. That file is missing if `compose adopt`
+    converted none of the service's environment variables to secrets.
     """
     templates = {file.target for file in service.files if file.template}
     if SHELL_FILE not in templates:
