@@ -1,9 +1,9 @@
-"""Shares a fixed number of slots between identities: connections, requests, streams.
+"""Shares a fixed number of slots for connections, requests or streams fairly between clients.
 
-An identity may take another slot while it has fewer than are free. So one identity gets at most
-half of the slots and two get a third each, and a newcomer always finds a free one (dynamic
-thresholds, Choudhury and Hahne, 1998). Some slots can be reserved for preferred identities: admins,
-who can remove the others.
+A client may take another slot only while it has fewer slots than remain free. So a single client
+gets at most half of the slots, two clients get a third each, and a new client always finds a free
+slot (dynamic thresholds, Choudhury and Hahne, 1998). Some slots can be reserved for admins, so that
+they can still remove a client that overloads the manager.
 """
 
 import sys
@@ -17,20 +17,24 @@ from strongroom.cluster.protocol.errors import TooManyRequests
 
 @dataclass(slots=True)
 class FairSlots:
-    """Counts slots by identity, not by certificate: an identity can have many certificates."""
+    """A concurrency limit that is shared fairly between clients.
+
+    Usage is counted per identity and not per certificate, because one identity can have many
+    certificates.
+    """
 
     total: int
     reserved: int = 0
-    """Slots reserved for preferred identities."""
+    """The number of slots that only preferred clients, such as admins, may use."""
     each: int = sys.maxsize
-    """The most slots that one identity may have, however many are free."""
+    """The maximum number of slots that one client may use, regardless of how many are free."""
     _taken: dict[str, int] = field(default_factory=dict)
     _together: int = 0
     _plain: int = 0
-    """Slots taken by identities that are not preferred."""
+    """The number of slots in use by ordinary clients, which may not use the reserved slots."""
 
     def take(self, who: str, *, preferred: bool = False) -> bool:
-        """Take a slot for an identity; return False if it already has its share."""
+        """Take a slot for the client `who`; return False if the client has used up its share."""
         own = self._taken.get(who, 0)
         free = self.total - self._together
         if not preferred:
@@ -53,9 +57,10 @@ class FairSlots:
             del self._taken[who]
 
     def acquire(self, principal: Principal, busy: str) -> Callable[[], None]:
-        """Take a slot for an operator and return a function that releases it.
+        """Take a slot for an operator, and return a function that releases the slot.
 
-        Admins are preferred. Raises TooManyRequests with the text `busy`.
+        Admins may use the reserved slots. Raises TooManyRequests, with `busy` as the message, if
+        the operator can get no slot.
         """
         who, preferred = principal.name, principal.role in {Role.ADMIN, Role.LOCAL_ROOT}
         if not self.take(who, preferred=preferred):

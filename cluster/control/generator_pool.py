@@ -1,4 +1,4 @@
-"""Generates secret values in threads, so that the event loop goes on serving."""
+"""Generates secret values in worker threads, so that the event loop is not blocked."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -10,11 +10,11 @@ from strongroom.cluster.host.system import Entropy
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 MAX_CONCURRENT: Final = 2
-"""The most values generated at the same time."""
+"""The maximum number of secret values that are generated at the same time."""
 
 
 class GeneratorPool:
-    """Generates values in a few threads: an RSA key takes seconds of CPU time."""
+    """A small thread pool for generating secret values, which takes seconds for an RSA key."""
 
     def __init__(self, entropy: Entropy) -> None:
         self._entropy = entropy
@@ -23,7 +23,11 @@ class GeneratorPool:
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def make(self, made: Recipe, caller: str) -> SecretBytes:
-        """Generate a value. A caller's requests run one at a time, so it cannot block others."""
+        """Generate a secret value from the recipe `made`, in a worker thread.
+
+        Requests with the same `caller` run one at a time, so that one client cannot occupy all
+        threads.
+        """
         turn = self._turns.setdefault(caller, asyncio.Lock())
         async with turn:
             loop = asyncio.get_running_loop()

@@ -1,7 +1,8 @@
 """Issues certificates for managers, nodes, operators and services.
 
-Chooses the signing authority and the lifetime, and builds the reply to a new member. The callers
-decide who may have a certificate: `enrolment`, `operators` and `managers`. Source: ADR 0007.
+This module chooses the signing CA and the certificate's lifetime, and builds the response to a join
+request. It does not decide who may have a certificate; the modules `enrolment`, `operators` and
+`managers` do. Source: ADR 0007.
 """
 
 import base64
@@ -42,37 +43,43 @@ class Request:
 
     @classmethod
     def of(cls, csr: bytes) -> "Request":
-        """Return the request in `csr` (DER). Raises InvalidRequest."""
+        """Parse and verify a DER-encoded certificate signing request, or raise InvalidRequest."""
         public_key = check_csr(csr)
         return cls(public_key, public_key_digest(public_key))
 
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A new certificate, with the serial and expiry that its record stores."""
+    """A newly issued certificate, with the details to store in its owner's record."""
 
     chain: tuple[bytes, ...]
     """The certificate chain in DER, with the leaf first."""
     serial: str
     not_after_s: float
     signer: Stored[AuthorityRecord] = field(repr=False)
-    """The signing authority; the write that records the certificate must check it is unchanged."""
+    """The record of the CA that signed the certificate.
+
+    The transaction that registers the certificate must check that this record is unchanged.
+    """
     renewed_in: str
-    """The step of an authority's rotation during which the certificate was issued, or ""."""
+    """The CA rotation step during which the certificate was issued, or "" outside a rotation."""
 
 
 @dataclass(frozen=True, slots=True)
 class Issuer:
     """Issues leaf certificates.
 
-    The workload authority signs those of services, and the control authority all others.
+    The workload authority signs services' certificates, and the control authority signs all other
+    certificates.
     """
 
     clock: Clock
     entropy: Entropy
     _authorities: dict[str, Authority] = field(default_factory=dict, repr=False, compare=False)
-    """Parsed authorities by record id: parsing a key is slow, and the key of a record never
-    changes."""
+    """A cache of parsed CAs by record id, because parsing a private key is slow.
+
+    Entries never go stale, because the private key in a CA's record never changes.
+    """
 
     def node(self, view: View, node_id: str, request: Request) -> Issued:
         """Return a node's certificate."""
@@ -144,7 +151,7 @@ def get_cluster(view: View) -> ClusterRecord:
 
 
 def trust_bundle(view: View) -> TrustBundle:
-    """Return the trusted authorities, the active one of each kind first."""
+    """Return the trusted root, control and workload CA certificates, with active CAs first."""
     return TrustBundle(
         roots=_certificates(view, "root"),
         control=_certificates(view, "control"),
@@ -153,7 +160,7 @@ def trust_bundle(view: View) -> TrustBundle:
 
 
 def workload_anchors(view: View) -> tuple[bytes, ...]:
-    """Return the anchors with which services verify each other (DER), the active one first."""
+    """Return the DER CA certificates with which services verify each other, active CA first."""
     anchors = (stored.record.anchor for stored in authorities.list_for_role(view, "workload"))
     return tuple(anchor for anchor in anchors if anchor)
 
@@ -165,7 +172,7 @@ def active_managers(view: View) -> list[ManagerRecord]:
 
 
 def enrolment_reply(view: View, chain: Sequence[bytes]) -> Enrolment:
-    """Return the reply to a new member: certificate, trust bundle and managers' addresses."""
+    """Build the response to a join request: certificate, trusted CAs and managers' addresses."""
     managers = active_managers(view)
     return {
         "trust_domain": get_cluster(view).trust_domain,
@@ -187,7 +194,10 @@ def bundle_response(bundle: TrustBundle) -> Bundle:
 
 
 def newest_two(known: tuple[str, ...], new: str) -> tuple[str, ...]:
-    """Return the newest serial and the one before it, which may still be in use."""
+    """Return the certificate serial numbers to accept after a renewal.
+
+    These are `new` and the most recent number in `known`, whose certificate may still be in use.
+    """
     return (new, *known[:1])
 
 

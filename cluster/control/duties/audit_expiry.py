@@ -26,8 +26,7 @@ class AuditExpiry:
     requests: Requests
     directory: Path
     own: Principal
-    """This manager's identity, to which the audit log attributes each deletion of an export file.
-    """
+    """This manager's identity, which the audit log records for each deleted export file."""
     keep_s: float | None
     """An export file is deleted once it is this many seconds older than the newest export file.
 

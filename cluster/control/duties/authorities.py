@@ -1,7 +1,7 @@
 """The duty that advances the rotation of a certificate authority through its steps.
 
-Runs on the manager that holds the duties. Each step is one write, decided from the records, so the
-next holder continues where this one stopped. `rules.identity.authorities` has the steps.
+Each step is a single transaction and depends only on stored records, so another manager can take
+over at any point. The steps are defined in `rules.identity.authorities`.
 """
 
 import asyncio
@@ -19,9 +19,10 @@ log = structlog.get_logger(__name__)
 
 RECHECK_S: Final = 60.0
 BETWEEN_S: Final = 0.5
-"""The pause between two rounds.
+"""The minimum pause between two checks of a CA rotation's progress.
 
-It limits the load: a round reads every task and node, and every renewal triggers a round.
+The pause limits the load: each check reads every task and node, and every certificate renewal
+triggers a check.
 """
 _CONCERNED: Final = (
     Kind.AUTHORITY, Kind.TASK, Kind.MANAGER, Kind.NODE, Kind.NODE_STATUS, Kind.OPERATOR,
@@ -29,7 +30,10 @@ _CONCERNED: Final = (
 
 
 class AuthorityDuty:
-    """Advances the rotations of authorities; create one each time this manager takes the duties."""
+    """The background job that advances rotations of certificate authorities.
+
+    Create a new instance each time this manager is elected to run the duties.
+    """
 
     def __init__(self, holder: reconcile_loop.DutyHolder) -> None:
         self._holder = holder
@@ -38,14 +42,17 @@ class AuthorityDuty:
             holder.store.view, reconcile_loop.changes_of(*_CONCERNED), self._reconcile
         )
         self._renewed: dict[str, float] = {}
-        """Rotation step -> the monotonic time since which it has not waited for any renewal."""
+        """Maps a CA rotation step to the monotonic time when its certificate renewals were done."""
 
     async def run(self) -> None:
-        """Run until cancelled. Raises Conflict if the campaign was lost."""
+        """Advance CA rotations until cancelled.
+
+        Raises Conflict if this manager is no longer elected to run the duty.
+        """
         await self._loop.run()
 
     async def round(self) -> float:
-        """Finish the rotation steps that are complete; return the seconds until the next check."""
+        """Advance each CA rotation whose step is done; return the seconds until the next check."""
         return min(
             [await self._advance(role) for role in (authorities.WORKLOAD, authorities.CONTROL)]
         )

@@ -1,4 +1,4 @@
-"""Calls a hook with the values of a secret's versions, and turns its result into records."""
+"""Passes a secret's values to a hook, and converts the hook's result for the store."""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -21,7 +21,7 @@ CUSTOM_HOOK: Final = "a custom hook reports only its success"
 
 @dataclass(frozen=True, slots=True)
 class CallRequest:
-    """The arguments for a call of a hook, with version numbers in place of the values."""
+    """The arguments for a hook call, with version numbers in place of the secret values."""
 
     hook: str
     operation: str
@@ -52,10 +52,13 @@ class HookCaller:
     hooks: HookDirectory
 
     async def call(self, secret: SecretRecord, request: CallRequest) -> CallOutcome:
-        """Call the hook. Raises HookFailed, and IntegrityError for a damaged value.
+        """Call a secret's hook, and return the outcome.
 
-        A revocation is left out if a version in use has the same value, as when an operator stored
-        the old password again: the third party cannot tell them apart.
+        Raises HookFailed, or IntegrityError if a stored value is damaged.
+
+        The revocation of a version is skipped if a version still in use has the same value, because
+        the third party would reject both versions. This happens when an operator stores an old
+        password again.
         """
         call = self._build_call(secret, request)
         try:

@@ -1,11 +1,14 @@
-"""Decides whether placement treats a node as ready, unknown or down.
+"""Decides whether task placement treats a node as ready, unknown or down.
 
-A status record names the manager that had the node's session. That manager marks its nodes down
-when they do not return, but it cannot if it has failed itself. So a node of a failed manager
-counts as unknown, and after `DOWN_AFTER_S` as down. A new holder of the duty does not rely on
-silence from before it began: it treats nodes that are down as unknown for `DOWN_AFTER_S` too.
-Unknown nodes keep their tasks and get no new ones. After a restore, a node is unknown for as long
-as it waits for admission, and `DOWN_AFTER_S` counts from its admission.
+Normally, the manager to which a node was connected marks the node as down if it does not reconnect.
+A node whose state is uncertain counts as unknown: it keeps its tasks, but gets no new tasks. This
+happens in three cases:
+
+- The node's manager has failed. The node counts as unknown for `DOWN_AFTER_S`, and then as down.
+- This manager has just taken over the placement duty. For the first `DOWN_AFTER_S`, even nodes that
+  are recorded as down count as unknown.
+- The node waits for admission after a restore. Its `DOWN_AFTER_S` timeout starts only when it is
+  admitted.
 """
 
 from collections.abc import Collection, Iterable
@@ -18,14 +21,17 @@ DOWN_AFTER_S: Final = 60.0
 
 
 class NodeStates:
-    """Tracks how long each node has been silent; create one each time the duty is taken."""
+    """Tracks how long each node has been out of contact, to decide when the node is down.
+
+    Create a new instance each time this manager is elected to run the duties.
+    """
 
     def __init__(self, started_s: float) -> None:
-        """`started_s` is the monotonic time at which this manager took the duty."""
+        """Start tracking at `started_s`, the monotonic time when this manager took the duty."""
         self._started_s = started_s
         self._silent_since: dict[str, float] = {}
         self._were_waiting: set[str] = set()
-        """Nodes that waited for admission, and have not been ready since."""
+        """The ids of nodes that needed admission after a restore and have not become ready yet."""
 
     def judge(
         self,
@@ -34,9 +40,10 @@ class NodeStates:
         now_s: float,
         waiting: Collection[str] = (),
     ) -> dict[str, NodeState]:
-        """Return the state of each node by id. `alive`: the managers that are running.
+        """Classify each node in `statuses` as ready, unknown or down, keyed by node id.
 
-        `waiting`: the nodes that wait for admission.
+        `alive` contains the ids of the running managers. `waiting` contains the ids of the nodes
+        that wait for admission after a restore.
         """
         judged = {}
         for status in statuses:
@@ -48,17 +55,17 @@ class NodeStates:
         return judged
 
     def counting(self) -> set[str]:
-        """Return the silent nodes, whose state may change merely because time passes."""
+        """Return the ids of the nodes that are out of contact, and so may time out as down."""
         return set(self._silent_since)
 
     def forget(self, node_ids: Iterable[str]) -> None:
-        """Forget nodes that have no status any longer."""
+        """Stop tracking the given nodes, whose status records have been removed."""
         for node_id in node_ids:
             self._silent_since.pop(node_id, None)
             self._were_waiting.discard(node_id)
 
     def next_look_s(self, now_s: float) -> float | None:
-        """Return in how many seconds the next silent node counts as down, or None."""
+        """Return the seconds until the next unreachable node times out, or None if none will."""
         ends = [max(since, self._started_s) + DOWN_AFTER_S for since in self._silent_since.values()]
         waiting = [end - now_s for end in ends if end > now_s]
         return min(waiting, default=None)

@@ -1,12 +1,12 @@
 """The placement duty: places tasks, advances rollouts, retires versions and removes old records.
 
-One manager at a time holds it. Each round compares the view with what should be and writes the
-differences, so a failed round or a conflict is made up for by the next round. Every write carries
-the campaign's guard: a holder that was replaced cannot write. Source:
-docs/design/internals.md#duties.
+One elected manager runs the duty as a reconciliation loop. Each round compares the stored state
+with the desired state and writes the differences, so the next round repairs a failed write or a
+conflict. Every write is conditional on the election, so a manager that has been replaced cannot
+write. Source: docs/design/internals.md#duties.
 
-What to place is decided by `planner`. Thousands of tasks take many writes, and rollouts advance
-between them.
+The module `planner` decides which tasks to place. Thousands of tasks need many transactions, so the
+duty also advances rollouts between these transactions.
 """
 
 import asyncio
@@ -44,17 +44,17 @@ log = structlog.get_logger(__name__)
 T = TypeVar("T")
 
 DEBOUNCE_S: Final = 0.01
-"""How long to wait after a change, so that one round handles changes that arrive together."""
+"""How long the placement duty waits after a store change, to handle a burst of changes at once."""
 DEBOUNCE_PER_TARGET_S: Final = 0.0001
-"""An addition to `DEBOUNCE_S` for each target of a rollout that is rewritten at every step.
+"""The delay added to `DEBOUNCE_S` for each task in a rollout that is stored as one record.
 
-All rollouts are written in that way before store format 3. Such a write is expensive for a large
-rollout, so it should cover more reports.
+Before store format 3, all rollouts are stored this way, and each update rewrites the whole record.
+This is expensive for a large rollout, so the longer delay batches more node reports into one write.
 """
 PAUSE_PER_ROUND: Final = 4.0
-"""How long placement and rollouts pause, as a multiple of their last computing time.
+"""The seconds of pause for each second spent on planning tasks or evaluating rollouts.
 
-This limits each of them to a fifth of a manager's time.
+This limits each of the two activities to a fifth of a manager's time.
 """
 BACK_OFF_S: Final = 0.2
 HEARTBEAT_PERIOD: Final = timedelta(minutes=5)
@@ -62,14 +62,20 @@ MAX_OUTAGES: Final = 32
 SWEEP_PERIOD: Final = timedelta(seconds=30)
 TASKS_PER_WRITE: Final = 30
 PAUSE_PER_WRITE: Final = 3.0
-"""Pause between two writes of tasks, as a multiple of the last one's duration. Delivering tasks
-takes far longer than writing them. As managers get busy with that, writes take longer and placement
-slows down, so no backlog builds up in front of rotations."""
+"""The pause after writing a batch of tasks, as a multiple of the time that the write took.
+
+This provides backpressure, because delivering tasks to nodes takes far longer than storing them.
+When deliveries keep the managers busy, writes take longer and placement slows down. Secret
+rotations therefore do not queue behind a backlog of deliveries.
+"""
 LONGEST_PAUSE_S: Final = 0.5
 
 
 class PlacementDuty:
-    """The placement duty; create a new instance each time this manager takes it."""
+    """The background job that assigns tasks to nodes, advances rollouts and removes old data.
+
+    Create a new instance each time this manager is elected to run the duties.
+    """
 
     def __init__(self, holder: DutyHolder) -> None:
         self._holder = holder
@@ -82,17 +88,20 @@ class PlacementDuty:
         self._place_due = True
         self._is_retirement_suspended = False
         self._place_after_s = self._advance_after_s = 0.0
-        """When the pauses for computing time end, in monotonic time."""
+        """The earliest monotonic times for the next task plan and rollout check; limits CPU use."""
         self._next_beat_s = self._clock.monotonic_s()
         self._next_sweep_s = self._next_note_s = self._clock.monotonic_s()
 
     async def run(self) -> None:
-        """Run until cancelled. Raises Conflict if the campaign was lost."""
+        """Run the placement duty's reconciliation loop until cancelled.
+
+        Raises Conflict if this manager is no longer elected to run the duty.
+        """
         self.look_again()
         await self._loop.run()
 
     async def round(self) -> None:
-        """Check everything that is due once, and write the differences."""
+        """Run one pass: place tasks, advance rollouts, retire versions and remove old records."""
         skip_if_damaged = self._store.view.suspensions.skip_if_damaged
         with skip_if_damaged("heartbeat"):
             await self._record_heartbeat()
@@ -105,7 +114,7 @@ class PlacementDuty:
             await self._sweep()
 
     async def _advance(self) -> None:
-        """Take the steps of rollouts that are due, and retire versions."""
+        """Advance the rollouts that can proceed, and retire secret versions no longer needed."""
         view = self._store.view
         skip_if_damaged = view.suspensions.skip_if_damaged
         with skip_if_damaged("rollouts"):
@@ -118,14 +127,14 @@ class PlacementDuty:
             self._is_retirement_suspended = False
 
     def look_again(self) -> None:
-        """Make the next round check everything."""
+        """Make the next pass check all services, nodes, rollouts and secrets, changed or not."""
         self._planner.look_again()
         self._rollouts.look_again()
         self._place_after_s = 0.0
         self._repeat()
 
     def _repeat(self) -> None:
-        """Schedule another round, to finish the work of a failed write."""
+        """Schedule another pass of the placement duty, to retry after a failed write."""
         self._place_due = self._rollouts.is_due = True
         self._retirement.look_again()
         self._loop.wake()
@@ -176,7 +185,10 @@ class PlacementDuty:
             raise
 
     async def _write(self, changes: Changes) -> None:
-        """Write the changes, with a pause between two writes in which rollouts advance."""
+        """Store the planned task changes in batches.
+
+        After every batch but the first, advance the rollouts and pause briefly.
+        """
         for number, (steps, word) in enumerate(self._writes(changes)):
             started_s = self._clock.monotonic_s()
             await self._commit_tasks(steps, word)
@@ -187,9 +199,10 @@ class PlacementDuty:
                 await asyncio.sleep(written_s + pause_s - self._clock.monotonic_s())
 
     def _writes(self, changes: Changes) -> Iterator[tuple[Iterable[Step], str]]:
-        """Yield the steps of each write, with "removed" or "placed" for its audit entry.
+        """Split planned task changes into transactions, and yield (operations, verb) for each.
 
-        The steps are built from the view as it is when they are yielded.
+        The verb, "removed" or "placed", is for the audit entry. Each transaction is built only when
+        it is requested, from the latest state of the store.
         """
         view = self._store.view
         # Removals first: a node must never hold two services with the same uid.
@@ -200,7 +213,10 @@ class PlacementDuty:
             yield [step for task in current for step in _creation_steps(view, task)], "placed"
 
     async def _advance_between_writes(self) -> None:
-        """Advance the rollouts once. A write conflict in them does not abort the placement."""
+        """Advance the rollouts between two batches of task changes.
+
+        A write conflict only schedules a retry, and does not abort the placement of tasks.
+        """
         if self._clock.monotonic_s() < self._advance_after_s:
             return
         self._rollouts.judging_s = 0.0
@@ -211,7 +227,10 @@ class PlacementDuty:
         self._advance_after_s = self._clock.monotonic_s() + _pause_after_s(self._rollouts.judging_s)
 
     async def _mark_overdue_nodes(self, down: Sequence[str]) -> None:
-        """Mark awaited nodes as down after their grace period, so that nothing waits for them."""
+        """Record as down the nodes that did not reconnect in time, for example after a restore.
+
+        Other work then stops waiting for these nodes.
+        """
         view = self._store.view
         for node_ids in _split_into_batches(down, TASKS_PER_WRITE):
             overdue = [view.node_statuses[i] for i in node_ids if is_awaited(view, i)]
@@ -230,7 +249,10 @@ class PlacementDuty:
             await self._commit(distinct, Action.PLACEMENT_CHANGE, detail)
 
     async def _record_heartbeat(self) -> None:
-        """Record a heartbeat of the cluster; a long gap before it is recorded as an outage."""
+        """Periodically store the current time to show that the cluster is running.
+
+        A long gap since the previous heartbeat is recorded as an outage.
+        """
         stored = self._store.view.cluster.get(CLUSTER_ID)
         if stored is None or self._clock.monotonic_s() < self._next_beat_s:
             return
@@ -262,10 +284,10 @@ class PlacementDuty:
 
 
 def _pause_after_s(computing_s: float) -> float:
-    """Return how long to pause after computing for `computing_s` seconds.
+    """Return how long to sleep after `computing_s` seconds of computation, to limit CPU use.
 
-    The pause is capped, because the process or machine may have been suspended during the
-    measurement.
+    The result is capped, because `computing_s` may include time in which the process or machine was
+    suspended.
     """
     return min(computing_s * PAUSE_PER_ROUND, RECHECK_S)
 
@@ -280,7 +302,7 @@ def _as_down(status: NodeStatusRecord, now_s: float) -> NodeStatusRecord:
 
 
 def _creation_steps(view: View, task: TaskRecord) -> list[Step]:
-    """Return the steps that place a task, or none if its service or node is gone."""
+    """Return the store operations that create a task, or [] if its service or node is gone."""
     service, node = view.services.get(task.service_id), view.nodes.get(task.node_id)
     if service is None or node is None or view.tasks.get(task.id) is not None:
         return []
@@ -288,7 +310,7 @@ def _creation_steps(view: View, task: TaskRecord) -> list[Step]:
 
 
 def _removal_steps(view: View, endings: Iterable[Ending], now_s: float) -> list[Step]:
-    """Return the steps that remove existing tasks and add them to their service's history."""
+    """Return the store operations that remove tasks and add them to their service's history."""
     found = [(ending, view.tasks.get(ending.task.id)) for ending in endings]
     there = [(ending, stored) for ending, stored in found if stored is not None]
     removals = [Remove(stored) for _, stored in there]
@@ -296,7 +318,7 @@ def _removal_steps(view: View, endings: Iterable[Ending], now_s: float) -> list[
 
 
 def _task_changed(step: Step) -> str:
-    """Return the id of the task that a step creates or removes, or ""."""
+    """Return the id of the task that a store operation creates or removes, or else ""."""
     match step:
         case (
             Create(record=TaskRecord() as task) | Remove(stored=Stored(record=TaskRecord() as task))
@@ -307,7 +329,7 @@ def _task_changed(step: Step) -> str:
 
 
 def _distinct(steps: Iterable[Step]) -> list[Step]:
-    """Return the steps without repeated requirements of the same record."""
+    """Return a transaction's operations with duplicate `Require` preconditions removed."""
     required: set[tuple[Kind, str]] = set()
     distinct: list[Step] = []
     for step in steps:

@@ -1,19 +1,21 @@
-"""Chooses what placement looks at, so that the cost of a round depends on what changed.
+"""Plans task placement incrementally, so that the cost of a plan depends on what changed.
 
-The rules in `rules.placement` can judge the whole cluster, but with thousands of nodes that is too
-slow for every join. So the planner keeps their inputs in memory, notes each change of the store,
-and gives the rules only the part that the change can affect. They judge that part as they would
-judge it within the whole:
+The rules in `rules.placement` can evaluate the whole cluster, but with thousands of nodes that is
+too slow to repeat whenever a node joins. So the planner caches the nodes and services, tracks
+changes to the store, and evaluates only the part of the cluster that a change can affect. For that
+part, the result is the same as in a full evaluation:
 
-    changed                           is judged
-    a node, its state or its tasks    that node: its tasks, and the services that may still want it
-    a service                         that service and those with its uid, on all nodes
+    changed                           is evaluated
+    a node, its state or its tasks    the node's tasks, and services that may need a task there
+    a service                         that service and all services with the same uid, on all nodes
     a signing policy, a confinement   everything
 
-A lost replica goes to the least loaded node that fits. The other tasks of its service are judged
-only if that choice depends on them, by a preference or a shared uid; the rules then ask for a
-larger part, and the plan is made again. Everything is also judged every `FULL_PERIOD_S`, and while
-a record is damaged. A long plan pauses for other work.
+A lost replica is placed on the least loaded suitable node. The service's other tasks matter only if
+the service has a placement preference or a shared uid. In that case, planning is repeated with
+those tasks included.
+
+The whole cluster is also evaluated every `FULL_PERIOD_S`, and in every plan while a record is
+damaged. Long computations yield to the event loop regularly.
 """
 
 import asyncio
@@ -43,14 +45,18 @@ log = structlog.get_logger(__name__)
 
 FULL_PERIOD_S: Final = 15.0
 LOOKS_PER_TURN: Final = 2_000
-"""After looking at this many tasks and nodes, a plan pauses as soon as a service is complete."""
+"""How many tasks and nodes the planner examines before it yields to the event loop.
+
+The planner always finishes the current service first.
+"""
 
 
 @dataclass(slots=True)
 class _Changed:
-    """The ids of the nodes and services that changed since the last plan.
+    """The ids of the nodes and services that changed since task placement was last planned.
 
-    The same class describes a plan's *scope*: the nodes and services that it has to evaluate.
+    This class is also used for a plan's *scope*: the nodes and services that the plan must
+    evaluate.
     """
 
     everything: bool = False
@@ -61,21 +67,23 @@ class _Changed:
 
 
 class Planner:
-    """Makes the plans of one manager; create a new instance each time the duty is taken.
+    """Decides which tasks to create, move or remove.
 
-    It has its own copy of placement's inputs. Only `plan` updates that, so the inputs stay as they
-    are while a plan pauses and the view moves on.
+    The planner has its own copy of the nodes and services, which only `plan` updates. The copy
+    therefore stays consistent when planning yields to the event loop and the store changes.
+
+    Create a new instance each time this manager is elected to run the duties.
     """
 
     def __init__(
         self, view: View, clock: Clock, alive: Callable[[], Collection[ManagerId]]
     ) -> None:
-        """`alive`: returns the managers that are running."""
+        """Create a planner; `alive` is a function that returns the running managers' ids."""
         self._view, self._clock, self._alive = view, clock, alive
         self.node_states = NodeStates(clock.monotonic_s())
         self.unhealthy = UnhealthyTasks()
         self.computing_s = 0.0
-        """How long the last plan took, without its pauses."""
+        """The seconds spent computing the last plan, excluding time yielded to the event loop."""
         self.down: list[str] = []
         """The ids of the nodes that the last plan evaluated and found to be down."""
         self._changed = _Changed(everything=True)
@@ -84,18 +92,18 @@ class Planner:
         self._nodes = _Nodes()
         self._services = _Services()
         self._to_move: Mapping[str, str] = {}
-        """Task id -> why it should move, for unhealthy tasks."""
+        """Maps the id of each unhealthy task that should move to another node to the reason."""
         self._waiting: dict[str, str] = {}
         """Service id -> the last logged reason why the service cannot be placed."""
         self._short: set[str] = set()
-        """The replicated services that wait for a node."""
+        """The ids of the services that lack replicas because too few suitable nodes exist."""
         self._pending_services: Collection[str] = ()
-        """The services for which the last plan had something to place, move or remove."""
+        """The ids of the services whose tasks the last plan creates, moves or removes."""
         self._generations: dict[str, int] = {}
-        """Service id -> the generation of its record when it was last judged on all nodes."""
+        """Maps a service's id to its record's generation at the service's last full evaluation."""
 
     def notice(self, change: ViewChange) -> bool:
-        """Note a change; return whether placement depends on it."""
+        """Remember a store change for the next plan; return whether it can affect placement."""
         changed, matters = self._changed, self.unhealthy.notice(change)
         for kind, record_id, before, after in change.changed:
             if kind is Kind.NODE or kind is Kind.NODE_STATUS:
@@ -114,7 +122,7 @@ class Planner:
         return matters
 
     def is_due(self) -> bool:
-        """Return whether a new plan is needed because time has passed or a task is unhealthy."""
+        """Return whether an unreachable node or an unhealthy task requires a new placement plan."""
         has_silent_nodes = self.node_states.next_look_s(self._clock.monotonic_s()) is not None
         return has_silent_nodes or self.unhealthy.is_due(self._clock.now_s())
 
@@ -123,7 +131,7 @@ class Planner:
         self._changed.everything = True
 
     def get_placed_generation(self, service_id: str) -> int | None:
-        """Return a service's generation if placement has nothing left to do for it."""
+        """Return the generation of a service's record, or None if its tasks are not all placed."""
         stored = self._view.services.get(service_id)
         if stored is None or service_id in self._pending_services or service_id in self._short:
             return None
@@ -131,9 +139,10 @@ class Planner:
         return stored.generation if is_judged and not self._awaits_node(stored.record) else None
 
     def _awaits_node(self, service: ServiceRecord) -> bool:
-        """Return whether a global service waits for a node whose manager has just failed.
+        """Return whether a global service still needs a task on a node whose manager failed.
 
-        Such a node is still recorded as ready. It soon has another manager, or counts as down.
+        Such a node is still recorded as ready. It will soon either connect to another manager or
+        count as down.
         """
         if service.spec.replicas is not None:
             return False
@@ -152,10 +161,10 @@ class Planner:
         return False
 
     def is_current(self, task: TaskRecord) -> bool:
-        """Return whether a planned task's service and node are still as the plan saw them.
+        """Return whether the service and node of a planned task are unchanged since planning.
 
-        A large plan takes many writes, and the store changes meanwhile. If they are not, the task
-        must not be created, and the next plan decides again.
+        The store can change while a large plan is being written. If the result is False, the task
+        must not be created, and the next plan reconsiders the task.
         """
         service, node = self._view.services.get(task.service_id), self._view.nodes.get(task.node_id)
         if (
@@ -170,7 +179,10 @@ class Planner:
         return False
 
     async def plan(self) -> Changes:
-        """Return the changes that are due. Call `look_again` if they are not all written."""
+        """Compute which tasks must be created or removed.
+
+        If you cannot write all of the returned changes to the store, call `look_again`.
+        """
         self.computing_s = 0.0
         scope = _Changed()
         started_s = self._clock.monotonic_s()
@@ -206,7 +218,7 @@ class Planner:
         )
 
     def _refresh(self, scope: _Changed) -> None:
-        """Bring the inputs up to date with the view, and add what changed to `scope`."""
+        """Update the cached nodes and services from the store, and add changed ids to `scope`."""
         view, changed, now_s = self._view, self._changed, self._clock.monotonic_s()
         self._changed = _Changed()
         managers = frozenset(self._alive())
@@ -237,10 +249,11 @@ class Planner:
         scope.counts |= changed.counts
 
     def _refresh_nodes(self, node_ids: set[str]) -> set[str]:
-        """Update these nodes, and add to `node_ids` those whose state changed with time alone.
+        """Update the cached records and states of the nodes in `node_ids`.
 
-        Returns the services that may have lacked a replica only because one of these nodes was
-        down.
+        Other nodes whose state changed through a timeout are updated too, and added to `node_ids`.
+        Returns the ids of the services that may have enough replicas again because a node is no
+        longer down.
         """
         view, known = self._view, self._nodes.states
         judged = node_ids | self.node_states.counting()
@@ -278,7 +291,7 @@ class Planner:
         }
 
     def _plan_for(self, scope: _Changed) -> Plan:
-        """Return a plan, not run yet, with the tasks and services that `scope` can affect."""
+        """Set up, but do not run, a placement plan for the tasks and services `scope` affects."""
         view, nodes = self._view, self._nodes
         groups = [view.tasks_of_service(ServiceId(service_id)) for service_id in scope.services]
         groups += [view.tasks_of_node(NodeId(node_id)) for node_id in scope.nodes]
@@ -319,9 +332,10 @@ class Planner:
         }
 
     def _remember_result(self, generations: Mapping[str, int | None], changes: Changes) -> None:
-        """Remember which services wait, and log each new reason.
+        """Remember which services could not be fully placed, and log each new reason.
 
-        `generations`: those of the services that were judged on all nodes; None for a removed one.
+        `generations` maps the id of each service that was evaluated on all nodes to its record's
+        generation, or to None if the service was removed.
         """
         self._pending_services = changes.pending_services()
         reasons = {str(skipped.service_id): skipped.reason for skipped in changes.skipped}
@@ -347,16 +361,16 @@ class _Nodes:
         self.states: dict[str, NodeState] = {}
         self.load: Counter[str] = Counter()
         self.services: dict[str, list[str]] = {}
-        """Node id -> the services of its tasks."""
+        """Maps a node's id to the ids of the services that have a task on the node."""
         self.placed: dict[str, set[str]] = {}
-        """Service id -> the nodes of its tasks."""
+        """Maps a service's id to the ids of the nodes on which the service has a task."""
         self.shared_uids: set[str] = set()
-        """The nodes with given volumes, where several services may have one uid."""
+        """The ids of the nodes where services may share a uid, because Docker mounts each tmpfs."""
         self.checks_images: dict[str, bool | None] = {}
         self.pool = NodePool()
 
     def refresh(self, view: View, node_id: str, state: NodeState | None) -> None:
-        """Read one node from the view again. `state`: None if it has no status."""
+        """Update one cached node from `view`; `state` is None if the node has no status record."""
         if (before := self.records.pop(node_id, None)) is not None:
             self.pool.discard(before)
         for known in (self.states, self.load, self.checks_images):
@@ -385,7 +399,7 @@ class _Nodes:
 
 
 class _Services:
-    """The services by id and by uid."""
+    """The planner's cache of service records, indexed by service id and by Unix uid."""
 
     def __init__(self) -> None:
         self.records: dict[str, ServiceRecord] = {}
@@ -395,10 +409,11 @@ class _Services:
         self._by_uid = defaultdict[int, set[str]](set)
 
     def refresh(self, view: View, service_ids: Iterable[str]) -> set[str]:
-        """Update these services, and those whose tasks' earlier uids changed during a rollout.
+        """Update the cached records of the given services from `view`.
 
-        Returns the updated services and those that shared a uid with them, because a node may now
-        be free for the latter.
+        A service is also updated if a rollout has changed which old uids its tasks still use.
+        Returns the ids of the updated services, and of all services that shared a uid with an
+        updated service, because a uid conflict on a node may have ended.
         """
         earlier_uids = view.holds.earlier_uids()
         changed = {
@@ -414,11 +429,11 @@ class _Services:
         return affected
 
     def competes(self, service_id: str) -> bool:
-        """Return whether a service has a uid in common with another one."""
+        """Return whether a service shares a uid with another service."""
         return any(len(self._by_uid[uid]) > 1 for uid in self._uids.get(service_id, ()))
 
     def with_same_uids(self, service_ids: Iterable[str]) -> set[str]:
-        """Return these services and all that share a uid with them, directly or transitively."""
+        """Return `service_ids` plus all services that share their uids, even transitively."""
         related, seen = set(service_ids), set[int]()
         unread = list(related)
         while unread:

@@ -1,13 +1,13 @@
-"""The parts that all duties share: their loop, their guarded writes, and clocks for their waits.
+"""The code that all duties share: a reconciliation loop, conditional writes, and clocks for delays.
 
-Every pass compares the records as they are with what they should be. A change that was missed or a
-write that failed therefore costs nothing but another pass.
+Every pass of the loop compares the stored state with the desired state. A missed change or a failed
+write is therefore repaired by the next pass.
 
-Waits are counted from timestamps in records, so that any manager can continue them. These come from
-the wall clock. If it was ahead when a timestamp was written and was corrected since, a wait would
-last longer by the difference. So the clock of such a record continues from its newest timestamp at
-the pace of the monotonic clock. The wait is then never too short, and too long by at most the time
-that another holder of the duty has already counted.
+Delays are measured from wall-clock timestamps in records, so that another manager can take over. If
+a clock was ahead when it wrote a timestamp, and was corrected later, the delay would last too long.
+So a record with a future timestamp gets its own clock, which starts at that timestamp and advances
+with the monotonic clock. A delay is then never too short. At worst, the delay starts again when
+another manager takes over the duty.
 """
 
 import asyncio
@@ -28,16 +28,16 @@ from strongroom.cluster.store.view import View, ViewChange
 
 
 class Pause(NamedTuple):
-    """The time between two passes."""
+    """How long a reconciliation loop waits before its next pass."""
 
     wait_s: float
-    """The longest time to wait for a change before the next pass begins anyway."""
+    """The maximum time to wait for a store change before the loop runs again anyway."""
     debounce_s: float = 0.0
-    """An extra delay after the wait, so that one pass handles changes that arrive together."""
+    """An extra delay after the loop wakes up, so that one pass handles a burst of changes."""
 
 
 SUSPENDED: Final = Pause(RETRY_S, debounce_s=0.5)
-"""The pause after a pass that was abandoned because it needed a damaged record."""
+"""The delay before a reconciliation loop retries a pass that ran into a damaged record."""
 
 
 class ReconcileLoop:
@@ -49,13 +49,13 @@ class ReconcileLoop:
         concerns: Callable[[ViewChange], bool],
         reconcile: Callable[[], Awaitable[Pause]],
     ) -> None:
-        """`concerns`: returns whether a change ends the pause."""
+        """Create the loop; `concerns` returns whether a store change should wake the loop."""
         self._view = view
         self._concerns = concerns
         self._reconcile = reconcile
         self._changed = asyncio.Event()
         self.timed_out = False
-        """Whether the last pause ended without a change."""
+        """Whether the loop was last woken by its timeout, and not by a store change or `wake`."""
 
     async def run(self) -> None:
         """Reconcile until cancelled. Any error other than IntegrityError ends the loop."""
@@ -100,9 +100,9 @@ class DutyHolder:
     clock: Clock
     principal: Principal
     guarded: Callable[[Write], Write]
-    """Adds a condition to a write, so that it fails once this manager has lost the duties."""
+    """A function that makes a write conditional on this manager still being elected for duties."""
     alive: Callable[[], Collection[ManagerId]]
-    """Returns the managers that are running."""
+    """A function that returns the ids of the running managers."""
 
     def write(
         self,
@@ -123,14 +123,21 @@ class DutyHolder:
 
 @dataclass(slots=True)
 class RecordClocks:
-    """Gives each record a clock that advances even if its timestamps are in the future."""
+    """Provides a clock per record, so that delays elapse even if a timestamp is in the future."""
 
     clock: Clock
     _ahead: dict[str, tuple[float, float]] = field(default_factory=dict)
-    """Record id -> the time returned last, and the monotonic time of that call."""
+    """The clocks of the records with future timestamps.
+
+    Maps a record's id to the last result of `now_s` and the monotonic time of that call.
+    """
 
     def now_s(self, record_id: str, newest_s: float | None) -> float:
-        """Return the time on a record's clock, given its newest timestamp in Unix seconds."""
+        """Return the current Unix time to use when measuring a record's delays.
+
+        This is normally the wall-clock time. If `newest_s`, the record's newest timestamp, is in
+        the future, the time counts on from `newest_s` instead.
+        """
         calendar_s, monotonic_s = self.clock.now_s(), self.clock.monotonic_s()
         if newest_s is None or newest_s <= calendar_s:
             self._ahead.pop(record_id, None)

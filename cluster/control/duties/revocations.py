@@ -1,7 +1,7 @@
-"""Calls hooks for pending revocations that are not part of an unfinished rotation.
+"""Calls hooks to revoke old secret versions that no running rotation is responsible for.
 
-As in a rotation, each call is recorded before it is made, and is repeated with the same operation
-id until it succeeds. `rules.rotations.revocations` decides when. Source:
+Each hook call is recorded before it is made, and is retried with the same operation id until it
+succeeds. `rules.rotations.revocations` decides when a revocation is due. Source:
 docs/how-to/hooks.md#owed-revocations.
 """
 
@@ -26,13 +26,16 @@ from strongroom.cluster.store.view import Stored, View
 
 @dataclass(frozen=True, slots=True)
 class Revoker:
-    """Carries out pending revocations, one attempt for each call."""
+    """Revokes old secret versions by calling their hooks."""
 
     holder: DutyHolder
     caller: HookCaller
 
     async def attempt(self, stored: Stored[SecretRecord], owed: OwedRevocation) -> None:
-        """Record the attempt, call the hook, and record the result. Raises StaleVersion."""
+        """Try once to revoke a version through its hook, storing the attempt and its result.
+
+        Raises StaleVersion if the secret was changed concurrently.
+        """
         secret, attempts = stored.record, owed.attempts + 1
         next_try_at = self.holder.clock.now_s() + back_off_s(attempts)
         begun = msgspec.structs.replace(owed, attempts=attempts, next_try_at=next_try_at)

@@ -1,9 +1,9 @@
-"""Advances open rollouts, step by step.
+"""Advances unfinished rollouts, as part of the placement duty.
 
-Part of the placement duty. Level-triggered: each round decides from the records and the clock. Each
-step is one transaction, so the next holder of the duty never finds half a step. A step of a
-large rollout judges a window of its targets (`rollouts.windows`) and writes those that changed
-(`rollout_journal`).
+Each pass depends only on the stored records and the time, not on events. Each step of a rollout is
+one transaction, so a manager that takes over never finds a partly written step. For a large
+rollout, a step evaluates only a subset of the tasks (see `rollouts.windows`), and writes only the
+tasks that changed (see `rollout_journal`).
 """
 
 from collections.abc import Awaitable, Callable, Container, Sequence
@@ -48,7 +48,10 @@ _JUDGED: Final = frozenset(
 )
 
 Commit = Callable[[Sequence[Step], Action, str], Awaitable[None]]
-"""Commits steps with the campaign's guard, an audit action and its detail."""
+"""A function that commits store operations, but only while this manager is elected for the duty.
+
+Its other two arguments are the action and the detail text for the audit entry.
+"""
 
 
 @dataclass(slots=True)
@@ -60,33 +63,36 @@ class RolloutDuty:
     commit: Commit
     is_due: bool = True
     open_targets: int = 0
-    """The total number of targets in the open rollouts that are rewritten at every step."""
+    """The number of tasks in unfinished rollouts whose every update rewrites the whole rollout."""
     judging_s: float = 0.0
-    """How long the last round took to decide; `PlacementDuty` pauses accordingly and resets it."""
+    """The seconds that the last evaluation of rollouts took.
+
+    `PlacementDuty` sleeps in proportion to this value, and resets the value before each pass.
+    """
     _look_at_s: float | None = None
-    """The monotonic time at which the next round is due, even if nothing changes."""
+    """The monotonic time at which the rollouts must be checked again, even if nothing changes."""
     _times: RecordClocks = field(init=False)
     _windows: dict[str, RolloutWindow] = field(default_factory=dict)
-    """Rollout id -> the window of targets that the next step evaluates, for large rollouts."""
+    """Maps each large rollout's id to the subset of its tasks that must be evaluated next."""
     _changed: Changed = field(default_factory=Changed)
-    """The records that changed since the last round; tracked only while `_windows` has entries."""
+    """The records that changed since the last pass; tracked only during a large rollout."""
 
     def __post_init__(self) -> None:
         self._times = RecordClocks(self.clock)
 
     def notice(self, change: ViewChange) -> None:
-        """Note which records changed."""
+        """Remember a store change, and mark the rollouts for a check if it may affect them."""
         self.is_due = self.is_due or any(changed.kind in _JUDGED for changed in change.changed)
         if self._windows:
             self._changed.add(change.changed)
 
     def look_again(self) -> None:
-        """Make the next round check all targets of all rollouts."""
+        """Make the next pass check every task of every unfinished rollout, changed or not."""
         self.is_due = True
         self._windows.clear()
 
     def next_look_s(self) -> float:
-        """Return in how many seconds a rollout is due even if nothing is reported."""
+        """Return the seconds until the rollouts must be checked again, even without any change."""
         if self._look_at_s is None:
             return RECHECK_S
         return min(max(self._look_at_s - self.clock.monotonic_s(), 0.0), RECHECK_S)
@@ -134,7 +140,10 @@ class RolloutDuty:
     def _step_window(
         self, rollout: RolloutRecord, window: RolloutWindow | None, changed: Changed, facts: Facts
     ) -> RolloutRecord | None:
-        """Return the next state of a rollout; None if that needs a look at all its targets."""
+        """Compute a large rollout's next state by evaluating only the tasks in `window`.
+
+        Returns None if all of the rollout's tasks must be evaluated instead.
+        """
         monotonic_s = self.clock.monotonic_s()
         if window is None or not window.is_valid(rollout, changed, self.store.view, monotonic_s):
             return None
@@ -197,7 +206,10 @@ class RolloutDuty:
         _log_state(stored.record, after)
 
     def _schedule_round(self, due_at: float | None, now_s: float) -> None:
-        """Schedule a round for `due_at` or earlier. Both times are on the rollout's own clock."""
+        """Make sure that the rollouts are checked again no later than `due_at`, if it is set.
+
+        `due_at` and `now_s` must both come from the rollout's clock in `RecordClocks`.
+        """
         if due_at is not None:
             at_s = self.clock.monotonic_s() + due_at - now_s
             self._look_at_s = at_s if self._look_at_s is None else min(self._look_at_s, at_s)
@@ -220,7 +232,7 @@ def _begins_rollback(before: RolloutRecord, after: RolloutRecord) -> bool:
 
 
 def _log_state(before: RolloutRecord, after: RolloutRecord) -> None:
-    """Log a change of a rollout's state. Single steps are only stored, not logged."""
+    """Log when a rollout changes state, such as from running to paused; ignore other progress."""
     if after.state is before.state:
         return
     log.info(

@@ -1,9 +1,11 @@
-"""The rotation duty: starts scheduled rotations and carries out all rotations, step by step.
+"""The rotation duty: starts scheduled secret rotations, and carries out all secret rotations.
 
-The manager that holds the placement duty runs it. Each round starts the rotations that are due and
-makes the next move of every unfinished one, or attempts a revocation that is owed. Each move is an
-asyncio task of its own, one at a time for a secret, so a hook that hangs delays only its own
-secret. `rules.rotations.rotation` decides the moves. Source:
+The duty runs on the same manager as the placement duty. A rotation consists of *moves*, each of
+which is one store write or one hook call. `rules.rotations.rotation` decides which move comes next.
+
+Each pass starts the rotations that are due, advances every unfinished rotation by one move, and
+attempts pending revocations. Each move runs in its own asyncio task, with at most one task per
+secret, so a hook that hangs delays only that secret. Source:
 docs/how-to/hooks.md#steps-of-a-rotation.
 """
 
@@ -46,10 +48,11 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class RotationMoves:
-    """Carries out the *moves* of rotations: single writes, and single calls of a hook.
+    """Performs the individual actions (*moves*) of secret rotations: writes and hook calls.
 
-    Every write carries the campaign's guard. A hook cannot be fenced, so each call is recorded
-    before it is made, and the next holder of the duty repeats it with the same operation id.
+    Writes fail once another manager has taken over the duty, but a hook call cannot be stopped in
+    that way. So each call is recorded before it is made, and the manager that takes over repeats
+    the call with the same operation id.
     """
 
     holder: reconcile_loop.DutyHolder
@@ -60,7 +63,10 @@ class RotationMoves:
     async def carry_out(
         self, stored: Stored[secrets.RotationRecord], move: rotation_rules.Move
     ) -> None:
-        """Carry out a move. Raises StaleVersion or AlreadyExists if another write came first."""
+        """Perform `move`, the next action of a secret's rotation.
+
+        Raises StaleVersion or AlreadyExists if a concurrent write conflicts with the action.
+        """
         match move:
             case rotation_rules.Generate():
                 await self._generate(stored)
@@ -78,9 +84,9 @@ class RotationMoves:
                 assert_never(move)
 
     async def _generate(self, stored: Stored[secrets.RotationRecord]) -> None:
-        """Generate and store the new value, under a version number that is never reused.
+        """Generate and store a secret's new value, under a version number that is never reused.
 
-        Nothing refers to the value yet.
+        The value is not yet listed among the secret's versions, so no node receives it.
         """
         rotation = stored.record
         secret = self._secret(rotation)
@@ -107,7 +113,7 @@ class RotationMoves:
             value.wipe()  # not earlier: the record has this very buffer
 
     async def _push(self, stored: Stored[secrets.RotationRecord]) -> None:
-        """Make the new version primary and start its rollout."""
+        """Make the rotated secret's new version primary, and start delivering it to the nodes."""
         now_s = self.holder.clock.now_s()
         secret, view = self._secret(stored.record), self.holder.store.view
         try:
@@ -129,7 +135,7 @@ class RotationMoves:
         await self._change_primary(stored, secret, after, secrets.RotationStep.CONFIRM, gone)
 
     async def _revert(self, stored: Stored[secrets.RotationRecord]) -> None:
-        """Make the previous version primary again; the new one retires without an overlap."""
+        """Make the secret's previous version primary again, with no overlap for the new version."""
         secret = self._secret(stored.record)
         after = made_primary(
             secret.record,
@@ -166,7 +172,7 @@ class RotationMoves:
         await self.commit([*change.steps, *more, Replace(stored, rotation)], rotation, detail)
 
     async def _call(self, stored: Stored[secrets.RotationRecord], action: HookAction) -> None:
-        """Record the attempt, call the hook, and record the result."""
+        """Call the secret's hook with `action`, storing the attempt before and the result after."""
         begun = rotation_rules.with_attempt(stored.record, self.holder.clock.now_s())
         detail = f"hook {begun.hook} is told {action.value} of version {begun.version}"
         await self.commit([Replace(stored, begun)], begun, detail)
@@ -201,7 +207,11 @@ class RotationMoves:
         request: CallRequest,
         outcome: CallOutcome | errors.HookFailed,
     ) -> tuple[rotation_rules.WriteState, secrets.SecretRecord | None]:
-        """Return the rotation's next state, and the secret's record if the call changed it."""
+        """Compute the records to store after a hook call of a secret's rotation.
+
+        Returns the rotation's next state and the secret's updated record. The second item is None
+        if the secret needs no update.
+        """
         now_s = self.holder.clock.now_s()
         if isinstance(outcome, errors.HookFailed):
             is_final = isinstance(outcome, CredentialRefused)
@@ -226,7 +236,7 @@ class RotationMoves:
     async def write_state(
         self, stored: Stored[secrets.RotationRecord], move: rotation_rules.WriteState
     ) -> None:
-        """Write a rotation's new state."""
+        """Store the updated record of a secret's rotation, unless nothing has changed."""
         if move.record != stored.record:
             steps = revocations.state_steps(self.holder.store.view, stored, move)
             await self.commit(steps, move.record, move.record.step.value)
@@ -241,7 +251,10 @@ class RotationMoves:
     async def commit(
         self, steps: Sequence[Step], rotation: secrets.RotationRecord, detail: str
     ) -> None:
-        """Commit steps of a rotation with the guard and an audit entry."""
+        """Commit store operations for a secret's rotation, together with an audit entry.
+
+        The commit fails if another manager has taken over the rotation duty.
+        """
         await self.holder.store.commit(self._write(steps, rotation, detail))
 
     def _write(self, steps: Sequence[Step], rotation: secrets.RotationRecord, detail: str) -> Write:
@@ -252,7 +265,10 @@ class RotationMoves:
 
 
 def _overlap_s(rotation: secrets.RotationRecord, secret: secrets.SecretRecord) -> float | None:
-    """Return the requested overlap, unless the primary was exposed after the request."""
+    """Return how long the old version stays valid after this rotation of a secret.
+
+    This is the requested overlap, or 0 if the old version was exposed after the rotation started.
+    """
     exposed_at = secret.primary.exposed_at
     is_exposed_since = exposed_at is not None and exposed_at > rotation.started_at
     return 0.0 if is_exposed_since else rotation.overlap_s
@@ -273,16 +289,22 @@ RECHECK_S: Final = 15.0
 DEBOUNCE_S: Final = 0.01
 BACK_OFF_S: Final = 0.2
 MAX_OPEN: Final = 8
-"""The limit on concurrent scheduled rotations, and on concurrent moves in each `_Lane`."""
+"""The maximum number of scheduled secret rotations that run at the same time.
+
+It also limits the number of concurrent asyncio tasks for each category of work in `_Lane`.
+"""
 WORKING_S: Final = 60.0
-"""How long a rotation counts towards `MAX_OPEN`; one that takes longer is waiting for something."""
+"""How long a secret's rotation counts towards the concurrency limit `MAX_OPEN`.
+
+A rotation that takes longer is assumed to be waiting, for example for a node.
+"""
 OVERDUE_S: Final = 60.0
 SPREAD_S: Final = 30.0
-"""Rotations overdue by `OVERDUE_S` start at random moments within this time."""
+"""The maximum random delay (jitter) before starting a secret rotation that is `OVERDUE_S` late."""
 CLOCK_MARGIN_S: Final = 10.0
-"""How far the clock of the manager that planned a rotation may be ahead of this one."""
+"""The clock skew between managers that is tolerated in the scheduled time of a secret rotation."""
 STALE_READY_S: Final = 25.0
-"""How long a disconnected node may still be recorded as ready after this manager takes the duty."""
+"""How long after taking over the duty this manager distrusts older "ready" states of nodes."""
 
 _CONCERNS: Final = reconcile_loop.changes_of(
     Kind.SECRET, Kind.ROTATION, Kind.ROLLOUT, Kind.SERVICE, Kind.NODE_STATUS, Kind.NAME
@@ -290,7 +312,10 @@ _CONCERNS: Final = reconcile_loop.changes_of(
 
 
 class _Lane(Enum):
-    """A kind of work with its own concurrency limit, so that hanging hooks delay no other kind."""
+    """A category of secret rotation work that has its own concurrency limit.
+
+    Hooks that hang in one category therefore cannot delay the other categories.
+    """
 
     URGENT = auto()
     ROTATION = auto()
@@ -298,7 +323,10 @@ class _Lane(Enum):
 
 
 class RotationDuty:
-    """The rotation duty; create a new instance each time this manager takes it."""
+    """The background job that rotates secrets and revokes their old versions.
+
+    Create a new instance each time this manager is elected to run the duties.
+    """
 
     def __init__(
         self, holder: reconcile_loop.DutyHolder, entropy: Entropy, hooks: HookDirectory
@@ -311,19 +339,25 @@ class RotationDuty:
         self._revoker = Revoker(holder, caller)
         self._loop = reconcile_loop.ReconcileLoop(holder.store.view, _CONCERNS, self._reconcile)
         self._running: dict[str, asyncio.Task[None]] = {}
-        """Secret id -> the asyncio task that carries out the secret's current move."""
+        """Maps a secret's id to the asyncio task that is working on its rotation or revocation."""
         self._lanes: dict[str, _Lane] = {}
-        """Secret id -> the lane of the secret's running move."""
+        """Maps a secret's id to the concurrency category of the secret's running asyncio task."""
         self._starts_at: dict[str, float] = {}
-        """Secret id -> when its overdue rotation starts."""
+        """Maps a secret's id to the randomised Unix time at which its overdue rotation starts."""
         self._broken: set[str] = set()
-        """Rotations whose value cannot be decrypted: they stop until an operator has looked."""
+        """The ids of the rotations that are halted because a secret value cannot be decrypted.
+
+        They need an operator's attention.
+        """
         self._next_look_s = 0.0
         self._taken_at: tuple[float, float] | None = None
-        """When `run` began, by the calendar and by the monotonic clock."""
+        """When this manager started running the duty, as (Unix time, monotonic time)."""
 
     async def run(self) -> None:
-        """Run until cancelled. Raises Conflict if the campaign was lost."""
+        """Carry out secret rotations until cancelled.
+
+        Raises Conflict if this manager is no longer elected to run the duty.
+        """
         self._taken_at = self._clock.now_s(), self._clock.monotonic_s()
         try:
             await self._loop.run()
@@ -331,7 +365,7 @@ class RotationDuty:
             await self._cancel_moves()
 
     async def round(self) -> None:
-        """Begin all moves that are due and wait until they are finished."""
+        """Start the next action of each due rotation or revocation, and wait for these actions."""
         await self._start_due_work()
         if self._running:
             await asyncio.wait(self._running.values())
@@ -350,7 +384,7 @@ class RotationDuty:
         return reconcile_loop.Pause(min(max(left_s, 0.0), RECHECK_S), DEBOUNCE_S)
 
     async def _start_due_work(self) -> None:
-        """Start the rotations that are due, and begin the next move of every unfinished one."""
+        """Start due secret rotations and revocations, and advance each unfinished rotation."""
         self._collect_finished()
         now_s = self._clock.now_s()
         self._next_look_s = now_s + RECHECK_S
@@ -393,9 +427,11 @@ class RotationDuty:
     def _next_revocation(
         self, secret: secrets.SecretRecord, now_s: float
     ) -> secrets.OwedRevocation | None:
-        """Return a revocation that is due and is not part of the open rotation, or None.
+        """Return the revocation of an old version of `secret` to attempt now, or None.
 
-        A revocation's first attempt has priority over the rotation's next move; a retry does not.
+        Revocations that the secret's running rotation will perform itself are excluded. A first
+        attempt takes priority over that rotation, but a retry runs only while the rotation is
+        waiting.
         """
         view = self._store.view
         running = rotation_rules.get_open(view, SecretId(secret.id))
@@ -433,7 +469,7 @@ class RotationDuty:
         self._running[secret_id], self._lanes[secret_id] = task, lane
 
     def _collect_finished(self) -> None:
-        """Forget the finished moves. If a move failed, re-raise its exception."""
+        """Discard the duty's finished asyncio tasks; re-raise a failed task's exception."""
         done = [key for key, task in self._running.items() if task.done()]
         self._lanes = {key: lane for key, lane in self._lanes.items() if key not in done}
         for task in [self._running.pop(key) for key in done]:
@@ -505,7 +541,10 @@ class RotationDuty:
     async def _plan_again(
         self, stored: Stored[secrets.SecretRecord], schedule: secrets.RotationSchedule, now_s: float
     ) -> None:
-        """Reschedule a rotation that a wrong clock planned more than one period ahead."""
+        """Reschedule a secret's next rotation, which is more than one interval in the future.
+
+        This happens if the rotation was scheduled while a clock was ahead.
+        """
         planned = self._with_next_time(stored.record, schedule, now_s).schedule
         steps = [Replace(stored, msgspec.structs.replace(stored.record, schedule=planned))]
         resource = Resource(Kind.SECRET.value, stored.record.name)
@@ -515,10 +554,12 @@ class RotationDuty:
         )
 
     def _must_wait(self, secret: secrets.SecretRecord, now_s: float) -> bool:
-        """Return whether a due rotation must be postponed, after a restore or for a node.
+        """Return whether a secret's scheduled rotation must be postponed.
 
-        A store that was stopped or reverted still records its nodes as ready. So until the absent
-        ones have been marked down, only a session that opened after the duty was taken counts.
+        Rotations are postponed after a restore, and while they wait for a node to be ready. After
+        the cluster was stopped or reverted, the stored "ready" states of nodes may be outdated. So
+        for the first `STALE_READY_S` of this duty, a node counts as ready only if it connected
+        after the duty started.
         """
         view, ready_since_s = self._store.view, 0.0
         if self._taken_at is not None:
@@ -532,10 +573,10 @@ class RotationDuty:
     async def _get_idle_secret(
         self, secret_id: str, now_s: float, *, is_scheduled: bool
     ) -> Stored[secrets.SecretRecord] | None:
-        """Return the secret if a new rotation can start, or else None.
+        """Return the secret's record if a new rotation of the secret can start, or else None.
 
-        If its open rotation need not be awaited, end that rotation, so that the next round can
-        start.
+        If an earlier rotation is unfinished but may be cut short, this method ends the earlier
+        rotation and returns None. The new rotation can then start in the next pass.
         """
         view = self._store.view
         stored, running = (
@@ -561,7 +602,10 @@ class RotationDuty:
     async def _start(
         self, stored: Stored[secrets.SecretRecord], schedule: secrets.RotationSchedule, now_s: float
     ) -> bool:
-        """Start a scheduled rotation; if it is long overdue, wait a random time first."""
+        """Start a secret's scheduled rotation, and return whether it was started.
+
+        A rotation that is long overdue is first postponed by a random delay.
+        """
         secret = stored.record
         begins_at = self._starts_at.setdefault(secret.id, self._choose_start_time(schedule, now_s))
         if now_s < begins_at <= now_s + SPREAD_S:  # a later time is of a clock that was ahead
@@ -589,7 +633,10 @@ class RotationDuty:
     async def _run_move(
         self, operation: str, work: Callable[[], Coroutine[None, None, None]]
     ) -> None:
-        """Run one move; if another write came first, the next round decides again."""
+        """Await `work`, one action of a secret's rotation or revocation, and log expected errors.
+
+        After a write conflict, the next pass of the duty decides what to retry.
+        """
         try:
             await work()
         except errors.IntegrityError as error:
@@ -601,7 +648,11 @@ class RotationDuty:
 
 
 def _is_working(rotation: secrets.RotationRecord, now_s: float) -> bool:
-    """Return whether a rotation is active, not waiting for its overlap, a node or an operator."""
+    """Return whether a secret's rotation counts towards the limit on concurrent rotations.
+
+    A rotation stops counting when only its overlap remains, or after `WORKING_S`, when it is
+    presumably waiting for a node or an operator.
+    """
     return (
         rotation.step is not secrets.RotationStep.RETIRE
         and 0 <= now_s - rotation.started_at < WORKING_S

@@ -1,7 +1,8 @@
-"""Ends the access of operators from an LDAP directory if this manager cannot check the directory.
+"""Revokes the access of operators who log in through LDAP, if this manager lacks LDAP support.
 
-Normally the sign-on feature checks regularly who has left the directory, and ends their access. If
-that feature was deleted, this duty runs instead, so that nobody who left retains access unnoticed.
+Normally the sign-on feature regularly revokes the access of people who were removed from the LDAP
+directory. If that feature's code was removed from the installation, this duty runs instead, so that
+no removed person retains access unnoticed.
 """
 
 from typing import Final
@@ -19,7 +20,10 @@ _PAUSE: Final = reconcile_loop.Pause(60.0)
 
 
 async def end_unchecked_access(holder: reconcile_loop.DutyHolder) -> None:
-    """Revoke the certificates of one person in each pass; the write causes the next pass."""
+    """Revoke the certificates of all operators who log in through LDAP; run until cancelled.
+
+    Each transaction handles one operator, and wakes the loop for the next operator.
+    """
 
     async def reconcile() -> reconcile_loop.Pause:
         await holder.store.update(lambda view: _revoke_next(holder, view))

@@ -1,13 +1,13 @@
-"""Finds the tasks that should move because they are unhealthy.
+"""Finds the tasks that should move to another node because they were unhealthy for too long.
 
-`UnhealthyTasks` finds tasks that were unhealthy for too long and should move; `rules.placement`
-chooses the node. Strongroom does not restart applications, and a task that moves takes its secrets
-away from the running application. So tasks move only if the service sets `replace_after_s`, and
-only if another node may help. A task stays:
+`rules.placement` then chooses the new node. Strongroom does not restart applications, and moving a
+task takes the secrets away from the running application. So tasks move only if the service sets
+`replace_after_s`, and only if another node may help. A task is not moved:
 
-- during a rollout of the service, which judges the health itself;
-- if all of several tasks are unhealthy: then the change or a shared dependency is the cause;
-- while another new task has no result yet, so that one task moves at a time.
+- during a rollout of its service, because the rollout handles failed health checks itself;
+- if the service has several tasks and none is healthy, because the cause is then a recent change or
+  a shared dependency;
+- while a new task of the service has no health check result yet, so that tasks move one at a time.
 
 Source: docs/how-to/grow.md#move-unhealthy-tasks.
 """
@@ -24,16 +24,19 @@ RECHECK_S: Final = 15.0
 
 
 class UnhealthyTasks:
-    """Remembers when the next unhealthy task is due to move."""
+    """Decides which unhealthy tasks should move to another node, and when to check again."""
 
     def __init__(self) -> None:
         self._due_at: float | None = None
         self._opted_in: set[str] = set()
-        """The services that set `replace_after_s`."""
+        """The ids of the services that allow moving unhealthy tasks, via `replace_after_s`."""
         self._is_outdated = True
 
     def notice(self, change: ViewChange) -> bool:
-        """Return whether a change may affect which tasks should move."""
+        """Return whether a store change may affect which unhealthy tasks should be moved.
+
+        If so, the last result of `judge` is also marked as outdated.
+        """
         matters = any(map(self._depends_on, change.changed))
         self._is_outdated |= matters
         return matters
@@ -48,21 +51,21 @@ class UnhealthyTasks:
         return _condition(changed.before) != _condition(changed.after)
 
     def look_again(self) -> None:
-        """Make `is_due` return True until `judge` is called again."""
+        """Mark the list of unhealthy tasks to move as outdated, until `judge` recomputes it."""
         self._is_outdated = True
 
     def is_due(self, now_s: float) -> bool:
-        """Return whether the result of the last call of `judge` may be out of date."""
+        """Return whether the list of unhealthy tasks to move must be recomputed with `judge`."""
         return self._is_outdated or (self._due_at is not None and now_s >= self._due_at)
 
     def next_look_s(self, now_s: float) -> float:
-        """Return in how many seconds to check again."""
+        """Return the seconds until the next check for unhealthy tasks that should be moved."""
         if self._due_at is None or self._due_at <= now_s:
             return RECHECK_S
         return min(self._due_at - now_s, RECHECK_S)
 
     def judge(self, view: View, now_s: float) -> dict[str, str]:
-        """Return task id -> reason for each task that should move."""
+        """Return the unhealthy tasks that should move to another node, as {task id: reason}."""
         found: dict[str, str] = {}
         pending: list[float] = []
         opted_in = {
@@ -90,7 +93,7 @@ class UnhealthyTasks:
 def _list_movable_tasks(
     view: View, service_id: ServiceId
 ) -> list[tuple[TaskRecord, TaskStatusRecord, float]]:
-    """Return the unhealthy tasks that may move, each with the time since when it is unhealthy."""
+    """Return a service's unhealthy tasks that may be moved, as (task, status, unhealthy since)."""
     tasks = [stored.record for stored in view.tasks_of_service(service_id)]
     statuses = [(task, view.task_statuses.get(task.id)) for task in tasks]
     failing = [
@@ -104,7 +107,7 @@ def _list_movable_tasks(
 
 
 def _health_results_deadline(view: View, service_id: ServiceId, timeout_s: float) -> float:
-    """Return until when to wait for the first health results of new tasks."""
+    """Return the deadline for the first health check results of a service's new tasks, or 0."""
     tasks = [stored.record for stored in view.tasks_of_service(service_id)]
     statuses = [(task, view.task_statuses.get(task.id)) for task in tasks]
     return max(
@@ -120,7 +123,7 @@ def _health_results_deadline(view: View, service_id: ServiceId, timeout_s: float
 
 
 def _services_in_rollout(view: View) -> set[str]:
-    """Return the services that an open rollout changes."""
+    """Return the ids of the services that have tasks in an unfinished rollout."""
     rollouts = (stored.record for stored in view.rollouts.values())
     return {
         target.service_id
@@ -136,7 +139,11 @@ def _reason(status: TaskStatusRecord, lasted_s: float) -> str:
 
 
 def _condition(record: Record | None) -> bool | None:
-    """Return a task's health, or whether a rollout is open."""
+    """Return the one fact in `record` that matters for moving unhealthy tasks.
+
+    For a task status, this is whether the task is healthy. For a rollout, it is whether the rollout
+    is unfinished. Any other record gives None.
+    """
     match record:
         case TaskStatusRecord():
             return record.healthy

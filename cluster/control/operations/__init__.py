@@ -1,1 +1,1 @@
-"""Operators', nodes' and managers' requests to the cluster, one module per kind of object."""
+"""Handles the requests of operators, nodes and managers, with one module per type of object."""

@@ -1,8 +1,9 @@
-"""Operators' operations on configs.
+"""Handles operators' requests for configs.
 
-A config is stored and delivered like a secret, but operators can read its content. So it is a kind
-of its own, and nothing here reads the records of secrets. Each read of a content is audited before
-the response is sent. The content never changes, as in Swarm.
+A config is stored and delivered like a secret, but operators can read its content. Configs
+therefore have their own record type, and this module never reads the records of secrets. Each read
+of a config's content is audited before the response is sent. As in Docker Swarm, a config's content
+cannot be changed.
 """
 
 from base64 import b64encode
@@ -32,7 +33,7 @@ _NEW_FORMATS: Final = "a template with systemd, dotenv, properties, xml, toml or
 
 
 def _config_response(view: View, principal: Principal, stored: Stored[ConfigRecord]) -> api.Config:
-    """Return a config's metadata; `index` increases with every write of its record."""
+    """Return a config's metadata for the API; the `index` field increases with every change."""
     config = stored.record
     return {
         "id": config.id,
@@ -77,10 +78,11 @@ class Configs(contents.Contents[ConfigRecord, api.Config]):
         *,
         is_template: bool = False,
     ) -> Result[api.ConfigWritten]:
-        """Store a new config. Raises AlreadyExists: a new content needs a new name.
+        """Store a new config.
 
-        `is_template`: nodes insert secrets and configs into the content. Raises InvalidRequest if
-        `cluster.protocol.templates` cannot parse the template.
+        If `is_template` is true, the content has placeholders that nodes replace with secrets and
+        configs. Raises InvalidRequest if `cluster.protocol.templates` cannot parse the template.
+        Raises AlreadyExists if the name is taken, because configs cannot be overwritten.
         """
         check_name(name)
         contents.check_size(content)
@@ -130,10 +132,10 @@ class Configs(contents.Contents[ConfigRecord, api.Config]):
         )
 
     async def read(self, principal: Principal, name: str) -> api.ConfigContent:
-        """Return a config with its content in base64, after the read is audited.
+        """Record the read in the audit log, and return a config with its content in base64.
 
-        Raises ConfigNotFound, also for the name of a secret, PermissionDenied, and the store's
-        errors.
+        Raises ConfigNotFound if there is no such config, even if a secret has that name. May also
+        raise PermissionDenied or an error of the store.
         """
         stored = await self._requests.read_audited(
             principal,
@@ -154,7 +156,7 @@ class Configs(contents.Contents[ConfigRecord, api.Config]):
 
 
 def _inserted_names(parts: Sequence[Part]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the names of the secrets and of the configs in a template."""
+    """Return (secret names, config names) for the placeholders in a parsed template."""
     secrets, configs = names_in(parts), names_in(parts, config=True)
     if len(secrets) + len(configs) > MAX_REFERENCES:
         raise errors.InvalidRequest(

@@ -1,7 +1,7 @@
-"""The operations that secrets and configs share: find, label, list, inspect, remove.
+"""The operations that secrets and configs share: find, label, list, inspect and remove.
 
-`ContentKind` holds what differs. Each kind has its own records: an operation on configs never finds
-a secret, nor the other way round.
+`ContentKind` describes the differences between the two. Secrets and configs have separate records,
+so an operation on configs never finds a secret, and vice versa.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -48,9 +48,9 @@ class ContentKind(Generic[R, Metadata]):
     record_kind: Kind
     table: Callable[[View], Table[R]]
     by_name: Callable[[View, str], Stored[R] | None]
-    """Finds a record by its name, ignoring case."""
+    """A function that looks up a secret or config by name, ignoring case."""
     metadata: Callable[[View, Principal, Stored[R]], Metadata]
-    """Returns the metadata that an operator sees."""
+    """A function that returns the metadata of a secret or config, as an operator may see it."""
     not_found: type[errors.NotFound]
     in_use: type[errors.Conflict]
     to_label: Action
@@ -58,12 +58,12 @@ class ContentKind(Generic[R, Metadata]):
     to_inspect: Action
 
     def find(self, view: View, name: str) -> Stored[R] | None:
-        """Return the record of exactly this name."""
+        """Return the secret or config called `name`, matching case, or None."""
         stored = self.by_name(view, name)
         return stored if stored is not None and stored.record.name == name else None
 
     def get(self, view: View, name: str) -> Stored[R]:
-        """Return the record of exactly this name, or raise `not_found`."""
+        """Return the secret or config called `name`, matching case, or raise NotFound."""
         stored = self.find(view, name)
         if stored is None:
             raise self.missing(name)
@@ -75,7 +75,10 @@ class ContentKind(Generic[R, Metadata]):
         return self.not_found(f"there is no {kind} {name!r}; see `strongroom {kind} ls`")
 
     def resource(self, view: View, name: str) -> Resource:
-        """Return the resource to authorise for a name. It has no labels if the name is unused."""
+        """Return the `Resource` for checking access to the secret or config `name`.
+
+        If no such secret or config exists, the resource has no labels.
+        """
         stored = self.find(view, check_name(name))
         labels = stored.record.labels if stored is not None else {}
         return Resource(self.record_kind.value, name, labels)
@@ -98,10 +101,12 @@ class Contents(Generic[R, Metadata]):
         *,
         only_if: Callable[[Mapping[str, str]], None] = lambda _labels: None,
     ) -> Result[LabelsChanged]:
-        """Change the labels; a deployer cannot remove the labels of their own scope.
+        """Change the labels of a secret or config.
 
-        Raises Conflict if a service uses the object and its deployers would lose access, unless
-        `body.keep_services` is set. `only_if` is given the present labels, and may raise.
+        A deployer cannot remove the labels that give that deployer access. Raises Conflict if the
+        deployers of a service that uses the object would lose access to the object, unless
+        `body.keep_services` is set. `only_if` is called with the current labels, and may raise to
+        prevent the change.
         """
 
         def resources(view: View) -> Sequence[Resource]:
@@ -138,10 +143,11 @@ class Contents(Generic[R, Metadata]):
         labels: Sequence[str] = (),
         prefix: str = "",
     ) -> Page[Metadata]:
-        """Return the metadata of the secrets or configs that the caller may see, sorted by name.
+        """Return the metadata of the secrets or configs that `principal` may see, sorted by name.
 
-        `labels`: filters `KEY` or `KEY=VALUE`, all must match; `prefix`: of the name. Raises
-        InvalidRequest for an invalid page, or a whole list that is too long.
+        An object must match every filter in `labels` (`KEY` or `KEY=VALUE`), and its name must
+        start with `prefix`. Raises InvalidRequest if `paging` is invalid, or if an unpaginated list
+        would be too long.
         """
         view = self._requests.store.view
         return self._page(
@@ -185,11 +191,12 @@ class Contents(Generic[R, Metadata]):
         *,
         drop_rollback: bool,
     ) -> Sequence[Step]:
-        """Return the steps that remove a record with its name and values.
+        """Return the store operations that remove a secret or config, with its name and values.
 
-        Raises SecretInUse or ConfigInUse, which names what still needs it: current and previous
-        specs, running tasks of removed services, and `more`. `drop_rollback`: previous specs are
-        discarded instead.
+        Raises SecretInUse or ConfigInUse if the object is still needed by a service's current or
+        previous spec, by a running task of a removed service, or by anything listed in `more`. If
+        `drop_rollback` is true, previous specs that need the object are discarded instead of
+        causing the error.
         """
         kind, name = self._kind.record_kind, stored.record.name
         content_id = SecretId(stored.record.id)
@@ -230,7 +237,7 @@ def _advise_handing_back(view: View, principal: Principal, record: VersionedReco
 
 
 def creation(record: VersionedRecord, value: SecretBytes) -> list[Step]:
-    """Return the steps that store a new secret or config with its name and its first value."""
+    """Return the store operations that create a secret or config, with its name and value."""
     content_id = SecretId(record.id)
     return [
         Create(record),
@@ -272,5 +279,5 @@ def check_size(value: SecretBytes) -> None:
 def value_record(
     secret_id: SecretId, number: VersionNumber, value: SecretBytes
 ) -> SecretValueRecord:
-    """Return the record of a value, for the store to seal."""
+    """Build the record that contains one version's value; the store encrypts it when writing."""
     return SecretValueRecord(id=value_id(secret_id, number), value=value)
