@@ -1,9 +1,9 @@
-"""Requests to the peer listener of an etcd member. They need no gRPC.
+"""Queries an etcd member over HTTPS, on the port where it listens for other members.
 
-Without a quorum etcd serves no client; then `fetch_view` asks a peer listener for the members. A
-member's own view may be old. It is used to tell operators how many managers are still missing, and
-which cluster a member belongs to. Source: the `/members` handler of etcd's peer listener, which
-names the cluster in a header.
+Without a majority, etcd does not serve its gRPC clients, but `fetch_view` can still get the list of
+members from this port. The response may be outdated. It is used to tell operators how many managers
+are still missing, and which cluster a member belongs to. Source: the `/members` handler of etcd's
+peer listener, which returns the cluster id in a header.
 """
 
 import contextlib
@@ -29,21 +29,21 @@ _NO_RESPONSE = "the storage engine does not answer; see the manager's log"
 
 @dataclass(frozen=True, slots=True)
 class PeerView:
-    """One member's view of its cluster."""
+    """The id and the members of an etcd cluster, as reported by one member."""
 
     cluster_id: str
     """etcd's cluster id, in hex."""
     voters: tuple[str, ...]
-    """host:port of every voter."""
+    """The host:port of every voting member of the etcd cluster."""
     names: Mapping[str, str] = field(default_factory=dict)
-    """The name of every member by its host:port; empty for one that has never started."""
+    """The name of every etcd member by host:port. A member that never started has the name ""."""
 
 
 def fetch_view(peer_address: str, identity_pem: Path, ca_pem: bytes) -> PeerView:
-    """Return the view of the member at `peer_address`. Blocking.
+    """Ask the etcd member at `peer_address` for its cluster's id and members. This call blocks.
 
-    `identity_pem`: certificate and key issued by the engine CA; the member must present a
-    certificate of the same CA. Raises Unavailable.
+    `identity_pem` is a file with the client certificate and private key. Both this certificate and
+    the member's certificate must be issued by the CA in `ca_pem`. Raises Unavailable.
     """
     content, cluster_id = _fetch(peer_address, "/members", identity_pem, ca_pem)
     try:
@@ -62,7 +62,10 @@ def fetch_cluster_version(peer_address: str, identity_pem: Path, ca_pem: bytes) 
 def _fetch(
     peer_address: str, path: str, identity_pem: Path, ca_pem: bytes
 ) -> tuple[bytes | None, str]:
-    """Return the body of a peer listener's response, None for an error, and its cluster id."""
+    """Send a GET request for `path` to an etcd member, and return (body, cluster id).
+
+    The body is None if the HTTP status is not 200.
+    """
     context = ssl.create_default_context(cadata=ca_pem.decode("ascii"))
     context.minimum_version = ssl.TLSVersion.TLSv1_2  # for etcd's older releases
     host, _, port = peer_address.rpartition(":")
@@ -81,7 +84,7 @@ def _fetch(
 
 
 def parse_view(content: bytes, cluster_id: str = "") -> PeerView:
-    """Return the members in a member's response. Raises ValueError if it is malformed."""
+    """Parse etcd's JSON response to `GET /members`. Raises ValueError if it is malformed."""
     try:
         members = {
             str(member["peerURLs"][0]).removeprefix(SCHEME): member

@@ -1,12 +1,13 @@
 """Connects this manager's etcd to members that are no longer at their recorded addresses.
 
-etcd changes a member's address only by a vote, and a majority that has moved cannot vote. So etcd
-gets this relay as its HTTPS proxy. It asks for a recorded address, and the relay connects it to the
-address at which that member runs now. Members, log and votes stay as they are.
+Changing a member's recorded address needs a majority. If most members have moved, they cannot reach
+each other to form that majority. So etcd is started with this relay as its HTTPS proxy. When etcd
+connects to a member's recorded address, the relay forwards the connection to the member's current
+address. etcd's member list, Raft log and votes are not modified.
 
-etcd expects a certificate for the recorded host, so the relay ends TLS on both sides. Both need a
-certificate of the engine CA: every local user can reach the relay's port.
-Source: ADR 0033, RFC 9110 section 9.3.6.
+etcd expects a certificate for the recorded host, so the relay terminates TLS and opens a second TLS
+connection to the remote member. Every local user can reach the relay's port, so the relay requires
+a certificate from etcd's CA on both connections. Source: ADR 0033, RFC 9110 section 9.3.6.
 """
 
 import asyncio
@@ -28,14 +29,20 @@ log = structlog.get_logger(__name__)
 
 CONNECT_S: Final = 2.0
 RETRY_S: Final = 0.5
-"""The delay before closing a connection to a missing member, because etcd reconnects at once."""
+"""How long the relay waits before closing etcd's connection when the target member is not found.
+
+Without this delay, etcd would reconnect in a tight loop.
+"""
 MEMBERS_POLL_S: Final = 1.0
 _MEMBER_DOMAIN: Final = ".member.invalid"
 _READ_BYTES: Final = 65_536
 
 
 def member_host(name: str) -> str:
-    """Return the host name by which a member's certificate names it at any address."""
+    """Return the artificial host name that identifies the etcd member `name` in its certificate.
+
+    This host name stays the same when the member's address changes.
+    """
     return hashlib.sha256(name.encode()).hexdigest()[:32] + _MEMBER_DOMAIN
 
 
@@ -45,7 +52,7 @@ class _Peer(NamedTuple):
 
 
 class PeerRelay:
-    """A proxy on loopback for one member."""
+    """A loopback proxy through which the local etcd reaches members whose address has changed."""
 
     def __init__(
         self,
@@ -53,10 +60,10 @@ class PeerRelay:
         addresses: Sequence[str],
         build_server_context: Callable[[str], ssl.SSLContext],
     ) -> None:
-        """Create a relay to the other members, which are now at `addresses` (host:port).
+        """Create a relay to the other etcd members, which are now at `addresses` (host:port).
 
-        `build_server_context` returns the TLS context for a host. That context must require a
-        client certificate of the engine CA.
+        `build_server_context` returns a server-side TLS context with a certificate for the given
+        host. That context must require a client certificate from etcd's CA.
         """
         self._settings = settings
         self._addresses = addresses
@@ -66,11 +73,11 @@ class PeerRelay:
         self._client.check_hostname = False  # `_connect` checks the member's name
         self._client.load_cert_chain(settings.peer_pem)
         self._names: Mapping[str, str] = {}
-        """The members, by their recorded addresses."""
+        """The name of each etcd member, by the address that etcd has on record for it."""
         self._found_at: dict[str, str] = {}
-        """Where each member responded last, by its name."""
+        """The address at which each etcd member last responded, by member name."""
         self._connections: dict[asyncio.Task[None], str] = {}
-        """The recorded address that each connection is for; empty until it is known."""
+        """Maps each connection's task to the address that etcd asked for, or "" until it asks."""
 
     async def start(self) -> dict[str, str]:
         """Listen, and return the environment variables that make etcd use the relay."""
@@ -91,7 +98,11 @@ class PeerRelay:
         await asyncio.wait(tasks)
 
     async def _needs_no_relay(self, address: str) -> bool:
-        """Return whether etcd may connect directly, as no moved member is recorded at `address`."""
+        """Return whether etcd may connect to `address` directly, without the relay.
+
+        The result is true if no member is recorded at `address`, or if the recorded member still
+        runs there.
+        """
         if address not in self._names:
             return True
         peer = await self._connect(address, self._names[address])
@@ -100,7 +111,7 @@ class PeerRelay:
         return peer is not None
 
     async def _follow_members(self) -> None:
-        """Close the connections to a member once its new address is recorded."""
+        """Poll etcd's member list, and close the connections to addresses that have changed."""
         own, identity = self._settings.own_peer_address, self._settings.peer_pem
         while True:
             await asyncio.sleep(MEMBERS_POLL_S)
@@ -123,7 +134,10 @@ class PeerRelay:
         task.add_done_callback(lambda _task: writer.close())
 
     async def _read_request(self, reader: asyncio.StreamReader) -> str:
-        """Return the recorded address that is requested. Raises Unavailable for any other."""
+        """Read etcd's HTTP CONNECT request, and return the requested address.
+
+        Raises Unavailable unless this is the recorded address of a member.
+        """
         async with asyncio.timeout(CONNECT_S):
             request = await reader.readuntil(b"\r\n\r\n")
         for address in self._names:

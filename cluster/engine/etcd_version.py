@@ -2,12 +2,13 @@
 
 etcd comes from the machine's packages, so its version can change without the manager's knowledge.
 Some versions lose data after a crash, and etcd's data can only be upgraded by one minor version at
-a time. etcd itself does not refuse a skipped version, and it refuses an older one only after it has
-opened the data for writing. So the manager checks before it starts the program.
+a time. etcd itself does not refuse an upgrade that skips a version, and it refuses a downgrade only
+after it has opened the data for writing. So the manager checks the version before it starts etcd.
 
 etcd has a *cluster version*: the oldest minor version among the members. It rises only after every
-member has run a newer one, and each member stores it with its data. A program may be of that minor
-version or of the next one. For example, data of 3.4 may be opened by 3.4 and 3.5, but not by 3.6.
+member has been upgraded. Each member stores the cluster version with its data. The etcd program
+must have that minor version or the next. For example, data of 3.4 may be opened by 3.4 and 3.5, but
+not by 3.6.
 
 Source: etcd's upgrade guides and changelogs.
 """
@@ -21,20 +22,26 @@ Minor = tuple[int, int]
 """A minor version, such as (3, 5)."""
 
 OLDEST_PATCH: Final = {(3, 4): 22, (3, 5): 6, (3, 6): 0}
-"""The tested minor versions, with the first patch of each that retains all data after a crash."""
+"""Maps each tested minor version of etcd to its first patch that loses no data in a crash."""
 FRESH_PATCH: Final = {(3, 4): 42, (3, 5): 28, (3, 6): 9}
-"""The first patches whose reads are linearizable after a pause (etcd issue 20418)."""
+"""Maps each minor version of etcd to its first patch that fixes etcd issue 20418.
+
+Earlier patches can return stale data for a linearizable read after the process was paused.
+"""
 UPGRADE_PAGE: Final = "docs/how-to/upgrade.md#upgrade-etcd"
 
 
 def parse_version(text: str) -> tuple[int, int, int]:
-    """Return major, minor and patch; zeros for a text that is no version."""
+    """Parse a version such as "3.5.30" into three numbers; return (0, 0, 0) if it is malformed."""
     match = re.match(r"(\d{1,4})\.(\d{1,4})\.(\d{1,4})", text, re.ASCII)
     return (int(match[1]), int(match[2]), int(match[3])) if match else (0, 0, 0)
 
 
 def parse_cluster_version(text: str) -> Minor | None:
-    """Return a cluster version; None if it is undecided, which etcd also writes as 3.0.0."""
+    """Parse etcd's cluster version into (major, minor).
+
+    Returns None if the members have not agreed on a version yet, which etcd may report as 3.0.0.
+    """
     minor = parse_version(text)[:2]
     return minor if minor >= min(OLDEST_PATCH) else None
 
@@ -45,7 +52,7 @@ def format_version(version: tuple[int, ...]) -> str:
 
 
 def accept_version(version: tuple[int, int, int], allowed_untested: str = "") -> str:
-    """Return a version as text if members may run it. Raises Unavailable.
+    """Check that etcd `version` is supported, and return it as text. Raises Unavailable if not.
 
     `allowed_untested`: an untested minor version that the operator allows, such as "3.7".
     """
@@ -73,21 +80,21 @@ def is_untested(version: str) -> bool:
 
 
 def may_read_stale(version: str) -> bool:
-    """Return whether this version may serve a linearizable read with old data after a pause."""
+    """Return whether this etcd version can return stale reads after its process was paused."""
     major, minor, patch = parse_version(version)
     return patch < FRESH_PATCH.get((major, minor), 0)
 
 
 def next_minor(minor: Minor) -> Minor:
-    """Return the minor version that follows."""
+    """Return the minor version after `minor`, such as (3, 6) after (3, 5)."""
     return minor[0], minor[1] + 1
 
 
 def require_compatible(version: str, stored: Minor | None, of_peers: Minor | None) -> None:
-    """Raise Unavailable if a member would skip a minor version or return to an older one.
+    """Raise Unavailable if running etcd `version` would skip a minor version or be a downgrade.
 
-    `version` is the program's. `stored` is the cluster version in the member's data, and `of_peers`
-    the one that the other members report; each is None if it is unknown.
+    `stored` is the cluster version in the local member's data. `of_peers` is the cluster version
+    that the other members report. Either is None if it is unknown.
     """
     known = [cluster for cluster in (stored, of_peers) if cluster is not None]
     if not known:

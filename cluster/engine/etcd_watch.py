@@ -1,15 +1,15 @@
 """Follows etcd's stream of changes, and yields whole revisions, in order, each once.
 
-A manager keeps a copy of all records in memory, and this stream is what keeps the copy right. One
-missed change, such as a revocation, would leave it wrong. But the stream breaks whenever the member
-restarts or loses its leader, and resuming it has four traps:
+A manager keeps a copy of all records in memory, and updates the copy from this stream. A single
+missed change, such as a revocation, would leave the copy wrong. But the stream breaks whenever the
+etcd member restarts or loses its leader, and resuming the stream has four pitfalls:
 
 - The revision in the header of a "created" or progress reply may be ahead of events that are still
   to come (etcd issue 15220). So only delivered events move the point at which the stream resumes.
 - A compaction at exactly the wanted revision drops the removals of that revision, and etcd does not
   report it. So a stream starts one revision earlier, and the extra revision is dropped here.
 - etcd may split a revision into fragments. They are joined before the revision is yielded.
-- A member that is stopped or cut off sends nothing, just like an idle one. So a progress reply is
+- A member that is stopped or cut off sends nothing, like an idle member. So a progress reply is
   requested regularly, and silence ends the stream.
 """
 
@@ -36,16 +36,17 @@ LAST_BACKOFF_S: Final = 2.0
 
 
 class StreamEnded(ConnectionError):  # noqa: N818  # caught by the loop below
-    """The member ended the stream, or sent nothing for too long."""
+    """Raised when etcd ends a watch stream, or sends nothing on it for too long."""
 
 
 async def watch(
     channel: EtcdChannel, prefix: bytes, from_revision: int
 ) -> AsyncGenerator[WatchBatch, None]:
-    """Yield every revision that changes keys under `prefix`, from `from_revision` on.
+    """Yield the changes to keys under `prefix`, one batch per revision, from `from_revision` on.
 
-    `prefix` begins with the byte of its keyspace. Reconnects for as long as the channel is open.
-    Raises Compacted if etcd no longer has a revision that is needed.
+    `prefix` must begin with the byte that selects a keyspace, such as `etcd_channel.DATA`.
+    Reconnects for as long as the channel is open. Raises Compacted if etcd no longer has a needed
+    revision.
     """
     following = from_revision  # the first revision that has not been yielded
     backoff_s = FIRST_BACKOFF_S
@@ -67,7 +68,7 @@ async def watch(
 async def _follow_stream(
     channel: EtcdChannel, prefix: bytes, from_revision: int
 ) -> AsyncGenerator[WatchBatch, None]:
-    """Yield the batches of one stream until it fails."""
+    """Open one etcd watch stream, and yield its changes by revision until the stream fails."""
     call = channel.stream(WATCH, needs_leader=True)
     silence = _Silence(call)
     asking: asyncio.Task[None] | None = None
@@ -94,22 +95,25 @@ async def _follow_stream(
 
 
 class _Silence:
-    """Cancels a stream when a read waits longer than `SILENCE_S`; one timer serves many reads."""
+    """A read timeout that cancels a gRPC stream when a read takes longer than `SILENCE_S`.
+
+    A single timer is reused, instead of starting a timer for each read.
+    """
 
     def __init__(self, call: "grpc.aio.StreamStreamCall[Any, Any]") -> None:
         self._call = call
         self._loop = asyncio.get_running_loop()
         self._since_s: float | None = None
-        """When the current read began; None between reads."""
+        """The event loop's time when the current read from the stream began, or None if idle."""
         self._timer = self._loop.call_later(SILENCE_S, self._check_silence)
         self.was_too_long = False
 
     def begin_read(self) -> None:
-        """Note that a read begins."""
+        """Start timing a read from the watch stream."""
         self._since_s = self._loop.time()
 
     def end_read(self) -> None:
-        """Note that a read has ended."""
+        """Stop timing the read from the watch stream, because a reply has arrived."""
         self._since_s = None
 
     def _check_silence(self) -> None:
@@ -122,7 +126,7 @@ class _Silence:
             self._timer = self._loop.call_later(left_s, self._check_silence)
 
     def end(self) -> None:
-        """Stop the timer."""
+        """Cancel the timer that enforces the stream's read timeout."""
         self._timer.cancel()
 
 
@@ -140,7 +144,10 @@ def _build_watch_request(prefix: bytes, from_revision: int) -> pb.WatchRequest:
 async def _ask_for_progress(
     call: "grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse]",
 ) -> None:
-    """Request progress replies, which a live member sends; the reader handles a dead stream."""
+    """Periodically ask etcd for a progress reply on a watch stream, as a sign of life.
+
+    Errors are ignored here, because the code that reads the stream detects a failure.
+    """
     request = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
     with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
         while True:

@@ -18,9 +18,10 @@ Over a network there is a third result, `OutcomeUnknown`: no reply came, so the 
 been applied, or may still be. Therefore each transaction has a random *request id*, which the
 engine stores with it. The sender can repeat the transaction under that id, or cancel the id.
 
-The limits below are checked before a request reaches an engine, so that all engines refuse alike;
-etcd's own are a little higher. One conformance suite (tests/servers/engine/conformance.py) checks
-every engine against these docstrings. Sources: ADR 0002, etcd's API guarantees.
+The size limits in this module are checked before a request reaches an engine, so that all engines
+refuse the same requests. etcd's own limits are a little higher. One conformance suite
+(tests/servers/engine/conformance.py) checks every engine against this interface. Sources: ADR 0002,
+etcd's API guarantees.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -32,21 +33,28 @@ import msgspec
 from strongroom.cluster.protocol.errors import InvalidRequest, TransactionTooLarge
 
 MAX_OPERATIONS = 128
-"""The limit for the operations of a transaction, and for its compares. The request id takes one."""
+"""The maximum number of writes in a transaction, and also the maximum number of conditions.
+
+The engine itself uses one write and one condition to record the request id.
+"""
 MAX_TRANSACTION_BYTES = 1_400_000
-"""The limit for all keys and values of one transaction together."""
+"""The maximum total size of the keys and values in one transaction."""
 MAX_VALUE_BYTES = 1_000_000
 MAX_KEY_BYTES = 512
 PAGE_SIZE = 1_000
 REQUEST_ID_SIZE = 16
 REQUEST_TTL_S = 3_600
-"""For at least this long the engine remembers a request id, and so recognises a repetition."""
+"""The minimum time for which the engine remembers a request id.
+
+Within this time, a transaction that is sent again is not applied twice.
+"""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
     """A stored key and its value, with the revisions (>= 1) of its creation and its last write.
 
-    A struct, because a manager makes hundreds of thousands at its start.
+    This is a `msgspec.Struct` for speed: a manager creates hundreds of thousands of entries at
+    startup.
     """
 
     key: bytes
@@ -56,23 +64,23 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
 
 class Absent(msgspec.Struct, frozen=True, gc=False):
-    """Holds when the key does not exist."""
+    """A transaction condition that is true if `key` does not exist."""
 
     key: bytes
 
 
 class Unchanged(msgspec.Struct, frozen=True, gc=False):
-    """Holds when the key exists and was last modified at `mod_revision`."""
+    """A transaction condition requiring that `key` was last written at `mod_revision`."""
 
     key: bytes
     mod_revision: int
 
 
 class StillElected(Unchanged, frozen=True):
-    """A condition that holds while the duty `key` has the same holder as at `mod_revision`.
+    """A transaction condition that is true while a duty has the same holder as at `mod_revision`.
 
-    Made only by `Leadership.guard`. Elections have a separate keyspace: `key` is not a key of the
-    store.
+    Instances come only from `Leadership.guard`. `key` is the duty's name. Duties are stored
+    separately from ordinary keys.
     """
 
 
@@ -80,21 +88,24 @@ Compare = Absent | Unchanged | StillElected
 
 
 def holds(compare: Compare, entry: Entry | None) -> bool:
-    """Return whether a compare holds, given the current entry of its key (None: there is none)."""
+    """Return whether the transaction condition `compare` is true.
+
+    `entry` is the current entry of the compared key, or None if that key does not exist.
+    """
     if isinstance(compare, Absent):
         return entry is None
     return entry is not None and entry.mod_revision == compare.mod_revision
 
 
 class Put(msgspec.Struct, frozen=True, gc=False):
-    """Writes a value."""
+    """An operation in a transaction that stores `value` under `key`."""
 
     key: bytes
     value: bytes
 
 
 class Delete(msgspec.Struct, frozen=True, gc=False):
-    """Removes a key; removing an absent key is not an error."""
+    """An operation in a transaction that removes `key`. An absent key is not an error."""
 
     key: bytes
 
@@ -104,18 +115,18 @@ Operation = Put | Delete
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """The transaction is durable at `revision`."""
+    """The outcome of a transaction that was applied at `revision` and is safely on disk."""
 
     revision: int
 
 
 @dataclass(frozen=True, slots=True)
 class CompareFailed:
-    """Nothing was applied.
+    """The outcome of a transaction that was not applied, usually because a condition was false.
 
-    `current[i]` is the entry that `compares[i]` found, or None if the key was absent; all are of
-    one revision. `current` is empty if the request id was cancelled, or if the engine can no longer
-    tell what the compares found.
+    `current[i]` is the entry that the transaction's `compares[i]` tested, or None if the key was
+    absent. All entries are from the same revision. `current` is empty if the request id was
+    cancelled, or if the engine no longer has that revision.
     """
 
     current: tuple[Entry | None, ...]
@@ -123,14 +134,17 @@ class CompareFailed:
 
 @dataclass(frozen=True, slots=True)
 class OutcomeUnknown:
-    """The transaction may be applied, now or later. Send it again, or `cancel` it."""
+    """The outcome of a transaction that may have been applied, or may still be applied later.
+
+    To find out, send it again with the same request id, or call `Engine.cancel`.
+    """
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Cancelled:
-    """The request id can no longer commit."""
+    """The outcome of a successful `Engine.cancel`: the transaction will never be applied."""
 
 
 Outcome = Committed | CompareFailed | OutcomeUnknown
@@ -138,10 +152,11 @@ Outcome = Committed | CompareFailed | OutcomeUnknown
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Entries in key order as of `revision`; ask with `after=entries[-1].key` while `more`.
+    """One page of a listing: `entries` in key order, as they were at `revision`.
 
-    With `more` there is at least one entry, but the next page may be empty: whether anything is
-    left is only known at the end of a long list.
+    If `more` is true, `entries` is not empty, and the next page is requested with
+    `after=entries[-1].key`. That page may be empty, because the engine does not always know whether
+    further keys exist.
     """
 
     entries: tuple[Entry, ...]
@@ -182,7 +197,7 @@ class EngineStatus:
     """An engine's state, as the local member knows it."""
 
     kind: str
-    """"sqlite" or "etcd"."""
+    """The type of the storage engine: either "sqlite" or "etcd"."""
     version: str
     members: tuple[EngineMember, ...]
     leader: str
@@ -198,17 +213,18 @@ class EngineStatus:
 class Leadership(Protocol):
     """A *duty* that this process has won: work that only one manager may do at a time.
 
-    A process that was paused may not know yet that another has replaced it. So every write of the
-    holder has `guard` among its compares, and the engine refuses the writes of a former holder.
+    A process that was paused may not know yet that it has lost the duty. So the holder adds the
+    condition `guard` to each of its transactions, and the engine refuses the writes of a former
+    holder.
     """
 
     @property
     def guard(self) -> Compare:
-        """The compare that fails once the duty is lost."""
+        """A transaction condition that is true only while this process holds the duty."""
         ...
 
     async def lost(self) -> None:
-        """Wait until the duty is or may be lost."""
+        """Wait until this process has lost the duty, or can no longer be sure that it holds it."""
         ...
 
     async def resign(self) -> None:
@@ -219,31 +235,38 @@ class Leadership(Protocol):
 class Engine(Protocol):
     """A key-value store with revisions, transactions and a watch. Keys and values are bytes.
 
-    A *linearizable* read includes every write that was acknowledged before it, and needs a majority
-    of the members. Any other read is served by the local member, which may lag.
+    A *linearizable* read sees every write that was acknowledged before the read began, and needs a
+    majority of the members. Any other read is served by the local member, which may lag.
 
-    Reads may raise NoQuorum or Unavailable; `transact` returns such failures as an outcome.
-    Definite refusals raise TransactionTooLarge or StorageFull.
+    Reads may raise NoQuorum or Unavailable. In the same situations, `transact` returns
+    OutcomeUnknown. If the engine definitely refuses a write, it raises TransactionTooLarge or
+    StorageFull.
     """
 
     async def transact(
         self, request_id: bytes, compares: Sequence[Compare], operations: Sequence[Operation]
     ) -> Outcome:
-        """Apply all operations at one revision if every compare holds.
+        """Apply all `operations` atomically, if all conditions in `compares` are true.
 
-        `request_id`: 16 bytes, new for each logical transaction. Sending the same id again is
-        always safe: nothing is applied twice, and if it was applied, the result is Committed with
-        the first revision. A cancelled id returns CompareFailed(()). One operation per key. The
-        engine retries transient failures for a few seconds, then returns OutcomeUnknown.
+        Each key may occur in only one operation. The engine retries transient failures for a few
+        seconds, and then returns OutcomeUnknown.
+
+        `request_id` has 16 bytes, and must be new for each logical transaction. Repeating a call
+        with the same id is always safe. If the transaction was already applied, the result is
+        Committed with the original revision. If the id was cancelled, the result is
+        `CompareFailed(())`.
         """
         ...
 
     async def cancel(self, request_id: bytes) -> Committed | Cancelled | OutcomeUnknown:
-        """Make sure that a request id can no longer commit, or learn that it has committed."""
+        """Prevent the transaction with `request_id` from ever being applied.
+
+        Returns Committed if the transaction has already been applied.
+        """
         ...
 
     async def read(self, key: bytes, *, linearizable: bool = True) -> Entry | None:
-        """Return the entry of a key, or None."""
+        """Return the entry stored under `key`, or None if there is no such key."""
         ...
 
     async def list_page(
@@ -265,7 +288,8 @@ class Engine(Protocol):
     def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[WatchBatch]:
         """Yield every change under `prefix` from `from_revision` (>= 1) on, in order, each once.
 
-        Reconnects automatically. Raises Compacted if that history was removed: list again.
+        Reconnects automatically. Raises Compacted if the engine no longer has the needed history;
+        the calling code must then list all entries again.
         """
         ...
 
@@ -276,11 +300,13 @@ class Engine(Protocol):
     async def campaign(
         self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
     ) -> Leadership:
-        """Wait until this process holds the duty `name`, and return it.
+        """Wait until this process wins the duty `name`, and return its `Leadership`.
 
-        Renews it until it is resigned or lost. `holder` is what `holders` shows to others.
-        `take_over` replaces a current holder in one step, without telling it: use it only for a
-        duty that nobody but this process and its predecessors wants.
+        The engine renews the duty until it is resigned or lost. `holder` is the name under which
+        `holders` lists this process.
+
+        If `take_over` is true, the current holder is replaced at once and is not notified. Use this
+        only if the current holder can only be an earlier run of this process.
         """
         ...
 
@@ -312,7 +338,7 @@ def check_request_id(request_id: bytes) -> None:
 
 
 def check_key(key: bytes) -> None:
-    """Raise InvalidRequest unless every engine accepts the length of a key."""
+    """Raise InvalidRequest if `key` is empty or longer than `MAX_KEY_BYTES`."""
     if not 1 <= len(key) <= MAX_KEY_BYTES:
         raise InvalidRequest(f"a key takes 1 to {MAX_KEY_BYTES} bytes")
 
@@ -345,26 +371,26 @@ def prefix_end(prefix: bytes) -> bytes | None:
 
 
 class EngineMembership(Protocol):
-    """The members of a replicated engine. Every method raises Unavailable."""
+    """Lists and changes the members of a replicated engine. Any method may raise Unavailable."""
 
     async def members(self) -> tuple[EngineMember, ...]:
-        """Return the members known to this one."""
+        """Return the engine's members, as the local member knows them."""
         ...
 
     async def add_learner(self, peer_address: str) -> tuple[EngineMember, ...]:
-        """Add a learner at host:port, unless it is a member already; return all members."""
+        """Add a non-voting member at `peer_address` (host:port) if absent; return all members."""
         ...
 
     async def promote(self, member_id: int) -> tuple[EngineMember, ...]:
-        """Make a learner a voter once it has caught up; return all members."""
+        """Let a non-voting member vote once it has received all data; return all members."""
         ...
 
     async def move(self, old: str, new: str) -> None:
-        """Record that the member at `old` (host:port) is now at `new`; may be repeated."""
+        """Change a member's address from `old` to `new` (host:port). The call is idempotent."""
         ...
 
     async def remove_member(self, member_id: int) -> tuple[EngineMember, ...]:
-        """Remove a member; return the others."""
+        """Remove a member from the cluster, and return the remaining members."""
         ...
 
 

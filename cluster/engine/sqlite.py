@@ -1,8 +1,8 @@
-"""The embedded engine: one manager, one SQLite file, nothing to install.
+"""The embedded storage engine for a single manager, which keeps the store in one SQLite file.
 
-Runs the threads around `SqliteFile`, watches and campaigns. One thread writes, so writes need no
-lock; one reads. With a single process, durable on the disk is enough for a quorum. Source: ADR
-0002.
+This module runs the blocking methods of `SqliteFile` in threads, and adds watches and elections for
+duties. One thread does all writes, so writes need no lock. A second thread does all reads. Nothing
+is replicated, so a write is committed as soon as it is on disk. Source: ADR 0002.
 """
 
 import asyncio
@@ -27,11 +27,11 @@ Result = TypeVar("Result")
 
 QUOTA_BYTES = 1 << 30
 RECHECK_S = 30.0
-"""How long a waiter waits for a wake-up before it reads again."""
+"""How long a watch or a campaign waits for a change notification before it polls the database."""
 
 
 class SqliteEngine:
-    """An `Engine` over one file; `open` makes it."""
+    """A storage `Engine` backed by one SQLite file. Create it with `open`."""
 
     def __init__(self, file: SqliteFile, clock: Clock) -> None:
         self._file = file
@@ -42,14 +42,17 @@ class SqliteEngine:
         self._closed = False
         self._duties: set[_Duty] = set()
         self._resigned: dict[bytes, int] = {}
-        """The resigned duties whose rows could not be deleted on a full disk: name -> revision."""
+        """The resigned duties whose rows could not be deleted because the disk was full.
+
+        Maps each duty's name to the revision at which it was won.
+        """
 
     @classmethod
     async def open(cls, path: Path, clock: Clock, *, quota_bytes: int = QUOTA_BYTES) -> Self:
-        """Open a store, or create it; its directory must exist.
+        """Open or create the SQLite store at `path`. The directory must exist.
 
-        Raises Unavailable while another process has it open or locked, IntegrityError for a damaged
-        file or an unknown format.
+        Raises Unavailable if another process has the file open or locked. Raises IntegrityError if
+        the file is damaged or has an unknown format.
         """
         opened_s = clock.boottime_s()
         opening = asyncio.get_running_loop().run_in_executor(
@@ -66,7 +69,11 @@ class SqliteEngine:
         return cls(file, clock)
 
     async def _write(self, work: Callable[[], Result]) -> Result:
-        """Run work on the writing thread; waiters are woken even if the caller is cancelled."""
+        """Run `work` in the writer thread, and return its result.
+
+        If `work` changes the store, watches and campaigns are woken, even if this call is
+        cancelled.
+        """
         self._check_open()
         loop = asyncio.get_running_loop()
 
@@ -86,7 +93,10 @@ class SqliteEngine:
         return await asyncio.get_running_loop().run_in_executor(self._read_thread, work)
 
     async def _change(self, work: Callable[[], Result]) -> Result:
-        """Run a write that is safe to repeat. Raises Unavailable if the disk fails or is locked."""
+        """Run the idempotent write `work` in the writer thread, and return its result.
+
+        Raises Unavailable if the disk fails or another program has locked the database.
+        """
         try:
             return await self._write(work)
         except Busy:
@@ -99,7 +109,7 @@ class SqliteEngine:
             raise Unavailable("the storage engine is closed; restart the manager")
 
     def _wake(self) -> None:
-        """Wake every waiter."""
+        """Wake all watches and campaigns that are waiting for a change in the store."""
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -116,7 +126,7 @@ class SqliteEngine:
         compares: Sequence[interface.Compare],
         operations: Sequence[interface.Operation],
     ) -> interface.Outcome:
-        """See `Engine.transact`."""
+        """Apply all `operations` atomically if all `compares` are true. See `Engine.transact`."""
         interface.check_transaction(request_id, compares, operations)
         now_s = self._clock.boottime_s()
         try:
@@ -136,7 +146,7 @@ class SqliteEngine:
     async def cancel(
         self, request_id: bytes
     ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
-        """See `Engine.cancel`."""
+        """Prevent a transaction from committing, unless it already has. See `Engine.cancel`."""
         interface.check_request_id(request_id)
         now_s = self._clock.boottime_s()
         try:
@@ -147,7 +157,10 @@ class SqliteEngine:
             return self._report_disk_failure(broken)
 
     async def read(self, key: bytes, *, linearizable: bool = True) -> interface.Entry | None:
-        """See `Engine.read`; always linearizable, as there is one process."""
+        """Return the entry stored under `key`, or None.
+
+        `linearizable` is ignored: with a single process, every read is up to date.
+        """
         del linearizable
         interface.check_key(key)
         return await self._read(lambda: self._file.read(key))
@@ -161,12 +174,12 @@ class SqliteEngine:
         limit: int = interface.PAGE_SIZE,
         linearizable: bool = True,
     ) -> interface.Page:
-        """See `Engine.list_page`."""
+        """Return one page of the entries under `prefix`. See `Engine.list_page`."""
         del linearizable
         return await self._read(lambda: self._file.list_page(prefix, after, at_revision, limit))
 
     def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[interface.WatchBatch]:
-        """See `Engine.watch`."""
+        """Yield the changes to keys that start with `prefix`. See `Engine.watch`."""
         if from_revision < 1:
             raise InvalidRequest("a watch starts at revision 1 or later")
         return self._watch(prefix, from_revision)
@@ -185,13 +198,16 @@ class SqliteEngine:
                 await self._wait(changed)
 
     async def barrier(self) -> int:
-        """See `Engine.barrier`; runs after every write that was queued before."""
+        """Wait for all queued writes, and return the current revision. See `Engine.barrier`."""
         return await self._write(lambda: self._file.revision)
 
     async def campaign(
         self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
     ) -> interface.Leadership:
-        """See `Engine.campaign`; a duty ends with the process, so `ttl_s` is not needed."""
+        """Wait until this process wins the duty `name`. See `Engine.campaign`.
+
+        `ttl_s` is ignored, because all duties end when this process ends.
+        """
         del ttl_s
         key = name.encode()
         interface.check_key(key)
@@ -215,10 +231,11 @@ class SqliteEngine:
             await self._wait(changed)
 
     async def give_up(self, duty: "_Duty") -> None:
-        """Delete a duty's record and wake those who wait for it.
+        """Release `duty`: delete its row, and wake the campaigns that wait for the duty.
 
-        Repeated while another program has locked the store: nobody else could take the duty before
-        the next start. On a full disk, the next campaign deletes the record.
+        If another program has locked the database, the deletion is retried until it succeeds.
+        Otherwise the duty would stay occupied until the manager restarts. If the disk is full, the
+        next campaign deletes the row.
         """
         self._duties.discard(duty)
         drop = partial(self._file.drop_duty, duty.guard.key, duty.guard.mod_revision)
@@ -233,27 +250,30 @@ class SqliteEngine:
         self._wake()
 
     async def holders(self) -> dict[str, str]:
-        """See `Engine.holders`."""
+        """Return the current holder of each duty, by duty name. See `Engine.holders`."""
         return await self._read(self._file.holders)
 
     async def compact(self, revision: int) -> None:
-        """See `Engine.compact`."""
+        """Discard the history before `revision`. See `Engine.compact`."""
         await self._change(lambda: self._file.compact(revision))
         await self._write(self._file.empty_log)
         self._wake()
 
     async def recover_space(self) -> None:
-        """See `Engine.recover_space`: removes all history, then returns free pages to the disk."""
+        """Discard all history, and shrink the database file. See `Engine.recover_space`."""
         await self._change(lambda: self._file.compact(self._file.revision))
         await self._change(self._file.shrink)
         self._wake()
 
     async def retire(self, text: str) -> None:
-        """Mark this store as moved, permanently; `text` says where to. See `tombstone_of`."""
+        """Permanently mark this store as migrated to another engine.
+
+        `text` describes the new location, and can be read back with `tombstone_of`.
+        """
         await self._change(lambda: self._file.retire(text))
 
     async def status(self) -> interface.EngineStatus:
-        """See `Engine.status`."""
+        """Return SQLite's version and the store's revision and size. See `Engine.status`."""
         size = await self._read(self._file.size_bytes)
         quota = self._file.quota_pages * PAGE_BYTES
         return interface.EngineStatus(
@@ -268,7 +288,7 @@ class SqliteEngine:
         )
 
     async def close(self) -> None:
-        """See `Engine.close`. Queued work is finished first."""
+        """Finish the queued work, and close the database. See `Engine.close`."""
         if self._closed:
             return
         self._closed = True
@@ -293,7 +313,7 @@ class _Duty:
         self._ended = asyncio.Event()
 
     def end(self) -> None:
-        """Wake callers of `lost`."""
+        """Mark the duty as ended, which wakes the tasks that wait in `lost`."""
         self._ended.set()
 
     async def lost(self) -> None:

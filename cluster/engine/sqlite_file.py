@@ -1,12 +1,14 @@
 """The SQLite file behind `SqliteEngine`: opening, transactions and reads, all synchronous.
 
-One process opens it at a time, with mode 0600 and durable commits. One connection writes, one
-reads, each used by one thread at a time. Source: sqlite.org/wal.html, sqlite.org/pragma.html,
-sqlite.org/howtocorrupt.html.
+Only one process may open the file at a time. The file has mode 0600, and every commit is flushed to
+disk. There is one connection for writes and one for reads, and each is used by one thread at a
+time. Source: sqlite.org/wal.html, sqlite.org/pragma.html, sqlite.org/howtocorrupt.html.
 
-After an input/output error nothing more is written (`Broken`): a failed fsync may leave frames in
-the log that a later start replays. Request ids recorded by an earlier opening remain for a full
-`REQUEST_TTL_S` after this one, because no clock spans both.
+After an I/O error, all further writes raise `Broken`, because a failed fsync may leave data in the
+write-ahead log that SQLite replays at the next start.
+
+Request ids recorded by an earlier process are retained for a full `REQUEST_TTL_S` after the file is
+opened. Their real age is unknown, because the two processes' clocks cannot be compared.
 """
 
 import contextlib
@@ -48,7 +50,10 @@ CREATE TABLE duty (name BLOB PRIMARY KEY, holder TEXT NOT NULL,
 
 
 def is_busy(error: sqlite3.Error) -> bool:
-    """Return whether a lock of another connection stopped a statement; it changed nothing."""
+    """Return whether `error` means that another connection has locked the database.
+
+    In that case, the failed statement changed nothing.
+    """
     return error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY
 
 
@@ -71,7 +76,11 @@ def is_corrupt(error: errors.ClusterError) -> bool:
 
 
 def lock(path: Path) -> int:
-    """Lock a separate file: closing a descriptor of the store would drop SQLite's own locks."""
+    """Lock the store at `path` against other managers, and return the lock's file descriptor.
+
+    The lock is on a separate file, because closing any descriptor of the database file would
+    release SQLite's own locks.
+    """
     try:
         return durable.lock(Path(f"{path}.lock"))
     except BlockingIOError:
@@ -81,13 +90,16 @@ def lock(path: Path) -> int:
 
 
 def create(path: Path) -> None:
-    """Create the file with mode 0600 before SQLite opens it; its log gets the same mode."""
+    """Create the database file with mode 0600, before SQLite opens it.
+
+    SQLite then gives its write-ahead log the same mode.
+    """
     os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
     path.chmod(0o600)
 
 
 def connect(path: Path) -> sqlite3.Connection:
-    """Return a connection whose commits are durable when they return."""
+    """Open an SQLite connection that flushes each commit to disk."""
     db = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=BUSY_S)
     try:
         db.execute(f"PRAGMA page_size = {PAGE_BYTES:d}")
@@ -109,12 +121,12 @@ def roll_back(db: sqlite3.Connection) -> None:
 
 
 def bounds(prefix: bytes) -> tuple[bytes, bytes]:
-    """Return the lowest possible key under a prefix, and one above all of them."""
+    """Return (inclusive lower bound, exclusive upper bound) of the keys under `prefix`."""
     return prefix, interface.prefix_end(prefix) or AFTER_ALL_KEYS
 
 
 def current_entry(db: sqlite3.Connection, key: bytes) -> interface.Entry | None:
-    """Return the current entry of a key."""
+    """Return the entry currently stored under `key`, or None."""
     row = db.execute(
         "SELECT key, value, created, revision FROM record WHERE key = ? AND superseded IS NULL",
         (key,),
@@ -123,7 +135,7 @@ def current_entry(db: sqlite3.Connection, key: bytes) -> interface.Entry | None:
 
 
 def compared_entry(db: sqlite3.Connection, compare: interface.Compare) -> interface.Entry | None:
-    """Return the current entry that a compare checks."""
+    """Return the current entry that the transaction condition `compare` tests, or None."""
     if not isinstance(compare, interface.StillElected):
         return current_entry(db, compare.key)
     row = db.execute("SELECT holder, revision FROM duty WHERE name = ?", (compare.key,)).fetchone()
@@ -131,7 +143,7 @@ def compared_entry(db: sqlite3.Connection, compare: interface.Compare) -> interf
 
 
 def apply(db: sqlite3.Connection, operation: interface.Operation, revision: int) -> None:
-    """Write the new state of a key at a revision; removing an absent key writes nothing."""
+    """Apply a Put or Delete to the database at `revision`. Deleting an absent key does nothing."""
     before = current_entry(db, operation.key)
     if before is not None:
         db.execute(
@@ -149,14 +161,14 @@ def apply(db: sqlite3.Connection, operation: interface.Operation, revision: int)
 
 
 SPARE_PAGES = 256
-"""Pages above the quota for transactions that free space."""
+"""The number of database pages by which a transaction that frees space may exceed the quota."""
 RETAINED_REVISIONS = 1_000
 WATCH_ROWS = 256
 FORMAT = 1
 
 
 class Broken(Exception):  # noqa: N818  # the engine turns it into an unknown outcome
-    """A write failed: what was committed is unknown until the file is opened again."""
+    """Raised after a write failed. Whether it committed is unknown until the file is reopened."""
 
 
 class Busy(Exception):  # noqa: N818  # the engine turns it into Unavailable
@@ -164,9 +176,10 @@ class Busy(Exception):  # noqa: N818  # the engine turns it into Unavailable
 
 
 class SqliteFile:
-    """One open store.
+    """An open SQLite database that contains a store.
 
-    Raises Unavailable when another process has it open or locked, IntegrityError if it is damaged.
+    The constructor raises Unavailable if another process has the file open or locked, and
+    IntegrityError if the file is damaged.
     """
 
     def __init__(self, path: Path, *, quota_bytes: int, opened_s: float) -> None:
@@ -194,7 +207,11 @@ class SqliteFile:
             self._resources = resources.pop_all()
 
     def _begin_opening(self) -> None:
-        """Check the file, count this opening, and delete the duties of earlier processes."""
+        """Prepare a database that has just been opened.
+
+        Checks its format, increments the count of how often it was opened, and deletes the duties
+        that earlier processes held.
+        """
         with self._writing(spare=True) as db:
             found = db.execute("SELECT format, revision, compacted, opening FROM state").fetchone()
             if found is None:
@@ -214,7 +231,11 @@ class SqliteFile:
 
     @contextlib.contextmanager
     def _writing(self, *, spare: bool = False) -> Iterator[sqlite3.Connection]:
-        """Run one durable transaction; `spare`: it may exceed the quota because it frees space."""
+        """Run the `with` block in a write transaction, and commit it to disk.
+
+        If `spare` is true, the transaction may exceed the size quota, for example in order to free
+        space.
+        """
         if self._broken:
             raise Broken("an earlier write failed")
         db = self._writer
@@ -243,7 +264,10 @@ class SqliteFile:
         operations: Sequence[interface.Operation],
         now_s: float,
     ) -> interface.Committed | interface.CompareFailed:
-        """Apply a transaction once, at the next revision. Raises StorageFull, Busy, Broken."""
+        """Apply `operations` if all `compares` are true, at most once for each `request_id`.
+
+        Raises StorageFull, Busy or Broken.
+        """
         spare = not any(isinstance(operation, interface.Put) for operation in operations)
         with self._writing(spare=spare) as db:
             self._forget_requests(db, now_s)
@@ -269,7 +293,10 @@ class SqliteFile:
         return interface.Committed(revision)
 
     def cancel(self, request_id: bytes, now_s: float) -> interface.Committed | interface.Cancelled:
-        """See `Engine.cancel`. Raises StorageFull, Busy, Broken."""
+        """Prevent the transaction with `request_id` from committing, unless it already has.
+
+        Raises StorageFull, Busy or Broken.
+        """
         with self._writing(spare=True) as db:
             known = self._outcome_of(db, request_id)
             if known is None:
@@ -305,17 +332,20 @@ class SqliteFile:
         db.execute("UPDATE state SET revision = ?", (revision,))
 
     def retire(self, text: str) -> None:
-        """Mark the store as moved, permanently; `text` says where to. No later write is accepted.
+        """Permanently mark the store as migrated to another engine, and refuse all later writes.
 
-        Raises StorageFull, Busy, Broken: after any of them, open the store again to see whether it
-        is marked.
+        `text` describes the new location. Raises StorageFull, Busy or Broken. After such an error,
+        reopen the store to find out whether the mark was written.
         """
         with self._writing(spare=True) as db:
             db.execute("INSERT INTO tombstone VALUES (1, ?)", (text,))
         self._broken = True
 
     def take_duty(self, name: bytes, holder: str, *, take_over: bool = False) -> int | None:
-        """Record a holder and return the revision; None if another one keeps the duty."""
+        """Record `holder` as the holder of the duty `name`, and return the write's revision.
+
+        Returns None if the duty already has a holder and `take_over` is false.
+        """
         with self._writing(spare=True) as db:
             if take_over:
                 db.execute("DELETE FROM duty WHERE name = ?", (name,))
@@ -328,7 +358,7 @@ class SqliteFile:
         return revision
 
     def drop_duty(self, name: bytes, revision: int) -> None:
-        """Remove the holder that was recorded at `revision`, if it is still the current one."""
+        """Release the duty `name`, if its current holder took it at `revision`."""
         with self._writing(spare=True) as db:
             db.execute("DELETE FROM duty WHERE name = ? AND revision = ?", (name, revision))
 
@@ -351,15 +381,19 @@ class SqliteFile:
         self.compacted = revision
 
     def _compact_old(self) -> None:
-        """Compact if the history has twice `RETAINED_REVISIONS`; leave errors to the next write."""
+        """Trim the history to `RETAINED_REVISIONS` once it has grown to twice that length.
+
+        Errors are ignored here, because the next write reports them.
+        """
         if self.revision - self.compacted >= 2 * RETAINED_REVISIONS:
             with contextlib.suppress(errors.StorageFull, Busy, Broken):
                 self.compact(self.revision - RETAINED_REVISIONS)
 
     def empty_log(self) -> None:
-        """Move the log into the file and truncate it, unless a reader or the disk prevents that.
+        """Checkpoint and truncate the write-ahead log, unless a reader or an error prevents it.
 
-        Until then both keep the pages of compacted records, and an idle store fills its log slowly.
+        Until a checkpoint, both the log and the database file still contain records that were
+        compacted. On an idle store, SQLite's automatic checkpoint could take a long time to come.
         """
         if self._broken:
             return
@@ -371,9 +405,9 @@ class SqliteFile:
                 self._writer.execute(f"PRAGMA busy_timeout = {BUSY_S * 1000:d}")
 
     def shrink(self) -> None:
-        """Return free pages to the disk; ignores a disk too full for the copy that this takes.
+        """Shrink the database file with VACUUM. Raises Busy or Broken.
 
-        Raises Busy, Broken.
+        Does nothing if the disk has no room for the temporary copy that VACUUM needs.
         """
         try:
             self._writer.execute(f"PRAGMA max_page_count = {self.quota_pages + SPARE_PAGES:d}")
@@ -386,14 +420,17 @@ class SqliteFile:
                 raise Broken(error.sqlite_errorname) from None
 
     def read(self, key: bytes) -> interface.Entry | None:
-        """Return the current entry of a key."""
+        """Return the entry currently stored under `key`, or None."""
         with self._reading() as (db, _, _):
             return current_entry(db, key)
 
     def list_page(
         self, prefix: bytes, after: bytes | None, at_revision: int | None, limit: int
     ) -> interface.Page:
-        """Return a page of the state at a revision. Raises Compacted, InvalidRequest."""
+        """Return up to `limit` entries under `prefix`, as they were at `at_revision` or are now.
+
+        Raises Compacted if the revision is too old, and InvalidRequest if it is in the future.
+        """
         with self._reading() as (db, head, compacted):
             at = head if at_revision is None else at_revision
             if at < compacted:
@@ -416,9 +453,9 @@ class SqliteFile:
         )
 
     def changes(self, prefix: bytes, from_revision: int) -> tuple[list[interface.WatchBatch], int]:
-        """Return changes under a prefix, in whole revisions, and the revision to continue from.
+        """Return the next changes under `prefix`, and the `from_revision` for the next call.
 
-        Raises Compacted.
+        Each returned batch has all such changes of one revision. Raises Compacted.
         """
         with self._reading() as (db, head, compacted):
             if from_revision < compacted:
@@ -456,21 +493,22 @@ class SqliteFile:
             roll_back(db)
 
     def size_bytes(self) -> int:
-        """Return the size of the pages in use."""
+        """Return the size of the database in bytes, not counting free pages."""
         with self._reading() as (db, _, _):
             pages = db.execute("PRAGMA page_count").fetchone()[0]
             free = db.execute("PRAGMA freelist_count").fetchone()[0]
         return int(pages - free) * PAGE_BYTES
 
     def close(self) -> None:
-        """Close the connections, then release the lock."""
+        """Close the database connections, and then release the store's lock file."""
         self._resources.close()
 
 
 def tombstone_of(path: Path) -> str | None:
-    """Return the note that `retire` left in a migrated store, or None if there is none.
+    """Return the note on where the store at `path` was migrated to, or None if it was not.
 
-    Raises Unavailable while another program has locked it, IntegrityError if it is damaged.
+    Raises Unavailable if another program has locked the file, and IntegrityError if the file is
+    damaged.
     """
     if not path.exists():
         return None
