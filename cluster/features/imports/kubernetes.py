@@ -1,8 +1,10 @@
-"""Reads Kubernetes Secrets in YAML or JSON: `kubectl get secrets -o yaml`, or a manifest.
+"""Reads Kubernetes Secrets in YAML or JSON, from a manifest or `kubectl get secrets -o yaml`.
 
-The YAML is only composed to nodes, not constructed: nodes know their lines, and an alias is not a
-copy. Reading through an alias still costs time and memory, so all that is read counts against a
-limit. Objects of other kinds are ignored.
+Other Kubernetes objects are ignored.
+
+The input is parsed into YAML nodes instead of Python objects, because nodes have line numbers, and
+aliases are not copied. Following an alias still costs time and memory, so every visited node counts
+against a size limit.
 """
 
 import json
@@ -37,9 +39,9 @@ _TEXT: Final = "tag:yaml.org,2002:str"
 _NULL: Final = "tag:yaml.org,2002:null"
 _MERGE: Final = "tag:yaml.org,2002:merge"
 _NODE_COST: Final = 16
-"""The bytes charged against `EXPANDED_LIMIT` for each visited node, besides its text."""
+"""The bytes charged against `EXPANDED_LIMIT` for each visited YAML node, besides its text."""
 _ITEM_KINDS: Final = {"SecretList": "Secret", "SealedSecretList": "SealedSecret"}
-"""The kind of the items in each kind of list, which the Kubernetes API omits."""
+"""Maps the `kind` of a Kubernetes list to the `kind` of its items, which the API omits."""
 _NAMESPACE: Final = re.compile(r"[a-z0-9-]{1,63}")
 _JSON_STRING: Final = re.compile(r'"(?:[^"\\]|\\.)*+"')
 _NOT_PLAIN: Final = re.compile(r'[^ -~]|["\\]')
@@ -47,7 +49,10 @@ _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 def read_kubernetes(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
-    """Yield the chosen values of all Secrets, named SECRET-KEY. Raises InvalidRequest."""
+    """Yield an entry named `<Secret name>-<key>` for each value of each Kubernetes Secret.
+
+    If `keys` is not empty, only entries with these names are yielded. Raises InvalidRequest.
+    """
     reader = _Reader(keys)
     for document, first_line in _split_documents(text):
         reader.first_line = first_line
@@ -75,7 +80,10 @@ def _split_documents(text: str) -> Iterator[tuple[str, int]]:
 
 
 def _as_yaml_string(found: re.Match[str]) -> str:
-    """Rewrite a JSON string: YAML has no surrogate pairs, and folds Unicode's line breaks."""
+    """Convert a matched JSON string literal to a YAML literal with the same value.
+
+    This is needed because YAML has no surrogate pairs, and folds unescaped Unicode line breaks.
+    """
     text = json.loads(found[0])
     if _SURROGATE.search(text):
         return '!invalid ""'
@@ -100,11 +108,11 @@ def _too_many_nodes() -> InvalidRequest:
 
 
 class _Reader:
-    """Finds the chosen values in the documents of one file."""
+    """Extracts the values to import from the Kubernetes documents of one file."""
 
     def __init__(self, keys: Collection[str]) -> None:
         self.first_line = 1
-        """The line of the file at which the nodes' own line numbers start."""
+        """The line number in the file at which the text currently being parsed starts."""
         self._keys = keys
         self._bytes_left = EXPANDED_LIMIT
 
@@ -170,7 +178,11 @@ class _Reader:
     def _read_fields(
         self, node: yaml.Node | None, prefix: str = "", keys: Collection[str] = ()
     ) -> dict[str, yaml.Node]:
-        """Return the chosen fields of a mapping, with merged ones (`<<`); other nodes have none."""
+        """Return the fields of a YAML mapping, including fields merged in with `<<`.
+
+        Each name gets `prefix`. If `keys` is not empty, only the names in `keys` are returned. The
+        result is empty if `node` is not a mapping.
+        """
         fields: dict[str, yaml.Node] = {}
         pending = [node]
         while pending:

@@ -1,7 +1,7 @@
-"""Decides whether a command that creates or updates by name may change an existing object.
+"""Decides whether a command such as `secret import` may change an object that already exists.
 
-Names are global, so the object that has a name may be another team's. Each function returns the
-reason for a refusal, or "".
+All teams share one namespace, so an object with the expected name may belong to another team. Each
+function returns the reason for refusing the change, or "" if the change is allowed.
 """
 
 from collections.abc import Iterable, Mapping
@@ -11,19 +11,23 @@ from strongroom.cluster.protocol.api.service_specs import Reference, ReferenceDr
 
 
 def explain_lacking_labels(present: Mapping[str, str], given: Mapping[str, str]) -> str:
-    """Return which of the given labels an object lacks, and which it has."""
+    """Describe which labels in `given` are missing from `present`, or return "" if none are."""
     lacking = {key: value for key, value in given.items() if present.get(key) != value}
     labels = f"the labels {cell(dict(present))}" if present else "no labels"
     return f"has {labels}, not {cell(lacking)}" if lacking else ""
 
 
 def explain_conflicting_labels(present: Mapping[str, str], given: Mapping[str, str]) -> str:
-    """Return which of the given labels an object has with another value."""
+    """Describe which labels in `given` have another value in `present`, or return ""."""
     return explain_lacking_labels(present, {key: given[key] for key in given if key in present})
 
 
 def explain_commands(name: str, spec: ServiceSpec, wanted: Iterable[ReferenceDraft]) -> str:
-    """Return a refusal if the service's commands could read the new files, or ""."""
+    """Return an error message if adding `wanted` to a service could leak secrets, or else "".
+
+    That is the case if the service has a health or on-change command, which could read the new
+    files.
+    """
     commands = [
         words
         for words, part in (("health", spec.get("health")), ("on-change", spec.get("on_change")))

@@ -1,4 +1,4 @@
-"""Recognises credentials by their names, and finds values in other text. Pure."""
+"""Heuristics that recognise credentials, and functions that search text for passwords. Pure."""
 
 import re
 from collections import defaultdict
@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 PLACEHOLDER: Final = "moved-to-strongroom"
-"""The text that replaces a removed value where an empty text is not allowed."""
+"""The text that replaces a password removed from a file, where "" is not allowed."""
 
 _CREDENTIAL: Final = re.compile(
     r"(?:PASSWORD|PASSWD|PASSPHRASE|SECRET|TOKEN|APIKEY|AUTHKEY|REQUIREPASS|MASTERAUTH|CLI_AUTH"
@@ -20,7 +20,7 @@ _NO_CREDENTIAL: Final = re.compile(
 _SETTING: Final = re.compile(
     r"(?i:true|false|yes|no|on|off|none|null|[01])|(?:file://|/run/|\./)\S*|(?:/[a-z0-9_.-]+){2,}"
 )
-"""Matches booleans and paths, which are never credentials, whatever their name."""
+"""Matches booleans and paths, which are never credentials, whatever the variable's name."""
 _URL_PASSWORD: Final = re.compile(r"://[^\s:/@]*:([^\s/]+)@")
 _KEY_VALUE: Final = re.compile(
     r"""(?<![\w.-])([\w.-]++)(?:=|(?<=requirepass)\s+)(?:"([^"]+)"|'([^']+)'|([^\s;&"']+))"""
@@ -41,9 +41,9 @@ _SUSPECT_TEXT: Final = re.compile(
 _LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{12,}")
 _CHANGE_OF_CLASS: Final = re.compile(r"[0-9](?=[A-Za-z])|[A-Za-z](?=[0-9])|[a-z](?=[A-Z].?[A-Z])")
 _RANDOM_CHANGES: Final = 3
-"""How often a long word must switch between kinds of characters to look random.
+"""How many switches between digits, letters or letter case make a long word look random.
 
-Names such as `utf8mb4` are shorter, or switch between digits and letters less often.
+Ordinary names such as `utf8mb4` are either too short to be tested, or have fewer switches.
 """
 _CONTEXT: Final = 80
 """How many characters before a value are searched for a hint such as `password=`."""
@@ -77,7 +77,7 @@ def is_credential_value(value: str) -> bool:
 def looks_secret(name: str, text: str) -> bool:
     """Return whether a text may be or contain a credential.
 
-    The guess is good enough for a warning, but not for moving the value.
+    The guess is good enough for a warning, but not for turning the text into a secret.
     """
     if _SETTING.fullmatch(text) or _NO_CREDENTIAL.search(name.upper()):
         return False
@@ -92,7 +92,7 @@ def looks_secret(name: str, text: str) -> bool:
 
 
 def find_embedded(text: str) -> Iterator[Embedded]:
-    """Yield the passwords of URLs, and those in `password=...` of options and connection texts."""
+    """Yield the positions of passwords in `text`, within URLs or pairs like `password=...`."""
     for found in _URL_PASSWORD.finditer(text):
         if PLACEHOLDER not in found[1]:
             yield Embedded(*found.span(1), "password", in_url=True)
@@ -105,7 +105,7 @@ def find_embedded(text: str) -> Iterator[Embedded]:
 
 @dataclass(frozen=True, slots=True)
 class Needle:
-    """A value to search for."""
+    """A password to search for in text, including its escaped forms."""
 
     value: str = field(repr=False)
     is_word: bool
@@ -115,7 +115,7 @@ class Needle:
     """
 
     def spellings(self) -> list[str]:
-        """Return the value as it is, and as URLs, compose files and quotes escape it."""
+        """Return the value and its escaped forms for URLs, compose files and quoted strings."""
         plain = (self.value, quote(self.value, safe="", errors="surrogateescape"))
         doubled = (*plain, self.value.replace("$", "$$"))
         escaped = (text.replace("\\", "\\\\").replace('"', '\\"') for text in doubled)
@@ -123,7 +123,10 @@ class Needle:
         return sorted({*doubled, *escaped, *quoted} - {""}, key=lambda text: (-len(text), text))
 
     def find(self, text: str, before: str = "") -> Iterator[tuple[int, int]]:
-        """Yield where the value is in `text`. `before`: the preceding word or key."""
+        """Yield the (start, end) offsets of each occurrence of the value in `text`.
+
+        `before` is the flag or field name that precedes `text`, such as `--password`.
+        """
         spellings = [spelling for spelling in self.spellings() if spelling in text]
         if not spellings:
             return
@@ -135,12 +138,12 @@ class Needle:
                 yield start, end
 
     def is_in(self, text: str, before: str = "") -> bool:
-        """Return whether `find` finds the value."""
+        """Return whether the value occurs in `text`, by the same rules as `find`."""
         return next(self.find(text, before), None) is not None
 
 
 class Needles:
-    """An index of values to search for. Search time does not grow with their number."""
+    """An index for searching text for many passwords, without a separate pass for each."""
 
     def __init__(self, needles: Iterable[Needle]) -> None:
         self._needles = list(needles)
@@ -151,7 +154,10 @@ class Needles:
         self._sizes = {len(start) for start in self._by_start}
 
     def select(self, text: str) -> list[Needle]:
-        """Return the needles that may occur in `text`, in order. `Needle.find` confirms each."""
+        """Return the indexed passwords whose first characters occur in `text`, in index order.
+
+        These are only candidates. Use `Needle.find` to confirm a match.
+        """
         parts = (text[at : at + size] for size in self._sizes for at in range(len(text) - size + 1))
         starts = self._by_start.keys() & parts
         numbers = {number for start in starts for number in self._by_start[start]}

@@ -1,8 +1,8 @@
 """Decides which entries of `secret import --templates` are stored as templates.
 
-An entry that the service already has as a template remains a template, even without the flag. A
-template replaces the file of an earlier import by the same rule as any other value: only if the
-content is the same, or with `--rotate`.
+An entry that was imported as a template before remains a template, even without `--templates`. A
+template replaces a previously imported value only if the resulting content is the same, or if
+`--rotate` is given.
 """
 
 from collections.abc import Mapping
@@ -26,15 +26,21 @@ class TemplatePlan:
     """The entries of an import, divided into secrets, templates and unchanged files."""
 
     secrets: dict[str, Entry] = field(default_factory=dict)
-    """The entries to store as secrets, including the parts of templates, by secret name."""
+    """The entries to store as secrets, keyed by secret name.
+
+    This includes the pieces into which a value is split when it becomes a template.
+    """
     templates: list[Template] = field(default_factory=list)
     left: dict[str, Entry] = field(default_factory=dict)
-    """The entries whose existing file is not replaced, by that file's secret or config."""
+    """The entries that are skipped because the service's existing file must not be replaced.
+
+    They are keyed by the name of the secret or config that supplies that file.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class TemplatePlanner:
-    """Plans the templates of one service."""
+    """Decides which of the entries imported for a service become templates."""
 
     connection: Connection
     service: ServiceFiles
@@ -42,7 +48,10 @@ class TemplatePlanner:
     replacements: Replacements
 
     def plan(self, named: Mapping[str, Entry], *, adds_templates: bool) -> TemplatePlan:
-        """Return how to store the entries, which are in the order of their file."""
+        """Decide for each entry in `named` whether to store it as a secret or as a template.
+
+        `named` must be in the same order as the imported file.
+        """
         plan, secret_keys = TemplatePlan(), self.service.get_secret_targets()
         for name, entry in named.items():
             file = self.service.get_file(entry.target)
@@ -61,7 +70,10 @@ class TemplatePlanner:
         return plan
 
     def _add(self, plan: TemplatePlan, template: Template, file: ReferenceDraft | None) -> bool:
-        """Add a template to the plan if it may replace the file, and return whether it may."""
+        """Add `template` to `plan`, unless the service's existing `file` must not be replaced.
+
+        Returns whether the template was added.
+        """
         replaced: list[Secret] = []
         if file is not None and file.source != template.name:
             files = self.service.get_parts(file.target) if file.config else [file]

@@ -1,4 +1,8 @@
-"""The manager's side of an import: it stores values with marks, and compares marks."""
+"""The manager's side of `secret import`.
+
+Each imported value is stored with a keyed digest, called its *mark*. A later import compares marks
+to find out which values are unchanged.
+"""
 
 from typing import Final
 

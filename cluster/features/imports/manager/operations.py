@@ -30,7 +30,7 @@ from strongroom.cluster.store.view import View
 
 _ALL_SECRETS: Final = Resource(Kind.SECRET.value)
 MAX_TARGETS: Final = 500
-"""The limit on tasks in the rollouts that one request with several secrets starts.
+"""The limit on how many service tasks one request that rotates several secrets may update.
 
 Other requests wait while such a request is processed.
 """
@@ -57,7 +57,7 @@ class Imports:
     async def create(
         self, context: RequestContext, secrets: Sequence[NewSecret]
     ) -> Result[api.SecretsImported]:
-        """Create all secrets in one transaction, each with its own audit entry, or none.
+        """Create several secrets atomically, with a separate audit entry for each secret.
 
         Raises the errors of `Secrets.create`.
         """
@@ -80,7 +80,7 @@ class Imports:
     async def rotate(
         self, context: RequestContext, versions: Sequence[NewVersion]
     ) -> Result[api.VersionsImported]:
-        """Rotate all secrets in one transaction, each with its own audit entry, or none.
+        """Rotate several secrets atomically, with a separate audit entry for each secret.
 
         Raises the errors of `Secrets.rotate`.
         """
@@ -109,9 +109,11 @@ class Imports:
     async def compare(
         self, context: RequestContext, marks: Sequence[tuple[str, ValueMark]]
     ) -> Result[api.MarksCompared]:
-        """Compare each mark with the mark of the named secret's primary version.
+        """Find out which secrets still have the values that the client wants to import.
 
-        The response omits other people's secrets, just as it omits secrets that do not exist.
+        `marks` pairs each secret's name with a keyed digest, which is compared with the digest
+        stored for the primary version. Secrets that this operator may not compare are omitted from
+        the response, as if they did not exist.
         """
         principal = context.principal
         self.requests.check(principal, Action.SECRET_COMPARE, _ALL_SECRETS)
@@ -157,7 +159,7 @@ class Imports:
 
 
 def _collect_for_one_transaction(decisions: Iterable[Decision[R]]) -> list[Decision[R]]:
-    """Return the decisions, or raise Conflict if they cannot share a transaction."""
+    """Return the planned writes as a list. Raises Conflict unless they fit in one transaction."""
     taken: list[Decision[R]] = []
     changed: set[tuple[Kind, str]] = set()
     targets = 0

@@ -1,4 +1,4 @@
-"""`/v1/imports`: stores values with marks, and compares marks."""
+"""The `/v1/imports` routes, which store imported values and compare their keyed digests."""
 
 from strongroom.cluster.api.edge import Edge, labels_of
 from strongroom.cluster.api.router import Router
@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 def routes(edge: Edge, imports: Imports) -> Router:
-    """Return the routes of imports."""
+    """Return the router for `/v1/imports`."""
     router = Router(edge)
 
     @router.write(api.import_secrets)
