@@ -20,9 +20,12 @@ from strongroom.cluster.protocol.ids import Revision
 log = structlog.get_logger(__name__)
 
 MAX_CONCURRENT: Final = 3
-"""The most backups that a manager creates at once, to limit CPU use. Each caller gets one."""
+"""The maximum number of backups that a manager creates at once, to limit CPU use.
+
+Each client may create only one backup at a time.
+"""
 RESERVED: Final = 1
-"""How many of the `MAX_CONCURRENT` slots are reserved for admins."""
+"""How many of the slots for concurrent backups are reserved for admins."""
 
 
 def backup_routes(edge: Edge, backups: Backups) -> Router:
@@ -59,7 +62,7 @@ def backup_routes(edge: Edge, backups: Backups) -> Router:
 
 
 def export_routes(edge: Edge, copies: ExportCopies) -> Router:
-    """Return the routes by which other managers copy this one's audit exports."""
+    """Return the routes through which other managers copy this manager's exported audit logs."""
     router = Router(edge)
     router.read(api.list_audit_exports)(copies.list_for)
 
@@ -76,7 +79,10 @@ def send_file(parts: AsyncGenerator[bytes, None]) -> Response:
 
 
 async def _log_failure(parts: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
-    """Pass the parts on; an error ends the response early, because the status is sent already."""
+    """Yield the chunks from `parts`, and log and re-raise any ClusterError.
+
+    The HTTP status has already been sent, so the client sees only a truncated response.
+    """
     try:
         async for part in parts:
             yield part

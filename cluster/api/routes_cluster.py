@@ -1,7 +1,8 @@
-"""Routes for running the cluster: nodes, evictions, join tokens, operators, managers, status, keys,
-authorities, upgrades.
+"""The API routes for administering the cluster.
 
-No unlock key is ever sent here, only what the cluster needs to seal to it.
+They cover nodes, evictions, join tokens, operators, managers, status, encryption keys, certificate
+authorities and upgrades. These routes never receive an unlock key itself, but only the derived data
+that the cluster needs to encrypt for that key.
 """
 
 from strongroom.cluster.api.edge import Edge, long_poll
@@ -49,7 +50,7 @@ def exposure_routes(edge: Edge, exposure: Exposure, evictions: Evictions) -> Rou
 
 
 def manager_routes(edge: Edge, membership: Membership, removal: ManagerRemover) -> Router:
-    """Return the routes for joining managers and for removals."""
+    """Return the routes that complete a new manager's join, and that remove a manager."""
     router = Router(edge)
     router.read(manager_api.add_learner)(membership.add_learner)
     router.read(manager_api.promote_manager)(membership.promote)
@@ -60,7 +61,7 @@ def manager_routes(edge: Edge, membership: Membership, removal: ManagerRemover) 
 def routes(
     edge: Edge, nodes: Nodes, tokens: Tokens, operators: Operators, status: StatusSource
 ) -> Router:
-    """Return the routes for running the cluster."""
+    """Return the routes for status, managers, upgrades, nodes, join tokens and operators."""
     router = Router(edge)
     router.read_own_state(status_api.read_status)(status.read)
 
@@ -95,14 +96,14 @@ def authority_routes(edge: Edge, authorities: Authorities) -> Router:
 
 
 def trust_routes(edge: Edge, trust: NodeTrust) -> Router:
-    """Return the route for trusting a node again."""
+    """Return the route that creates a trust token, with which a node gets a new key."""
     router = Router(edge)
     router.write(token_api.create_trust_token)(trust.create_token)
     return router
 
 
 def unlock_key_routes(edge: Edge, requests: Requests) -> Router:
-    """Return the routes of unlock keys."""
+    """Return the routes that list, verify, add, rotate and remove unlock keys."""
     keys = UnlockKeys(requests)
     router = Router(edge)
 

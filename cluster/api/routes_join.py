@@ -1,8 +1,12 @@
-"""Routes of the listener without client certificates (7444): joins, returns, trust bundle, health.
+"""The routes on port 7444, which require no client certificate.
 
-Anyone on the network can call them: bodies are small, rates are limited before any work, and a
-caller proves itself by a join token or the key of an expired certificate. `Membership` is the
-interface to the engine's members; `cluster.manager.membership.admission` implements it.
+They handle joins, the renewal of expired node certificates, the trust bundle and health checks.
+Anyone on the network can call these routes, so body sizes and request rates are limited before any
+other work. A client authenticates with a join token, or with the private key of its expired
+certificate.
+
+`Membership` is the interface for adding managers to etcd. `cluster.manager.membership.admission`
+implements it.
 """
 
 from collections.abc import Callable
@@ -29,7 +33,7 @@ _DIGITS: Final = 3
 
 
 class Membership(Protocol):
-    """Admits joining managers."""
+    """The interface for adding new managers to the cluster and to etcd."""
 
     async def admit(
         self,
@@ -39,22 +43,22 @@ class Membership(Protocol):
         reads: int = NEWEST_FORMAT,
         etcd: str = "",
     ) -> api.ManagerEnrolment:
-        """Return the reply to a joining manager; a repeated join gets the same one until it is
-        complete.
+        """Accept a new manager's join request, and return the data that it needs to join.
 
-        `reads`: the newest store format that it reads. `etcd`: the version of its etcd.
+        Until the join is complete, a repeated request gets the same reply. `reads` is the newest
+        store format that the new manager can read. `etcd` is the new manager's etcd version.
         """
         ...
 
     async def add_learner(self, principal: Principal, body: LearnerRequest) -> EngineMembers:
-        """Add the caller's engine member as a learner; return `initial_cluster` and `added`.
+        """Add the calling manager to etcd as a learner (non-voting), and return etcd's members.
 
-        `body.fresh`: it has no data, even if the members know it already.
+        `body.fresh` means that the manager's etcd has no data, even if it is already a member.
         """
         ...
 
     async def promote(self, principal: Principal) -> PromotedManager:
-        """Make the caller's member a voter and its record active."""
+        """Make the calling manager a voting member of etcd, and mark the manager as active."""
         ...
 
 

@@ -1,4 +1,4 @@
-"""The routes of teams and projects, and of rights that need an admin's decision."""
+"""The API routes for teams, projects, and access rights that an admin must review."""
 
 from strongroom.cluster.api.edge import Edge
 from strongroom.cluster.api.router import Router
@@ -13,7 +13,11 @@ from strongroom.cluster.protocol.api import teams as team_api
 
 
 def routes(edge: Edge, requests: Requests) -> Router:
-    """Return the routes of suspended rights and of leftovers."""
+    """Return the routes with which an admin reviews access rights.
+
+    They cover rights that were suspended after a restore, and access that removed operators left
+    behind, such as join tokens.
+    """
     waiting, leftovers = WaitingRights(requests), Leftovers(requests)
     router = Router(edge)
     router.read(api.list_waiting_rights)(waiting.list)

@@ -1,10 +1,11 @@
 """The routes under `/v1/secrets`, `/v1/hooks` and `/v1/configs`.
 
-Each route is declared in `cluster.protocol.api`, and bound here to its operation in `control`. A
-function such as `rotate_secret` lies in between where query parameters have to be converted first.
+Each route is declared in `cluster.protocol.api`, and is connected here to its implementation in
+`cluster.control`. Some routes, such as `rotate_secret`, have a wrapper function that converts their
+query parameters first.
 
-A secret's value arrives as the request's body, and no route here can return one. Operators can read
-the content of configs.
+A secret's value arrives as the request's body. No route in this module returns a secret's value,
+but operators can read the content of configs.
 """
 
 from collections.abc import Sequence
@@ -29,7 +30,7 @@ from strongroom.cluster.store.records.services import FailureAction
 
 
 def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
-    """Return the routes on secrets and their versions."""
+    """Return the API routes that manage secrets and their versions."""
     router = Router(edge)
 
     @router.write(api.create_secret)
@@ -103,7 +104,7 @@ def routes(edge: Edge, secrets: Secrets, versions: SecretVersions) -> Router:
 
 
 def rotation_routes(edge: Edge, secrets: Secrets, scheduled: Scheduled) -> Router:
-    """Return the routes on generated values, schedules and hooks."""
+    """Return the API routes for generated secrets, scheduled rotations and rotation hooks."""
     router = Router(edge)
 
     @router.write(api.generate_secret)
@@ -151,7 +152,7 @@ def _is_ended_or_retiring(status: rotations.RotationStatus) -> bool:
 
 
 def config_routes(edge: Edge, configs: Configs) -> Router:
-    """Return the routes on configs."""
+    """Return the API routes that manage configs."""
     router = Router(edge)
 
     @router.write(configs_api.create_config)

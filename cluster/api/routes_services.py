@@ -1,5 +1,7 @@
-"""`/v1/services`: services and their tasks; `/v1/service-ids`, `/v1/service-names`; and
-`/v1/rollouts`, which shows rollouts and pauses, resumes or rolls them back.
+"""The API routes for services, their tasks, and rollouts.
+
+Services are under `/v1/services`, `/v1/service-ids` and `/v1/service-names`. The routes under
+`/v1/rollouts` show, pause, resume and roll back rollouts.
 """
 
 from typing import Final
@@ -15,11 +17,14 @@ from strongroom.cluster.protocol.api import rollouts as rollouts_api
 from strongroom.cluster.protocol.api import services as api
 
 PAUSE_PER_TASK_S: Final = 1e-4
-"""How long a rollout's long poll pauses for each task: about six times the cost of reading it."""
+"""The delay between a long poll's checks of a rollout, per task in the rollout.
+
+This is about six times as long as it takes to read one task's state.
+"""
 
 
 def routes(edge: Edge, services: Services) -> Router:
-    """Return the routes on services."""
+    """Return the API routes that manage services."""
     router = Router(edge)
     router.write(api.create_service)(services.create)
 
@@ -51,7 +56,7 @@ def routes(edge: Edge, services: Services) -> Router:
 
 
 def rollout_routes(edge: Edge, requests: Requests) -> Router:
-    """Return the routes on rollouts."""
+    """Return the API routes that show, pause, resume and roll back rollouts."""
     rollouts, actions = RolloutStatus(requests), RolloutActions(requests)
     router = Router(edge)
     router.read(rollouts_api.list_rollouts)(rollouts.list)
@@ -89,6 +94,9 @@ def rollout_routes(edge: Edge, requests: Requests) -> Router:
 
 
 def _rest_s(progress: rollouts_api.RolloutProgress) -> float:
-    """Return the pause before the next read, so that one read covers many reports: its cost grows
-    with the number of tasks."""
+    """Return how long a long poll waits before it checks a rollout's progress again.
+
+    The delay lets one check cover many nodes' reports. It is proportional to the number of tasks,
+    as is the cost of a check.
+    """
     return PAUSE_PER_TASK_S * progress["total"]

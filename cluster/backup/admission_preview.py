@@ -1,8 +1,10 @@
-"""What a node would newly get if it were admitted after a restore or a quorum recovery. Pure.
+"""Predicts which new files a node would get if admitted after a restore or quorum recovery.
 
-The store may lack a confinement, a reservation or the removal of a service, and a delivery cannot
-be taken back. So the node's report is compared with its tasks, and with the tasks that placement
-may give it once it is ready. In doubt a file is listed.
+The restored store may have lost recent restrictions, such as a secret's confinement, a node's
+reservation or a service's removal. A delivery cannot be undone, so the operator should see a
+preview first. The files that the node reports are compared with the files needed by its current
+tasks, and by any tasks that could be placed on it. Uncertain files are included in the result. This
+module does no I/O.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -21,15 +23,19 @@ from strongroom.cluster.store.records.services import ServiceRecord
 from strongroom.cluster.store.view import View
 
 _ANY_SERVICE: Final = ""
-"""The service id in reports from agents of 0.1.0 and 0.2.0, which do not name the service."""
+"""The placeholder service id for files reported by agents of releases 0.1.0 and 0.2.0.
+
+These agents do not say which service a file belongs to.
+"""
 
 
 def list_new_deliveries(
     view: View, get_report: Callable[[str], LostFiles | None]
 ) -> list[NewDelivery]:
-    """Return the new files that each waiting node would get, as one row per node and service.
+    """Return the new files that nodes would get if they were admitted after a restore.
 
-    `get_report`: returns a node's report by its id, or None if it has not reported.
+    The result has one row per node and service. `get_report` takes a node id, and returns the files
+    that the node says it has, or None if the node has not reported yet.
     """
     nodes = [stored.record for stored in view.nodes.intact() if stored.record.waits]
     if not nodes:

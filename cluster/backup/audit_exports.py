@@ -1,8 +1,8 @@
-"""The audit exports in a backup: reads them from a manager's directory, and writes them back.
+"""Reads a manager's exported audit log files for a backup, and writes them on restore.
 
-A backup carries each file as it is: it is ciphertext already (`store.audit_export`), and the store
-retains every root key that opens one. Its time of modification comes along, because
-`audit_keep_days` goes by it.
+A backup contains each file unchanged. The files are already encrypted (`store.audit_export`), and
+the store retains every root key needed to decrypt them. Each file's modification time is preserved,
+because the setting `audit_keep_days` uses it to expire the file.
 """
 
 import os
@@ -23,7 +23,7 @@ PIECE_BYTES: Final = 256 * 1024
 
 
 class Export(msgspec.Struct, frozen=True):
-    """An export file on a manager's disk."""
+    """The name, size and modification time of an exported audit log file on a manager."""
 
     name: str
     size: int
@@ -41,7 +41,7 @@ def is_export_name(name: str) -> bool:
 
 
 def list_exports(directory: Path) -> list[Export]:
-    """Return the exports in a directory, the oldest first. Blocking."""
+    """Return the exported audit log files in `directory`, oldest first. Does blocking I/O."""
     found = []
     for path in archive_paths(directory):
         with suppress(FileNotFoundError):  # it has just expired
@@ -52,7 +52,7 @@ def list_exports(directory: Path) -> list[Export]:
 
 
 def find_first_gap(exports: Iterable[Export], after: int = 0) -> int:
-    """Return the lowest number above `after` that no export has."""
+    """Return the first checkpoint number above `after` that has no audit file in `exports`."""
     numbers = {export.number for export in exports}
     number = after + 1
     while number in numbers:
@@ -61,7 +61,7 @@ def find_first_gap(exports: Iterable[Export], after: int = 0) -> int:
 
 
 def read_pieces(directory: Path, exports: Iterable[Export]) -> Generator[ExportPiece, None, None]:
-    """Yield the content of exports. Blocking; raises OSError."""
+    """Yield the content of the audit files `exports` in chunks. Blocks, and raises OSError."""
     for export in exports:
         with (directory / export.name).open("rb") as file:
             while content := file.read(PIECE_BYTES):
@@ -69,7 +69,10 @@ def read_pieces(directory: Path, exports: Iterable[Export]) -> Generator[ExportP
 
 
 def write_pieces(directory: Path, pieces: Iterable[ExportPiece]) -> None:
-    """Write exports durably, replacing files of the same name. Blocking; raises OSError."""
+    """Reassemble exported audit log files from `pieces`, and flush them to `directory`.
+
+    Existing files with the same names are replaced. Does blocking I/O, and raises OSError.
+    """
     for (name, modified_at), of_file in groupby(
         pieces, lambda piece: (piece.name, piece.modified_at)
     ):

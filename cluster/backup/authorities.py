@@ -1,4 +1,7 @@
-"""Finds the authority that signs a restored manager's first certificate, before a store is open."""
+"""Loads from a backup the CA that signs a restored manager's first certificate.
+
+The certificate is needed before the restored store can be opened.
+"""
 
 from contextlib import closing
 
@@ -17,9 +20,10 @@ from strongroom.cluster.store.records.kinds import Kind
 def load_signing_authority(
     backup: OpenBackup, control: AuthorityRecord, clock: Clock, entropy: Entropy
 ) -> Authority:
-    """Return the backup's control authority, renewed if it has expired. Blocking.
+    """Return the backup's control CA, with a renewed certificate if the original has expired.
 
-    Raises Conflict if the root has expired too, and IntegrityError.
+    Does blocking I/O. Raises Conflict if the root CA has expired too, and IntegrityError if the
+    backup is damaged.
     """
     if _has_expired(control, clock):
         control = renew_if_due(control, _load_root(backup), clock, entropy)

@@ -1,10 +1,12 @@
-"""Creates backups, and manages the recovery keys that open them.
+"""Creates backups, and manages the recovery keys that decrypt them.
 
-A backup has the state of one revision, taken from this manager's view in one step, so neither later
-writes nor the engine's short history matter. Only audit records are read from the engine: they are
-never changed, and deleted only when the audit is trimmed, which is noticed. Records are sealed
-again one by one while the file is sent, and secret values stay sealed. The audit exports follow
-as they are on this manager's disk. Source: ADR 0018.
+A backup holds the store's state at one revision. That state is captured in one step from this
+manager's memory, so later writes and the storage engine's compaction cannot affect the backup. Only
+audit records are read from the storage engine. Audit records never change, but trimming the audit
+log deletes them, so a backup fails if the log is trimmed meanwhile.
+
+Each record is encrypted again while the file is streamed. Secret values are never decrypted. The
+exported audit log files are appended unchanged from this manager's disk. Source: ADR 0018.
 """
 
 import asyncio
@@ -61,32 +63,38 @@ _STORE: Final = Resource("store")
 
 @dataclass(frozen=True, slots=True)
 class Base:
-    """The backup that an increment continues."""
+    """Identifies the earlier backup on which an incremental backup is based."""
 
     revision: Revision
     digest: str
     """The SHA-256 at the end of the base backup, in hex."""
     exported: int | None = None
-    """The base backup's `Head.exported`; None if the client did not send it."""
+    """The audit checkpoint number up to which the base backup has the exported audit files.
+
+    This is the base's `Head.exported`, or None if the client did not send it.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class _Snapshot:
-    """The store at one revision. Refers to the view's records, which never change."""
+    """The store's content at one revision, captured for a backup.
+
+    The records are immutable, so they are shared with the manager's view instead of copied.
+    """
 
     revision: int
     keyring: Keyring
     records: list[Stored[Record]]
     values: list[tuple[bytes, SealedRow]]
     chains: dict[str, int]
-    """The number of the last trimmed record of each audit chain; 0 if none was trimmed."""
+    """For each audit chain, the sequence number of its last trimmed record, or 0 if none."""
     checkpoint: AuditCheckpointRecord | None
     trimmed_in: int
-    """The revision at which the checkpoint was written."""
+    """The revision at which the audit log was last trimmed, or 0 if it never was."""
 
     @classmethod
     def of(cls, store: SealedStore) -> "_Snapshot":
-        """Return the present state. Raises IntegrityError if it is not intact."""
+        """Return a snapshot of `store`. Raises IntegrityError if any record is damaged."""
         view = store.view
         for kind in Kind:
             view.check(kind)
@@ -105,13 +113,14 @@ class _Snapshot:
 
     @property
     def trimmed(self) -> int:
-        """How often the audit was trimmed."""
+        """The number of times that old entries have been trimmed from the audit log."""
         return 0 if self.checkpoint is None else self.checkpoint.number
 
     def find_last_write(self) -> int:
-        """Return the revision of the newest record.
+        """Return the revision at which the snapshot's newest record was written.
 
-        A copy of an engine creates revisions of its own, so later ones may not be the cluster's.
+        The snapshot's own revision can be misleading: a temporary copy of the storage engine adds
+        revisions that the real cluster never had.
         """
         return max(stored.mod_revision for stored in self.records)
 
@@ -127,7 +136,7 @@ class _Snapshot:
         return changed + sum(row.mod_revision > revision for _key, row in self.values)
 
     def listed(self) -> Iterator[tuple[bytes, int]]:
-        """Yield engine key and generation of every record."""
+        """Yield each record's key in the storage engine, and its generation (write counter)."""
         for stored in self.records:
             record = stored.record
             yield self.keyring.engine_key(record.kind.value, record.id), stored.generation
@@ -135,7 +144,7 @@ class _Snapshot:
             yield key, row.generation
 
     def entries(self, entropy: Entropy, since: int) -> Iterator[tuple[bytes, bytes]]:
-        """Yield engine key and sealed content of every record written after revision `since`."""
+        """Yield (storage key, encrypted content) for each record written after revision `since`."""
         for stored in self.records:
             if stored.mod_revision <= since:
                 continue
@@ -157,7 +166,7 @@ class _Snapshot:
 
 @dataclass(eq=False, repr=False)
 class Backups:
-    """Creates backups for operators, and for this manager's schedule."""
+    """Creates backups, either at an operator's request or on this manager's schedule."""
 
     requests: Requests
     seal_key: SealKey
@@ -170,11 +179,12 @@ class Backups:
         action: Action = Action.BACKUP_CREATE,
         base: Base | None = None,
     ) -> AsyncGenerator[bytes, None]:
-        """Return a backup of the current state, as a stream of chunks.
+        """Return a backup of the store's current state, as a stream of chunks.
 
-        With `base`, the result is an increment of that backup. The request is audited first, so the
-        backup contains its own entry. Raises PermissionDenied, IntegrityError, Conflict if the
-        store cannot continue `base`, and the store's errors.
+        If `base` is given, the backup is incremental. The request is written to the audit log
+        first, so the backup includes that audit entry. Raises Conflict if an increment of `base` is
+        no longer possible, for example after a restore. Also raises PermissionDenied,
+        IntegrityError and the store's errors.
         """
         self.requests.check(principal, action, _STORE)
         if base is not None:
@@ -195,14 +205,15 @@ class Backups:
         return await self._start(now.timestamp(), base, is_confirmed=is_confirmed)
 
     async def create_from_copy(self) -> AsyncGenerator[bytes, None]:
-        """Return a backup of a store that is a temporary copy of this manager's data."""
+        """Return a backup without a quorum, from a temporary copy of this manager's data."""
         log.warning("backup.without_quorum", caller=LOCAL_ROOT.name)
         return await self._start(self.requests.clock.now_s(), None, is_confirmed=False)
 
     async def record_stored(self, principal: Principal, body: StoredBackup) -> BackupsDue:
-        """Record that the caller has stored a backup with this digest of keys.
+        """Record that a client has saved a backup, so that key changes count as backed up.
 
-        Returns the types of keys for which a backup is still due. Raises PermissionDenied.
+        `body.keys` is the digest of the cluster's keys from the backup's header. Return the key
+        types, such as "root key", that still need a backup. Raises PermissionDenied.
         """
         entry = self.requests.check(principal, Action.BACKUP_CREATE, _STORE)
         store = self.requests.store
@@ -273,7 +284,10 @@ class Backups:
     async def _select_exports(
         self, snapshot: _Snapshot, base: Base | None
     ) -> tuple[list[Export], int]:
-        """Return the audit exports that a backup carries, and `Head.exported`."""
+        """Return the exported audit log files to include in a backup, and `Head.exported`.
+
+        `Head.exported` is the checkpoint number up to which no available file is left out.
+        """
         if snapshot.keyring.format < FORMAT_3 or not snapshot.trimmed:
             return [], 0
         after = 0 if base is None else base.exported
@@ -296,7 +310,7 @@ class Backups:
         *,
         is_confirmed: bool,
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the parts after the file's beginning."""
+        """Yield the backup file after its header: records, audit log, audit exports and trailer."""
         store = self.requests.store
         since = 0 if base is None else base.revision.number
         if base is not None:
@@ -329,10 +343,11 @@ class Backups:
 
 
 def require_local_caller(principal: Principal, error: errors.Unavailable) -> None:
-    """Raise Unavailable unless the caller may have a backup that cannot be audited first.
+    """Raise Unavailable unless `principal` is local root or a manager.
 
-    The other managers may have removed an operator, and their unlock key, without this one knowing.
-    Root on this machine can read the manager's memory anyway.
+    Only these two may create a backup while the audit log cannot be written. An operator may not,
+    because the other managers might have removed the operator and their unlock key without this
+    manager knowing. Local root can read the manager's memory anyway.
     """
     if principal.role not in {Role.LOCAL_ROOT, Role.MANAGER}:
         is_full = isinstance(error, errors.StorageFull)
@@ -368,10 +383,10 @@ class RecoveryKeys:
     async def create(
         self, context: RequestContext, body: api.RecoveryKeyDraft
     ) -> Result[api.RecoveryKeyState]:
-        """Store a key that opens all later backups.
+        """Add a recovery key, which can decrypt all backups created from now on.
 
-        Raises InvalidRequest for invalid keys, and Conflict for too many or before the upgrade is
-        finished.
+        Raises InvalidRequest if the key is invalid. Raises Conflict if there are too many recovery
+        keys, or if the cluster's upgrade is unfinished.
         """
         check_public_key(body.public_key)
         if len(body.proof_key) != aead.KEY_SIZE:
@@ -405,7 +420,7 @@ class RecoveryKeys:
         return {"recovery_keys": keys}
 
     async def remove(self, context: RequestContext, key_id: str) -> Result[api.RecoveryKeyId]:
-        """Remove a key: it does not open later backups. Raises NotFound."""
+        """Remove a recovery key, so that it cannot decrypt future backups. Raises NotFound."""
 
         def decide(view: View) -> Decision[api.RecoveryKeyId]:
             if view.recovery_keys.get(key_id) is None and key_id not in collect_recovery_keys(view):

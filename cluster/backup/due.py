@@ -1,9 +1,11 @@
-"""Decides whether a backup is due because keys or authorities have changed.
+"""Decides whether a new backup is needed because encryption keys or CAs have changed.
 
-An earlier backup is opened by keys that were removed since, and not by new ones. Nodes do not trust
-a cluster that is restored with a replaced authority. So the store has a digest of each type of key
-as of the last stored backup (store format 3), and each backup has one digest of them all. Code that
-changes a key does not have to report it.
+After a key change, an old backup can still be decrypted with the removed keys, but not with the new
+keys. After a CA rotation, nodes would not trust a cluster restored from an old backup.
+
+So the store (from format 3 on) records a digest for each type of key, as of the last saved backup.
+Each backup contains one combined digest. Changes are found by comparing digests, so code that
+changes a key does not have to report the change.
 """
 
 import asyncio
@@ -32,7 +34,10 @@ _DIGEST_BYTES: Final = 8
 
 
 def digest_keys_by_type(store: SealedStore) -> dict[str, str]:
-    """Return a digest of the current keys of each type. The dict's keys are stored and printed."""
+    """Map each key type, such as "root key", to a digest of the current keys of that type.
+
+    Do not rename the types, because their names are stored and shown to users.
+    """
     cluster, view = store.cluster, store.view
     verifiers = [key.verifier for key in cluster.unlock_keys] or [cluster.unlock_verifier]
     authorities = (stored.record for stored in view.authorities.values())
@@ -47,18 +52,21 @@ def digest_keys_by_type(store: SealedStore) -> dict[str, str]:
 
 
 def digest_keys(store: SealedStore) -> str:
-    """Return one digest of all present keys, as the head of a backup has it."""
+    """Return a single digest of the cluster's current keys and CAs, for a backup's header."""
     return _combine(digest_keys_by_type(store))
 
 
 def is_replacing_root_key(store: SealedStore) -> bool:
-    """Return whether keys are about to change again, so that a backup would be outdated at once."""
+    """Return whether a root key rotation in progress would soon make a new backup outdated."""
     rotation = store.cluster.root_rotation
     return rotation is not None and rotation.step is not RootKeyStep.SHARE
 
 
 def list_changed_keys(store: SealedStore) -> list[str]:
-    """Return the types of keys that changed since the last backup; none before store format 3."""
+    """Return the key types, such as "root key", that have changed since the last backup.
+
+    The list is empty while the root key is being replaced, and if the store's format is below 3.
+    """
     saved = store.cluster.backed_up_keys
     if is_replacing_root_key(store):
         return []
@@ -67,7 +75,7 @@ def list_changed_keys(store: SealedStore) -> list[str]:
 
 
 def findings(store: SealedStore) -> Iterator[Finding]:
-    """Yield the finding of `status` while a backup is due."""
+    """Yield a warning for `strongroom status` if keys have changed since the last backup."""
     changed = list_changed_keys(store)
     if not changed:
         return
@@ -81,9 +89,10 @@ def findings(store: SealedStore) -> Iterator[Finding]:
 
 
 async def record_backup(store: SealedStore, keys: str, audit: tuple[AuditEntry, ...] = ()) -> None:
-    """Record that a backup is stored whose head has the digest `keys`.
+    """Record in the store that a backup with the cluster's current keys has been saved.
 
-    Writes nothing if keys have changed again since. Raises the store's errors.
+    `keys` is the key digest from the backup's header. Nothing is written if that digest is no
+    longer current. Errors of the store propagate.
     """
 
     def decide(view: View) -> Write | None:
@@ -94,7 +103,10 @@ async def record_backup(store: SealedStore, keys: str, audit: tuple[AuditEntry, 
 
 
 async def record_first_keys(store: SealedStore) -> None:
-    """Record the key digests of a new or upgraded store once, as the baseline for changes."""
+    """Save the initial digests of the cluster's keys in a new or newly upgraded store.
+
+    Later digests are compared with this baseline to decide whether a backup is due.
+    """
     upgraded = asyncio.Event()
 
     def decide(view: View) -> Write | None:

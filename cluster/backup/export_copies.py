@@ -1,9 +1,11 @@
-"""Gives every manager a copy of every audit export, so that any manager's backup carries them all.
+"""Copies exported audit log files to every manager, so that any backup can include them all.
 
-The manager with the duties writes an export when it trims the audit. The others see the new
-checkpoint, and fetch the files that they lack with their own certificates. So the exported audit
-also outlives the manager that wrote it. A copy gets its name only after the root key has opened all
-of it. Store format 3 on: earlier releases do not have the routes.
+The manager that trims the audit log writes the trimmed entries to an export file. The other
+managers see the new audit checkpoint and download the files that they lack, authenticating with
+their manager certificates. The files thus also survive the loss of the manager that wrote them.
+
+A downloaded file gets its final name only after it has been verified by decrypting it completely.
+Copying requires store format 3, because earlier releases lack the download routes.
 """
 
 import asyncio
@@ -47,11 +49,14 @@ log = structlog.get_logger(__name__)
 
 RETRY_S: Final = 60.0
 TIMEOUT_S: Final = 10.0
-"""The longest time without any data from another manager."""
+"""The read timeout for downloading exported audit log files from another manager."""
 WAIT_S: Final = 20.0
-"""How long a backup waits for missing copies."""
+"""How long a backup waits for exported audit log files to be copied from other managers."""
 LEFT_BYTES: Final = 64 * MIB
-"""The space that copying leaves free on the store's disk; a full disk would stop the cluster."""
+"""The disk space that must remain free after an exported audit log file is copied.
+
+The store is on the same disk, so a full disk would stop the cluster.
+"""
 _OK: Final = 200
 _AUDIT: Final = Resource("audit")
 
@@ -62,23 +67,29 @@ class _Listing(msgspec.Struct):
 
 @dataclass(slots=True, kw_only=True)
 class ExportCopies:
-    """Serves this manager's audit exports to other managers, and fetches those that it lacks."""
+    """Serves exported audit log files to other managers, and downloads missing files."""
 
     requests: Requests
     directory: Path
     manager_id: ManagerId
     create_context: Callable[[], ssl.SSLContext]
-    """Returns a client context with this manager's certificate."""
+    """A function that returns a client TLS context with this manager's certificate."""
     keep_s: float | None = None
-    """The retention time of exports, counted back from the newest; older files are not copied."""
+    """The retention period of exported audit log files, or None for no limit.
+
+    A file is not copied if it is older than the newest file by more than this period.
+    """
     complete_through: int = field(default=0, init=False)
-    """The checkpoint number up to which this manager has fetched all available exports."""
+    """The audit checkpoint number up to which all available export files have been copied."""
     _damaged: set[tuple[str, Export]] = field(default_factory=set, init=False)
-    """The damaged exports of other managers, as (address, export); they are not fetched again."""
+    """The audit files found damaged, as (manager address, file), to avoid fetching them again."""
     _fetching: asyncio.Task[None] | None = field(default=None, init=False)
 
     async def list_for(self, principal: Principal) -> api.AuditExportList:
-        """Return the exports, for another manager. Raises PermissionDenied."""
+        """List this manager's exported audit log files, in response to another manager.
+
+        Raises PermissionDenied if `principal` may not copy them.
+        """
         return {
             "exports": [
                 {"name": export.name, "size": export.size, "modified_at": export.modified_at}
@@ -87,7 +98,10 @@ class ExportCopies:
         }
 
     async def read_for(self, principal: Principal, name: str) -> AsyncGenerator[bytes, None]:
-        """Return an export in parts, for another manager. Raises PermissionDenied, NotFound."""
+        """Return the exported audit log file `name` as a stream, for another manager to copy.
+
+        Raises PermissionDenied or NotFound.
+        """
         named = [export for export in await self._list_for(principal) if export.name == name]
         if not named:
             raise errors.NotFound("this manager has no such audit export")
@@ -98,7 +112,7 @@ class ExportCopies:
         return await asyncio.to_thread(list_exports, self.directory)
 
     async def run(self) -> None:
-        """Fetch missing exports after every trim, until cancelled."""
+        """Download missing audit export files after each audit log trim, until cancelled."""
 
         async def reconcile() -> Pause:
             await self.catch_up(None)
@@ -112,7 +126,10 @@ class ExportCopies:
                 self._fetching.cancel()
 
     async def catch_up(self, wait_s: float | None = WAIT_S) -> None:
-        """Fetch missing exports from other managers; after `wait_s`, continue in the background."""
+        """Download from other managers the exported audit log files that this manager lacks.
+
+        Return after `wait_s` at the latest. An unfinished download continues in the background.
+        """
         store = self.requests.store
         checkpoint = checkpoint_of(store)
         if store.view.format < FORMAT_3 or checkpoint is None:
@@ -135,7 +152,7 @@ class ExportCopies:
             self.complete_through = through
 
     async def _fetch_from(self, manager: ManagerRecord, through: int) -> bool:
-        """Copy the missing exports from one manager, and return whether that succeeded."""
+        """Copy missing audit export files from `manager`, and return whether that succeeded."""
         store = self.requests.store
         try:
             own = await asyncio.to_thread(list_exports, self.directory)
@@ -154,9 +171,10 @@ class ExportCopies:
         return True
 
     def _has_newest(self, own: list[Export]) -> bool:
-        """Return whether the export that the checkpoint names is among `own`.
+        """Return whether `own` includes the export file named in the latest audit checkpoint.
 
-        Its number is not enough: an interrupted trim leaves another file with the same number.
+        Comparing checkpoint numbers is not enough, because an interrupted trim of the audit log
+        leaves a different file with the same number.
         """
         checkpoint = checkpoint_of(self.requests.store)
         return checkpoint is not None and checkpoint.export in {export.name for export in own}
@@ -187,7 +205,10 @@ class ExportCopies:
 async def stream_pieces(
     directory: Path, exports: Iterable[Export]
 ) -> AsyncGenerator[ExportPiece, None]:
-    """Yield the content of exports, read in a thread. Raises Unavailable."""
+    """Yield the content of the audit files `exports` in chunks, reading them in a thread.
+
+    Raises Unavailable if a file cannot be read.
+    """
     pieces = read_pieces(directory, exports)
     try:
         while (piece := await asyncio.to_thread(next, pieces, None)) is not None:
@@ -205,7 +226,7 @@ class _Peer:
     trust_domain: str
 
     def list_exports(self) -> list[Export]:
-        """Return its exports. Raises ClusterError."""
+        """Fetch the list of the remote manager's exported audit log files. Raises ClusterError."""
         with self._get(api.list_audit_exports().target) as response:
             try:
                 listed = msgspec.json.decode(response.read(), type=_Listing).exports
@@ -214,7 +235,11 @@ class _Peer:
         return [export for export in listed if is_export_name(export.name)]
 
     def copy_export(self, export: Export, directory: Path, root_keys: list[SecretBytes]) -> None:
-        """Store a copy. Raises AuditChainBroken for a damaged file, ClusterError, OSError."""
+        """Download the audit file `export` into `directory`, and verify it with `root_keys`.
+
+        Raises AuditChainBroken if the file is damaged, and ClusterError or OSError for other
+        failures.
+        """
         directory.mkdir(mode=0o700, exist_ok=True)
         needed = export.size + LEFT_BYTES
         if free_bytes(directory) < needed:

@@ -1,29 +1,30 @@
 """The backup file: the whole store at one revision, as ciphertext.
 
 Defines the format, and writes and reads it part by part, so a file of any size takes little memory.
-Records and audit records are sealed as in the engine (`seal.envelope`).
+Records and audit records are encrypted as in the storage engine (`seal.envelope`). In the layout
+below, each part is listed with its type number, and the number after "engine key" is a byte count:
 
-    file      magic "SRBKUP" | format u16 | parts | SHA-256 of all before
+    file      magic "SRBKUP" | format u16 | parts | SHA-256 of all preceding bytes
     part      size u32 | type u8 | content
     1 head    JSON: cluster, revision, time, number of records
     2 keys    msgpack: the root key, sealed to each key that opens the backup
     3 keyring as in the store, wrapped under the root key
     4 record  engine key 48 | sealed record, many
     5 audit   engine key 24 | sealed audit record, many, in commit order
-    6 end     sealed number of audit records, bound to the SHA-256 of all before
+    6 end     sealed number of audit records, bound to the SHA-256 of all preceding bytes
     7 list    engine key 48 | generation u64, many in a part; before the records
     5 export  24 zero bytes | msgpack: a piece of an audit export, many; after the audit records
 
-A piece of an export has the type of an audit record, because `backup create` of release 0.2.0
-refuses to store unknown types. Only backups of store format 3 have them, which that release cannot
-open.
+Export parts share type 5 with audit records, because `backup create` of release 0.2.0 refuses to
+save unknown part types. That release never misreads an export part: such parts occur only in
+backups of store format 3, which it cannot decrypt.
 
-Format 1 is a whole backup. Format 2 is an increment: it lists all records, and has only those
-records and audit records that are newer than its base, which the head names by the SHA-256 at its
-end.
+File format 1 is a full backup. File format 2 is an incremental backup. An increment lists the keys
+of all records, but contains only the records and audit records that are newer than its base backup.
+The head identifies the base backup by that file's final SHA-256.
 
-The digest at the end detects damage without a key. The seal of the end detects forgery: no part can
-be left out, added or taken from another backup.
+The final SHA-256 detects damage, and can be checked without a key. The authenticated end part
+detects forgery: no part can be removed, added or taken from another backup.
 """
 
 import hashlib
@@ -45,7 +46,7 @@ MAGIC: Final = b"SRBKUP"
 WHOLE: Final = 1
 INCREMENT: Final = 2
 LISTED_AT_ONCE: Final = 1_000
-"""How many records one part of an increment's list names."""
+"""The maximum number of record keys in one LIST part of an incremental backup."""
 MAX_PART_BYTES: Final = 2_000_000
 END_KIND: Final = "backup-end"
 EXPORT_NAME: Final = r"\A[0-9]{20}-[a-z2-7]{26}\.links\Z"
@@ -54,11 +55,11 @@ _FRAME: Final = struct.Struct(">IB")
 _LISTED: Final = struct.Struct(f">{ENGINE_KEY_SIZE}sQ")
 
 Time = Annotated[float, msgspec.Meta(ge=0, lt=2**37)]
-"""Unix seconds that can be shown as a date."""
+"""A Unix timestamp in seconds, limited to the range that can be formatted as a date."""
 
 
 class PartType(IntEnum):
-    """The types of parts."""
+    """The types of the parts (length-prefixed sections) that make up a backup file."""
 
     HEAD = 1
     KEYS = 2
@@ -68,7 +69,7 @@ class PartType(IntEnum):
     END = 6
     LIST = 7
     EXPORT = -1
-    """A piece of an audit export. In the file it has the type number of AUDIT_RECORD."""
+    """A chunk of an exported audit log file. On disk, it has the type number of AUDIT_RECORD."""
 
 
 _TYPES: Final = {int(part_type): part_type for part_type in PartType}
@@ -81,7 +82,10 @@ _FOLLOWING: Final[dict[int, frozenset[int]]] = {
     PartType.RECORD: _ENTRIES,
     PartType.AUDIT_RECORD: _ENTRIES - {PartType.RECORD},
 }
-"""The types that may follow each type in a whole backup; 0 is the start of the file."""
+"""For each part type, the part types that may come next in a full backup.
+
+The key 0 stands for the start of the file.
+"""
 _FOLLOWING_IN_INCREMENT: Final = _FOLLOWING | {
     PartType.KEYRING: frozenset({PartType.LIST}),
     PartType.LIST: _ENTRIES | {PartType.LIST},
@@ -101,44 +105,53 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     release: str
     """The release that wrote the file."""
     base: str = ""
-    """For an increment: the SHA-256 at the end of the backup that it continues, in hex."""
+    """For an incremental backup, the SHA-256 at the end of its base backup, in hex."""
     listed: int = 0
-    """For an increment: the number of all records at its time."""
+    """For an incremental backup, the total number of records in the store, changed or not."""
     keys: str = ""
-    """A digest of the cluster's keys and authorities (`backup.due`)."""
+    """A digest of the cluster's keys and CAs, used to detect later changes (`backup.due`)."""
     due: bool = False
-    """Whether a change of keys made this backup due, so the client should report storing it."""
+    """Whether the cluster's keys have changed since the previous backup.
+
+    If so, the client should tell the manager once it has saved this backup.
+    """
     without_quorum: bool = False
     """Whether the manager could not confirm that its data were the newest."""
     trimmed: int = 0
-    """How often the audit was trimmed; each time one manager wrote an export."""
+    """How many times the audit log has been trimmed. Each trim produced one export file."""
     exported: int = 0
-    """The trim number up to which this file and its bases contain every available audit export."""
+    """The audit checkpoint number up to which the exported audit log files are backed up.
+
+    Every available file up to this number is in this backup or in one of its base backups.
+    """
     exports: int = 0
-    """The number of audit exports in this file."""
+    """The number of exported audit log files in this backup."""
     export_bytes: int = 0
 
 
 class ExportPiece(msgspec.Struct, frozen=True, array_like=True):
-    """The next bytes of an audit export."""
+    """One chunk of an exported audit log file, as stored in a backup."""
 
     name: Annotated[str, msgspec.Meta(pattern=EXPORT_NAME)]
-    """The file's name, which a restore writes to."""
+    """The name of the exported audit log file. A restore recreates the file under this name."""
     modified_at: Time
     content: bytes
 
 
 class KeySlot(msgspec.Struct, frozen=True):
-    """The root key, sealed to one key."""
+    """A copy of the store's root key, encrypted for one unlock key or recovery key."""
 
     key_id: str
-    """"unlock-" and the id of an unlock key, or the id of a recovery key; empty for the one unlock
-    key of a cluster without a list of them."""
+    """Identifies the unlock key or recovery key that decrypts this slot.
+
+    The value is "unlock-ID" for an unlock key, or the plain id for a recovery key. It is empty for
+    the unlock key of an older cluster, which supports only one such key.
+    """
     sealed: bytes
 
 
 class Part(NamedTuple):
-    """One part of a file."""
+    """One typed, length-prefixed section of a backup file."""
 
     type: PartType
     content: bytes
@@ -162,7 +175,10 @@ class BackupWriter:
         wrapped_keyring: bytes,
         file_format: int = WHOLE,
     ) -> bytes:
-        """Return the file's beginning. `head`: the encoded `Head`, to which the slots are bound."""
+        """Encode the start of the backup file: magic, header, key slots and keyring.
+
+        `head` is the JSON-encoded `Head`, exactly as it was used to encrypt `slots`.
+        """
         return (
             self._add(MAGIC + file_format.to_bytes(2))
             + self._part(PartType.HEAD, head)
@@ -171,24 +187,24 @@ class BackupWriter:
         )
 
     def listed(self, records: Iterable[tuple[bytes, int]]) -> bytes:
-        """Return a part of an increment's list: engine keys and generations."""
+        """Encode (storage key, generation) pairs as a LIST part of an incremental backup."""
         return self._part(PartType.LIST, b"".join(_LISTED.pack(*pair) for pair in records))
 
     def record(self, key: bytes, sealed: bytes) -> bytes:
-        """Return the part for a sealed record. All records must precede the audit records."""
+        """Encode an encrypted record for the backup file. Records must precede audit records."""
         return self._part(PartType.RECORD, key + sealed)
 
     def audit_record(self, key: bytes, sealed: bytes) -> bytes:
-        """Return a sealed audit record."""
+        """Encode an encrypted audit record for the backup file."""
         self._audit_record_count += 1
         return self._part(PartType.AUDIT_RECORD, key + sealed)
 
     def export(self, piece: ExportPiece) -> bytes:
-        """Return a piece of an audit export; they all come after the audit records."""
+        """Encode a chunk of an exported audit log file. Chunks must follow the audit records."""
         return self._part(PartType.AUDIT_RECORD, _EXPORT_KEY + msgspec.msgpack.encode(piece))
 
     def end(self) -> bytes:
-        """Return the file's end."""
+        """Encode the end of the backup file: the authenticated END part and the final SHA-256."""
         sealed = seal_record(
             self._keyring,
             kind=END_KIND,
@@ -208,10 +224,11 @@ class BackupWriter:
 
 
 def read_parts(read: Callable[[int], bytes]) -> Iterator[Part]:
-    """Yield the parts of a file, and check its digest at the end.
+    """Yield the parts of a backup file, and verify the SHA-256 at the end of the file.
 
-    `read` returns as many bytes as asked for, fewer only at the end. Raises InvalidRequest for
-    another type of file or a newer format, IntegrityError for one that is cut off or changed.
+    `read(n)` must return `n` bytes, except at the end of the file. Raises InvalidRequest if the
+    file is not a backup or its format is too new. Raises IntegrityError if the file is truncated or
+    modified.
     """
     start = read(len(MAGIC) + 2)
     if not start.startswith(MAGIC):
@@ -245,7 +262,7 @@ def read_parts(read: Callable[[int], bytes]) -> Iterator[Part]:
 
 
 def decode_head(content: bytes) -> Head:
-    """Return the head in its part. Raises IntegrityError."""
+    """Decode the `content` of a backup's HEAD part. Raises IntegrityError if it is malformed."""
     try:
         return msgspec.json.decode(content, type=Head)
     except UNDECODABLE:
@@ -253,7 +270,7 @@ def decode_head(content: bytes) -> Head:
 
 
 def decode_slots(content: bytes) -> tuple[KeySlot, ...]:
-    """Return the key slots in their part. Raises IntegrityError."""
+    """Decode the `content` of a backup's KEYS part. Raises IntegrityError if it is malformed."""
     try:
         return msgspec.msgpack.decode(content, type=tuple[KeySlot, ...])
     except UNDECODABLE:
@@ -261,7 +278,7 @@ def decode_slots(content: bytes) -> tuple[KeySlot, ...]:
 
 
 def decode_export_piece(part: Part) -> ExportPiece:
-    """Return the piece of an audit export in its part. Raises IntegrityError."""
+    """Decode an EXPORT part of a backup. Raises IntegrityError if it is malformed."""
     try:
         return msgspec.msgpack.decode(part.content[len(_EXPORT_KEY) :], type=ExportPiece)
     except UNDECODABLE:
@@ -269,13 +286,16 @@ def decode_export_piece(part: Part) -> ExportPiece:
 
 
 def entry_of(part: Part) -> tuple[bytes, bytes]:
-    """Return engine key and sealed content of a record or audit record."""
+    """Split a backup's RECORD or AUDIT_RECORD part into storage key and encrypted content."""
     size = ENGINE_KEY_SIZE if part.type is PartType.RECORD else STREAM_KEY_SIZE
     return part.content[:size], part.content[size:]
 
 
 def listed_in(part: Part) -> Iterator[tuple[bytes, int]]:
-    """Yield engine key and generation of the records in a part of a list. Raises IntegrityError."""
+    """Yield (storage key, generation) for each record in an incremental backup's LIST part.
+
+    Raises IntegrityError if the part is malformed.
+    """
     if len(part.content) % _LISTED.size:
         raise _make_damage_error()
     return _LISTED.iter_unpack(part.content)

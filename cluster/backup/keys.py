@@ -1,8 +1,11 @@
-"""What opens a backup: an unlock key of the cluster, or a recovery key that was made beforehand.
+"""The keys that decrypt a backup: the cluster's unlock keys and recovery keys.
 
-A backup contains the store's root key, sealed to each of them by `cluster.seal.offline_key`.
-Managers have neither key. In a cluster without a list of unlock keys (before `strongroom upgrade
-finish`) they use the slot of their seal file, which its one unlock key opens.
+For each such key, a backup has a *slot*: a copy of the store's root key, encrypted for that key by
+`cluster.seal.offline_key`. Managers store neither unlock keys nor recovery keys. An older cluster
+(before `strongroom upgrade finish`) has only one unlock key. Its managers create the slot with the
+key of their seal file, so that this unlock key decrypts the backup.
+
+The X25519 private key and the proof key are both derived from the recovery key:
 
     recovery key  32 random bytes, written as SRRECV-1- and 8 groups of 7 base32 characters
     X25519, proof HKDF-SHA256(recovery key, purpose)
@@ -34,7 +37,7 @@ _TEXT: Final = KeyText(b"SRRECV-1-", b"strongroom recovery key 1", "a", "recover
 _SLOT_INFO: Final = b"strongroom backup slot 1"
 _PURPOSE: Final = "strongroom backup 1"
 UNLOCK: Final = "unlock-"
-"""The prefix of the slot id for an unlock key. The slot ids of recovery keys have no prefix."""
+"""The prefix of `KeySlot.key_id` for an unlock key. The ids of recovery keys have no prefix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,16 +48,16 @@ class RecoveryKey:
 
     @classmethod
     def generate(cls, entropy: Entropy) -> "RecoveryKey":
-        """Return a new key."""
+        """Return a new random recovery key."""
         return cls(SecretBytes(entropy.token(aead.KEY_SIZE)))
 
     @classmethod
     def parse(cls, text: SecretBytes) -> "RecoveryKey":
-        """Return the key in `text`. Raises InvalidRequest, as `KeyText.read`."""
+        """Parse a recovery key from its text form. Raises InvalidRequest if `text` is invalid."""
         return cls(_TEXT.read(text))
 
     def text(self) -> SecretBytes:
-        """Return the text form, which is shown once, in ASCII."""
+        """Return the recovery key as the ASCII text (SRRECV-1-...) that the user is shown once."""
         return _TEXT.write(self.key)
 
     @property
@@ -72,7 +75,10 @@ class RecoveryKey:
         return RecoveryKeyDraft(public_key=self.public_key, proof_key=self.proof_key.reveal())
 
     def open(self, slot: KeySlot, bound: bytes) -> SecretBytes:
-        """Return the root key in a slot. Raises OpenFailed."""
+        """Decrypt the store's root key from a backup's `slot`, or raise OpenFailed.
+
+        `bound` is the associated data, which is the backup's encoded header.
+        """
         return offline_key.open_sealed(
             self._private_key, self.proof_key, _PURPOSE, _SLOT_INFO, slot.sealed, bound
         )
@@ -108,9 +114,10 @@ def seal_root_key(
     head: bytes,
     entropy: Entropy,
 ) -> tuple[KeySlot, ...]:
-    """Return the slots of a new backup, bound to its encoded head.
+    """Encrypt `root_key` once for each unlock key and recovery key, for a new backup.
 
-    `unlock_keys`: the cluster's list, or this manager's seal key if it has none.
+    Each returned slot also authenticates `head`, the backup's encoded header. For an older cluster
+    without a list of unlock keys, pass this manager's `SealKey` as `unlock_keys`.
     """
     if isinstance(unlock_keys, SealKey):
         slots = [KeySlot("", seal_beside(unlock_keys, _SLOT_INFO, root_key, head, entropy))]
@@ -128,7 +135,7 @@ def seal_root_key(
 
 
 def open_root_key(key: OpeningKey, slots: Iterable[KeySlot], head: bytes) -> SecretBytes:
-    """Return the root key in a backup. Raises PermissionDenied if `key` does not open it."""
+    """Decrypt the root key from a backup's `slots`. Raises PermissionDenied if `key` is wrong."""
     slots = tuple(slots)
     with suppress(OpenFailed):
         for slot in slots:
@@ -145,7 +152,7 @@ def open_root_key(key: OpeningKey, slots: Iterable[KeySlot], head: bytes) -> Sec
 
 
 def opened_by(slots: Iterable[KeySlot]) -> list[str]:
-    """Return the names of the keys that open a backup."""
+    """Describe each key that can decrypt a backup, for example "recovery key ID"."""
     return [_describe_key(slot.key_id) for slot in slots]
 
 
@@ -158,5 +165,5 @@ def _describe_key(key_id: str) -> str:
 
 
 def check_public_key(public_key: bytes) -> None:
-    """Raise InvalidRequest for a key to which no backup could be sealed."""
+    """Raise InvalidRequest unless `public_key` is a valid key for encrypting backups."""
     aead.hpke_seal(public_key, _PURPOSE, b"", SecretBytes(b""))

@@ -1,4 +1,4 @@
-"""Lists the backups in a directory, and finds increments whose chain is broken.
+"""Lists the backups in a directory, and finds incremental backups whose base is missing.
 
 Reads only the beginning and the end of each file.
 """
@@ -14,14 +14,14 @@ from strongroom.cluster.protocol.errors import ClusterError
 
 @dataclass(slots=True)
 class ListedBackup:
-    """A file that begins like a backup."""
+    """A backup file that was found in a directory, with any problem that makes it unusable."""
 
     path: Path
     size: int
     head: Head | None = None
     """The backup's header, or None if it cannot be read."""
     base: "ListedBackup | None" = None
-    """The file in the directory that this increment continues."""
+    """The base of this incremental backup, if that file is in the same directory."""
     problem: str = ""
 
 
@@ -60,7 +60,7 @@ def _is_backup(path: Path) -> bool:
 
 
 def _find_break(increment: ListedBackup, files: int) -> str:
-    """Return why the directory does not have the whole chain of a backup, or ""."""
+    """Return an error message if any backup that `increment` builds on is missing, or ""."""
     first = increment
     for _ in range(files):  # forged files could form a circle
         first = first.base or first

@@ -1,7 +1,9 @@
-"""Finds the passwords that a hook may have revoked after the backup was created.
+"""Finds restored passwords that a rotation hook may have revoked since the backup was made.
 
-A node that survived reports a newer version (`lost`). If none did, nothing in the restored store
-shows that the password has changed, and every login fails. A rotation helps in both cases.
+If a node still has the newer password, that node reports a lost version (see
+`cluster.backup.lost`). Otherwise nothing in the restored store shows that the password has changed,
+and every login with the restored password fails. In both cases, rotating the secret solves the
+problem.
 """
 
 from collections.abc import Collection, Iterator
@@ -21,14 +23,14 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View
 
 NAMED: Final = 5
-"""The most secrets that `status` names."""
+"""The maximum number of names listed in one message of `strongroom status`."""
 
 
 def list_old_passwords(view: View, reports: LostReports) -> list[SecretRecord]:
-    """Return the secrets with a hook whose value predates the last restore or recovery.
+    """Return the hook-rotated secrets with no new value since the last restore or recovery.
 
-    The list is sorted by name. Secrets with a reported lost version are left out, because they get
-    other advice.
+    The list is sorted by name. Secrets for which a node has reported a lost version are omitted,
+    because `backup lost` lists them separately.
     """
     if view.cluster[CLUSTER_ID].record.first_version <= 1:
         return []
@@ -39,7 +41,10 @@ def list_old_passwords(view: View, reports: LostReports) -> list[SecretRecord]:
 
 
 def findings(view: View, principal: Principal, reports: LostReports) -> Iterator[Finding]:
-    """Yield the `status` finding about possibly revoked passwords, if the caller sees them all."""
+    """Yield a `strongroom status` warning about restored passwords that may have been revoked.
+
+    Yield nothing unless `principal` may see all secrets.
+    """
     if not in_reach(principal, {}) or restored.may_be_drill(view):
         return
     if not (secrets := list_old_passwords(view, reports)):
@@ -62,9 +67,10 @@ def findings(view: View, principal: Principal, reports: LostReports) -> Iterator
 
 
 def _find_survivors(view: View) -> set[str]:
-    """Return the ids of the backup's nodes, except those that a new machine may have replaced.
+    """Return the ids of the nodes that predate the restore and seem to be the same machines.
 
-    A replacement spends a trust token. Once that is deleted, the node counts as a survivor.
+    A node with a used trust token is omitted, because a new machine may have taken its place. Once
+    the token's record is deleted, the node is included again.
     """
     tokens = (stored.record for stored in view.join_tokens.intact())
     replaced = {trusted_node_id(token) for token in tokens if not token.uses_left}
@@ -73,7 +79,7 @@ def _find_survivors(view: View) -> set[str]:
 
 
 def _is_used_only_outside(view: View, secret: SecretRecord, node_ids: Collection[str]) -> bool:
-    """Return whether a secret has tasks, and none of them is on these nodes."""
+    """Return whether tasks use `secret`, but only on nodes that are not in `node_ids`."""
     used_on = {
         task.record.node_id
         for service_id in view.service_ids_with_secret(secret.id)

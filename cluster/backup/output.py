@@ -1,7 +1,8 @@
-"""Writes a backup to a new file; if the disk is too small, says how much space it needs.
+"""Writes a backup to a new file, and reports the space needed if the backup does not fit.
 
-A backup is sent while it is encoded, so its size is known only at its end. When the disk is full,
-the file is deleted at once, and the rest is only counted.
+A backup is streamed while it is created, so its size is unknown until the stream ends. If the disk
+fills up, the partial file is deleted at once. The remaining bytes are still counted, so that the
+error message can state the full size.
 """
 
 import os
@@ -13,13 +14,17 @@ from strongroom.cluster.protocol.errors import Conflict
 
 
 class BackupOutput:
-    """A backup that is being written: `write`, then `finish`, and always `close`. Blocking."""
+    """Writes a backup file, using blocking I/O.
+
+    Call `write` for each chunk, then `finish`. Always call `close`, even after an error.
+    """
 
     def __init__(self, path: Path, data_dir: Path | None = None, left_bytes: int = 0) -> None:
         """Create the temporary file for a backup at `path`.
 
-        If the manager's `data_dir` is on the same disk, `left_bytes` stay free. Raises
-        FileExistsError if the same backup is already being written, and OSError.
+        If the manager's `data_dir` is on the same disk, the backup must leave `left_bytes` of free
+        space. Raises FileExistsError if the same backup is already being written, and OSError for
+        other failures.
         """
         self.part = path.with_name(path.name + PART)
         self._size = 0
@@ -32,7 +37,10 @@ class BackupOutput:
             self._discard_if_full(error)
 
     def write(self, content: bytes | memoryview) -> None:
-        """Write the next bytes. Raises OSError, but not for a full disk."""
+        """Append `content` to the backup file.
+
+        Raises OSError, except for a full disk, which `flush` reports later.
+        """
         self._size += len(content)
         if self._left_bytes and free_bytes(self.part.parent) < self._left_bytes + len(content):
             self.close()
@@ -43,7 +51,10 @@ class BackupOutput:
             self._discard_if_full(error)
 
     def flush(self) -> None:
-        """Make the content durable in `part`. Raises Conflict if it did not fit, and OSError."""
+        """Flush the backup's temporary file to disk.
+
+        Raises Conflict if the backup did not fit on the disk, and OSError for other failures.
+        """
         try:
             if self._file is not None:
                 self._file.flush()
@@ -68,7 +79,7 @@ class BackupOutput:
             self._file.finish()
 
     def close(self) -> None:
-        """Delete the file unless it is finished."""
+        """Close the backup file, and delete it unless `finish` has succeeded."""
         if self._file is not None:
             self._file.close()
             self._file = None
