@@ -1,8 +1,8 @@
-"""The history of ended tasks, for `service ps` and for placement.
+"""Maintains each service's history of ended tasks, which `service ps` and placement read. Pure.
 
-Pure: returns steps for the transaction that removes the tasks. The history is limited by number and
-not by time, so a service that rarely changes still shows its last move. Entries that placement
-still uses are removed last. Source: the task history of `docker service ps`.
+The history is updated in the transaction that removes the tasks. It is limited by the number of
+entries and not by their age, so a service that rarely changes still shows its last move. Entries
+that still affect placement are deleted last. Source: the task history of `docker service ps`.
 """
 
 from collections import defaultdict
@@ -23,11 +23,17 @@ from strongroom.cluster.store.view import View
 MAX_ENDED_TASKS: Final = 20
 """The most ended tasks in a service's history."""
 MAX_FORMER_TASKS: Final = 200
-"""How many more ended tasks a history may have if their nodes may still run the program."""
+"""The extra entries that a service's task history may have beyond `MAX_ENDED_TASKS`.
+
+They are reserved for moved tasks whose original nodes may still be running the program.
+"""
 AVOID_S: Final = 3600.0
 """How long placement avoids a node where a service was unhealthy."""
 MAX_NODES_TRIED: Final = 5
-"""A service's tasks stop moving once it was unhealthy on this many nodes within `AVOID_S`."""
+"""The most nodes on which an unhealthy service is tried within `AVOID_S` seconds.
+
+Once the service has left that many nodes as unhealthy, its tasks stop moving.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +47,10 @@ class Ending:
 
 
 def history_steps(view: View, endings: Iterable[Ending], now_s: float) -> Iterator[Step]:
-    """Yield the steps that add these tasks to the histories of their services, if they exist."""
+    """Yield the write steps that add ended tasks to their services' task histories.
+
+    Tasks of removed services are skipped.
+    """
     of_service: defaultdict[ServiceId, list[Ending]] = defaultdict(list)
     for ending in endings:
         of_service[ending.task.service_id].append(ending)
@@ -77,12 +86,18 @@ def with_endings(
 
 
 def in_place_of(node_name: str, reason: str) -> str:
-    """Return the reason of a task that replaces one which ended for `reason`."""
+    """Return the text that explains why a replacement task was created.
+
+    The replaced task was on `node_name`, and ended for `reason`.
+    """
     return f"in place of {node_name}: {reason}"
 
 
 def nodes_with_former_tasks(view: View, service_ids: Iterable[str]) -> dict[str, frozenset[str]]:
-    """Return, by service id, the nodes that lost a task while down and may still run it."""
+    """Map each service id to the nodes that lost a task of the service while they were down.
+
+    These nodes may still be running the service's program.
+    """
     return {
         stored.record.id: frozenset(ended.node_id for ended in stored.record.open_former_tasks())
         for stored in view.task_histories.intact(frozenset(service_ids))
@@ -92,7 +107,7 @@ def nodes_with_former_tasks(view: View, service_ids: Iterable[str]) -> dict[str,
 def nodes_to_avoid(
     view: View, now_s: float, service_ids: Iterable[str]
 ) -> dict[str, frozenset[str]]:
-    """Return, by service id, the nodes that its tasks left recently because they were unhealthy."""
+    """Map each service id to the nodes that the service recently left for being unhealthy."""
     found = {
         stored.record.id: frozenset(
             ended.node_id for ended in stored.record.ended if _is_recently_unhealthy(ended, now_s)
@@ -115,7 +130,11 @@ def ended_tasks_response(view: View, service_id: ServiceId) -> list[Task]:
 def _trim_history(
     ended: Sequence[services.EndedTask], former_tasks: Container[services.EndedTask], now_s: float
 ) -> tuple[services.EndedTask, ...]:
-    """Return the entries to keep: those that placement uses, the newest, and open former tasks."""
+    """Trim a service's list of ended tasks to `MAX_ENDED_TASKS` entries.
+
+    Recently unhealthy tasks have priority, followed by the newest tasks. Up to `MAX_FORMER_TASKS`
+    entries from `former_tasks` are retained in addition.
+    """
     by_worth = sorted(
         range(len(ended)), key=lambda place: not _is_recently_unhealthy(ended[place], now_s)
     )
@@ -143,7 +162,7 @@ def _make_ended_task(view: View, ending: Ending, now_s: float) -> services.Ended
 
 
 def _ended_task_response(view: View, ended: services.EndedTask) -> Task:
-    """Return the same fields as for a running task, so that one list can show both."""
+    """Convert an ended task to an API row with the same fields as a running task's row."""
     presence = view.node_statuses.get(ended.node_id)
     return {
         "node": ended.node_name or ended.node_id,

@@ -1,8 +1,9 @@
 """Computes the changes to the store when an operator admits a node again. Pure.
 
-`node admit` accepts the certificate that the node presents, and a trust token gives it a new one.
-Afterwards that certificate is the only one that is accepted. If the node was ahead of the store
-(`nodes_ahead`), its admission also begins a new incarnation, and the rest is as after a restore.
+A node is admitted either by `node admit`, which accepts the node's existing certificate, or by a
+trust token, which issues a new certificate. Afterwards no other certificate is accepted for the
+node. If the node has seen writes that the store lacks (`nodes_ahead`), admitting the node also
+starts a new incarnation of the store, as a restore does.
 """
 
 from collections.abc import Callable, Collection
@@ -28,13 +29,13 @@ Nodes cannot renew their certificates during an outage.
 
 
 class NodeCertificate(NamedTuple):
-    """What a node's record stores of a certificate."""
+    """The details of a certificate that are stored in a node's record."""
 
     serial: str
     key_digest: str
     not_after_s: float
     renewed_in: str = ""
-    """The step of a rotation in which it was issued; empty if that is not known."""
+    """The CA rotation step during which the certificate was issued, or "" if unknown."""
 
 
 def admitted_node(node: NodeRecord, certificate: NodeCertificate) -> NodeRecord:
@@ -76,10 +77,12 @@ def accept_report(
 
 
 def check_not_replaced(node: NodeRecord, own_serials: Collection[str]) -> None:
-    """Raise SessionExpired if the node's record has none of a session's certificates any more.
+    """Raise SessionExpired if none of an agent session's certificates is valid any more.
 
-    `own_serials`: of the certificate that opened the session and those issued in it; empty: not
-    checked. After a trust token, the old key's session must get nothing, not even a renewal.
+    `own_serials` are the serials of the certificate that opened the session, and of all
+    certificates issued during the session. If it is empty, nothing is checked. Once a trust token
+    has replaced a node's key, this check stops a session with the old key from getting anything,
+    even a renewal.
     """
     if own_serials and not any(serial in own_serials for serial in node.serials):
         raise SessionExpired("the node has another certificate now")
@@ -94,7 +97,10 @@ def trust_advice(name: str) -> str:
 
 
 def with_current_outage(cluster: ClusterRecord, now_s: float) -> ClusterRecord:
-    """Return the cluster's record, with an outage added if its last heartbeat was too long ago."""
+    """Return the cluster record, including any outage of the managers that is not recorded yet.
+
+    An outage is added if the cluster's last heartbeat is at least `MIN_OUTAGE` old.
+    """
     if not cluster.alive_at or now_s - cluster.alive_at < MIN_OUTAGE.total_seconds():
         return cluster
     outages = (*cluster.outages, Outage(cluster.alive_at, now_s))
@@ -102,7 +108,7 @@ def with_current_outage(cluster: ClusterRecord, now_s: float) -> ClusterRecord:
 
 
 def is_within_grace(cluster: ClusterRecord, not_after_s: float, now: datetime) -> bool:
-    """Return whether a node's certificate is valid, or expired so recently that it may return."""
+    """Return whether a node's certificate is unexpired, or within the grace period for renewal."""
     # After a restore or a correction of the clock, only the next heartbeat records the outage.
     outages = [
         (

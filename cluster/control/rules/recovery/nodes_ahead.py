@@ -1,12 +1,13 @@
-"""What the store records of a node that is *ahead*: it has seen writes that the store lacks. Pure.
+"""Keeps track of nodes that are *ahead*: they have seen writes that the store lacks. Pure.
 
-That happens when a manager is reverted to a snapshot, and `control.went_back` notices it. But it
-is only what the node reports. So the node waits for admission, as after a restore, while for
-everything else it counts as down: it delays nothing that a silent node would not. An admin's
-admission accepts the report, and begins a new incarnation in the same engine (`admission`).
+This happens when a manager is reverted to a snapshot, and is detected by `control.went_back`. Such
+a node must wait for admission, as after a restore. Its report could be a lie, so the node is
+otherwise treated as down, and cannot delay the cluster more than an unreachable node could. By
+admitting the node, an admin accepts the report and starts a new incarnation of the store
+(`admission`).
 
-The records are NameRecords, as the pause of a restore is, because the way back from an upgrade is a
-snapshot of a store in an older format. Source: ADR 0034.
+The reports are stored as `NameRecord`s, which exist in every store format. That matters because an
+upgrade is undone by reverting to a snapshot in an older format. Source: ADR 0034.
 """
 
 from enum import StrEnum
@@ -44,35 +45,45 @@ class Ahead(msgspec.Struct, frozen=True):
     incarnation: str
     """The incarnation of the store that lost the writes."""
     shared_until_s: float
-    """Versions that were created before this time are from before the snapshot."""
+    """A time before the snapshot to which the store was reverted.
+
+    The node and the store agree on all secret versions that were created before this time.
+    """
     first_version: int = 0
-    """The cluster's `first_version` when the node was admitted; 0 until then."""
+    """The lowest number for new secret versions at the time of the node's admission.
+
+    It is 0 while the node has not been admitted.
+    """
     admitted_at: float = 0.0
 
 
 class Revert(msgspec.Struct, frozen=True):
-    """Records that admitting a node after a revert began a new incarnation of the store."""
+    """Records that a new incarnation of the store began because of a revert to a snapshot."""
 
     incarnation: str
     former_first_version: int
 
 
 def get_report(view: View, node_id: str) -> Ahead | None:
-    """Return a node's last report, also if it was admitted since."""
+    """Return a node's latest report that the store has lost writes, or None.
+
+    The report is returned even if the node has been admitted since.
+    """
     stored = view.names.get_intact(_report_id(node_id))
     return None if stored is None else msgspec.json.decode(stored.record.owner, type=Ahead)
 
 
 def get_open_report(view: View, node: NodeRecord) -> Ahead | None:
-    """Return a node's report of lost writes if that is why it waits for admission, else None."""
+    """Return the report of lost writes because of which `node` awaits admission, or None."""
     report = get_report(view, node.id) if node.waits else None
     return report if report is not None and not report.first_version else None
 
 
 def needs_incarnation(view: View, node: NodeRecord) -> bool:
-    """Return whether a node reports that this incarnation lost writes.
+    """Return whether `node` reports that the store's current incarnation has lost writes.
 
-    Then the store may have used the numbers of lost versions again, and no version replaces one.
+    In that case the store may have reused the numbers of lost versions, so no stored version can be
+    trusted to supersede a lost version.
     """
     report = get_open_report(view, node)
     return report is not None and report.incarnation == str(
@@ -81,12 +92,12 @@ def needs_incarnation(view: View, node: NodeRecord) -> bool:
 
 
 def is_revert_reported(view: View) -> bool:
-    """Return whether `status` says that this incarnation may have lost writes."""
+    """Return whether any node reports that the store's current incarnation has lost writes."""
     return any(needs_incarnation(view, stored.record) for stored in view.nodes.intact())
 
 
 def get_revert(view: View) -> Revert | None:
-    """Return the record of the revert that began the current incarnation, or None."""
+    """Return the `Revert` if the store's incarnation began with a snapshot revert, or None."""
     stored = view.names.get_intact(_REVERT_ID)
     revert = None if stored is None else msgspec.json.decode(stored.record.owner, type=Revert)
     present = str(view.cluster[CLUSTER_ID].record.incarnation)
@@ -94,7 +105,10 @@ def get_revert(view: View) -> Revert | None:
 
 
 def may_differ(view: View, node_id: str, version: SecretVersion) -> bool:
-    """Return whether, after a revert, a node may have another value under this version number."""
+    """Return whether a node and the store may have different values for `version`.
+
+    This can happen when the store reuses version numbers after a revert to a snapshot.
+    """
     report = get_report(view, node_id)
     if report is None or version.number == 1:  # the first version has a random id of its own
         return False
@@ -103,7 +117,10 @@ def may_differ(view: View, node_id: str, version: SecretVersion) -> bool:
 
 
 def predates_admission(view: View, node_id: str, version: SecretVersion) -> bool:
-    """Return whether a version was created before an admin could know a node's lost versions."""
+    """Return whether `version` was created before a node that reported lost writes was admitted.
+
+    Whoever created such a version may not have known about the lost versions on that node.
+    """
     report = get_report(view, node_id)
     return report is not None and (
         not report.first_version or version.created_at < report.admitted_at
@@ -111,7 +128,7 @@ def predates_admission(view: View, node_id: str, version: SecretVersion) -> bool
 
 
 def explain_report(name: str) -> str:
-    """Return why the managers refuse a node that is ahead."""
+    """Return the error message for a node that has seen writes which the store lacks."""
     return (
         "this node has seen changes that the store lacks, and keeps its files; an admin must read "
         f"`strongroom status`, and run `strongroom node admit {name}`"
@@ -119,17 +136,17 @@ def explain_report(name: str) -> str:
 
 
 def write_report(view: View, node_id: str, report: Ahead) -> Step:
-    """Return the step that records a node's report."""
+    """Return the write step that stores a node's report that the store has lost writes."""
     return _write(view, _report_id(node_id), report)
 
 
 def write_revert(view: View, revert: Revert) -> Step:
-    """Return the step that records how an incarnation began."""
+    """Return the write step that records that a snapshot revert began a new incarnation."""
     return _write(view, _REVERT_ID, revert)
 
 
 def drop_report(view: View, node_id: str) -> list[Step]:
-    """Return the steps that remove the report of a node that is evicted."""
+    """Return the write steps that delete an evicted node's report of lost writes, if any."""
     stored = view.names.get(_report_id(node_id))
     return [] if stored is None else [Remove(stored)]
 

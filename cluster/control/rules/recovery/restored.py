@@ -1,13 +1,13 @@
-"""Decides which work must wait after a restore or quorum recovery, which may lose writes. Pure.
+"""Decides which work must wait because a restore or quorum recovery may have lost writes. Pure.
 
-A node is *awaited* until it is admitted and has had a session with this incarnation, or has missed
-the grace period for that. Until then nobody knows what it has, so it keeps its tasks, and the
-versions and credentials of its secrets stay.
+A node is *awaited* until it has been admitted, and has then either connected or missed the grace
+period for connecting. The files on an awaited node are unknown. So the node keeps its tasks, and
+the versions of its secrets are neither replaced nor revoked automatically.
 
-A restore also *pauses* the work that managers begin by themselves, and all calls of hooks. The
-restored cluster may be a drill beside the running one, whose passwords a hook would change. The
-pause ends when the nodes of the backup have come over, or on command. Source:
-docs/how-to/backup.md#restore.
+A restore also *pauses* automatic work, such as scheduled rotations, and all hook calls. The
+restored cluster may be only a test copy (a *drill*), and its hooks would change passwords that the
+real cluster still uses. The pause ends when the nodes in the backup have connected to the restored
+cluster, or when an operator ends it. Source: docs/how-to/backup.md#restore.
 """
 
 from typing import Final
@@ -24,10 +24,10 @@ from strongroom.cluster.store.records.services import TaskRecord
 from strongroom.cluster.store.view import View
 
 PAUSE_ID: Final = name_id(Kind.CLUSTER, "rotations-paused")
-"""The id of the NameRecord that marks rotations as paused after a restore.
+"""The id of the `NameRecord` that marks rotations as paused after a restore.
 
-Its `owner` is the time of the restore, in Unix seconds. A NameRecord is used because every store
-format has that kind.
+The record's `owner` field holds the time of the restore, in Unix seconds. A `NameRecord` is used
+because this record type exists in every store format.
 """
 DISCARDED: Final = ServiceId("a" * 26)
 """A placeholder service id for receipts which record that an operator discarded a lost version."""
@@ -40,17 +40,18 @@ _UNDECIDED: Final = "a node has a version that the store lacks; see `strongroom 
 
 
 def is_copy(view: View) -> bool:
-    """Return whether the store was restored, recovered, migrated or found reverted."""
+    """Return whether the store was ever restored, recovered, migrated or reverted to a snapshot."""
     stored = view.cluster.get_intact(CLUSTER_ID)
     return stored is not None and stored.record.incarnation_counter > stored.record.created_at
 
 
 def after_lost(view: View, now_s: float) -> int:
-    """Return a version number higher than any used so far, including those of lost versions.
+    """Return a version number higher than any used so far, even by versions lost in a restore.
 
-    A node that has version 3 of the lost store would not fetch another version 3. No secret gets
-    more than one version a second, so the cluster's age is above the number of lost ones. It also
-    differs each time that the same backup is restored.
+    Numbers must not be reused, because a node that has a lost version 3 would not fetch a new
+    version 3. The result is the next known number plus the cluster's age in seconds. This is high
+    enough because no secret gets more than one version per second. It also gives a different result
+    each time the same backup is restored.
     """
     cluster = view.cluster.rows[CLUSTER_ID].record
     known = max((stored.record.next_number for stored in view.secrets.values()), default=1)
@@ -61,7 +62,7 @@ def after_lost(view: View, now_s: float) -> int:
 def is_inherited(view: View, at_s: float) -> bool:
     """Return whether `at_s` is before the store's last restore, recovery, migration or revert.
 
-    The incarnation's counter is the time of that event.
+    The time of that event is stored in the cluster's `incarnation_counter`.
     """
     return is_copy(view) and at_s <= _get_cluster(view).incarnation_counter
 
@@ -72,23 +73,25 @@ def may_lack_receipts(view: View, since_s: float) -> bool:
 
 
 def is_new_version(view: View, version: secrets.SecretVersion) -> bool:
-    """Return whether a version was created after the restore or recovery."""
+    """Return whether a secret version was created after the last restore or quorum recovery."""
     is_skipped_to = version.number >= _get_cluster(view).first_version > 1
     return is_copy(view) and (is_skipped_to or not is_inherited(view, version.created_at))
 
 
 def is_replaced(view: View, secret: secrets.SecretRecord, lost_number: int) -> bool:
-    """Return whether a secret was rotated after one of its versions was lost.
+    """Return whether `secret` has been rotated since its version `lost_number` was lost.
 
-    New versions skip the lost numbers, so a higher number still shows it after another restore.
+    New versions get higher numbers than all lost versions, so the check still works after a second
+    restore.
     """
     return is_new_version(view, secret.primary) or secret.primary.number > lost_number
 
 
 def is_awaited(view: View, node_id: str) -> bool:
-    """Return whether a node waits for admission, or has not reported to this incarnation yet.
+    """Return whether a node still has to be admitted or to reconnect after a restore or recovery.
 
-    A node that waits by its own report is not awaited: any node could delay the others so.
+    The result is False for a node that awaits admission only because it reported lost writes.
+    Otherwise any node could stall the cluster with a false report.
     """
     node = view.nodes.get_intact(node_id)
     if node is None or node.record.revoked_at is not None or get_open_report(view, node.record):
@@ -98,17 +101,17 @@ def is_awaited(view: View, node_id: str) -> bool:
 
 
 def has_former_certificate(view: View, node: NodeRecord) -> bool:
-    """Return whether a node has had no certificate since `backup restore --new-authorities`."""
+    """Return whether a node's certificate predates `backup restore --new-authorities`."""
     return not node.not_after and bool(_get_cluster(view).former_authorities)
 
 
 def has_awaited_nodes(view: View) -> bool:
-    """Return whether any node has yet to return after a restore or recovery."""
+    """Return whether any node has yet to reconnect after a restore or quorum recovery."""
     return any(is_awaited(view, stored.record.id) for stored in view.nodes.intact())
 
 
 def is_on_awaited_node(view: View, secret_id: str) -> bool:
-    """Return whether an awaited node has a task that uses a secret."""
+    """Return whether a secret is used on a node that has yet to reconnect after a restore."""
     return is_copy(view) and any(
         is_awaited(view, task.record.node_id)
         for service_id in view.service_ids_with_secret(secret_id)
@@ -122,7 +125,10 @@ def is_paused(view: View) -> bool:
 
 
 def may_be_drill(view: View) -> bool:
-    """Return whether rotations are paused, and no node of the backup was admitted."""
+    """Return whether this cluster may be only a test restore of a cluster that is still running.
+
+    This is assumed while rotations are paused and none of the nodes in the backup is admitted.
+    """
     if not is_paused(view):
         return False
     # Not the start of this incarnation: a drill may have joined nodes of its own and migrated.
@@ -134,18 +140,22 @@ def may_be_drill(view: View) -> bool:
 
 
 def may_resume(view: View) -> bool:
-    """Return whether paused rotations may resume: the backup's nodes are back or were removed."""
+    """Return whether the rotations that a restore paused may resume.
+
+    They may resume once every node in the backup has reconnected or been removed, and at least one
+    of those nodes was admitted.
+    """
     return is_paused(view) and not may_be_drill(view) and not has_awaited_nodes(view)
 
 
 def is_discarded(view: View, node_id: str, secret_id: str, version: int) -> bool:
-    """Return whether an operator has discarded a version that a node has."""
+    """Return whether an operator has chosen to discard a lost version that a node still has."""
     key = SecretId(secret_id), VersionNumber(version)
     return view.receipts.get(receipt_id(*key, NodeId(node_id), DISCARDED)) is not None
 
 
 def list_retained(view: View, node_id: NodeId, service_id: ServiceId) -> list[LostVersion]:
-    """Return the versions that a node retains for a service and that differ from the store's."""
+    """Return the lost versions that a node still holds in the files of a service."""
     status = view.node_statuses.get_intact(node_id)
     service = view.services.get_intact(service_id)
     if status is None or service is None:
@@ -158,7 +168,7 @@ def list_retained(view: View, node_id: NodeId, service_id: ServiceId) -> list[Lo
 
 
 def retains_lost_version(view: View, task: TaskRecord, secret: secrets.VersionedRecord) -> bool:
-    """Return whether a task's file has a version of a secret that the store does not know."""
+    """Return whether a task's node still holds a version of `secret` that the store has lost."""
     return any(
         lost.secret_id == secret.id
         and all(version.number != lost.version for version in secret.versions)
@@ -182,21 +192,24 @@ def explain_automatic_wait(view: View, secret: secrets.SecretRecord) -> str:
 def explain_rotation_wait(
     view: View, secret: secrets.SecretRecord, rotation: secrets.RotationRecord
 ) -> str:
-    """Return why an open rotation must wait after a restore, or ""."""
+    """Return why an unfinished rotation must wait after a restore, or "" if it may proceed."""
     if rotation.hook and may_be_drill(view):
         return _PAUSED
     return explain_automatic_wait(view, secret) if is_inherited(view, rotation.started_at) else ""
 
 
 def may_revoke(view: View, secret: secrets.SecretRecord) -> bool:
-    """Return whether a secret's pending revocations may run, or must wait after a restore."""
+    """Return whether a secret's pending revocations may run. A restore can put them on hold."""
     if may_be_drill(view):
         return False
     return is_new_version(view, secret.primary) or not explain_automatic_wait(view, secret)
 
 
 def _is_undecided(view: View, secret: secrets.SecretRecord) -> bool:
-    """Return whether a node retains a version of a secret that nobody has begun to replace."""
+    """Return whether a node holds a lost version of `secret` that no operator has dealt with.
+
+    An operator deals with a lost version by discarding it, or by rotating the secret.
+    """
     has_rotation = secret.queued is not None or any(
         stored.record.finished_at is None for stored in view.rotations_of(SecretId(secret.id))
     )

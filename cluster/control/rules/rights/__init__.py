@@ -1,14 +1,15 @@
-"""Operators' rights, beyond the question whether a caller may do an action (`control.policy`).
+"""Access control rules that supplement the basic permission check in `control.policy`.
 
-Labels grant rights, so whoever sets a label could give away or gain access. And rights outlive the
-person who gave them, or come back with a backup. These rules close those gaps.
+Labels grant rights, so whoever sets a label could give away or gain access. Rights can also outlive
+the admin who granted them, and restoring a backup can bring back revoked rights. These modules
+guard against all three problems.
 
     write_checks            the checks on every write of an operator; begin here
     closed_projects         keeps other teams' objects out of a project
     reserved_labels         who may set a label that nodes are reserved for
-    remaining_reach         what a team still reaches after it has lost a grant
-    right_changes           what the audit says about a change of rights
-    leftovers               what a removed operator made that still gives access
+    remaining_reach         what a team can still access after it has lost a grant
+    right_changes           the audit log's description of a change of rights
+    leftovers               tokens, keys and other access that a removed operator created
     waiting_rights          rights that a restore suspends until an admin admits them
-    waiting_rights_format2  where a store of format 2 keeps those
+    waiting_rights_format2  how suspended rights are stored in store format 2
 """

@@ -1,7 +1,7 @@
-"""Keeps the objects of other teams out of a closed project. Pure.
+"""Prevents other teams from adding objects to a project that is marked as closed. Pure.
 
-Members never set a label that they do not control. A deployer may add any label to what is in their
-scope, unless it is the label of a closed project.
+Only deployers need this check, because they may otherwise add any label to their own objects,
+including a project's label. Operators with the role `member` can set only labels that they control.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,9 +15,10 @@ from strongroom.cluster.store.view import View
 
 
 def check_projects_open(view: View, principal: Principal, steps: Sequence[Step]) -> list[Require]:
-    """Raise PermissionDenied if a deployer adds the label of a closed project that is not theirs.
+    """Raise PermissionDenied if a deployer adds an object to another team's closed project.
 
-    Returns the conditions that no other manager has closed those projects meanwhile.
+    Returns steps that make the transaction fail if one of the affected projects is closed
+    concurrently.
     """
     if principal.role is not Role.DEPLOYER:
         return []

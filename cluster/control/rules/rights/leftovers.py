@@ -1,19 +1,20 @@
-"""Finds what a removed operator made that still gives access: their *leftovers*. Pure.
+"""Finds *leftovers*: objects that a removed operator created and that still give access. Pure.
 
-Removing an admin ends their certificates, but not the other ways in that they may have prepared: a
-second operator, a join token, a node, an unlock key. These cannot simply go too, because most are
-legitimate. So each is listed, with the command that removes it, until it is gone or an admin
-*accepts* it.
+Removing an admin revokes their certificates, but the admin may have prepared a back door, such as
+a second operator, a join token, a node or an unlock key. Most such objects are legitimate, so they
+are not removed automatically. Instead each leftover is listed, with a command to remove it, until
+it is removed or an admin *accepts* it.
 
-The list includes what the added operators made in turn, at any depth, because each of them may be
-the same person. Accepting an operator accepts what they make. After `operator rm bob`:
+The search is recursive, because an added operator may be the same person under another name.
+Accepting an operator also accepts all objects that this operator creates.
+For example, after `operator rm bob`:
 
     operator/carol    added by bob                 listed
       node/n7         joined with carol's token    listed, until it or carol is accepted
 
-The list is not stored, but derived from who created each record. So a leftover disappears from it
-whichever command removes it. Only the *departure* is stored: when the operator was removed, and
-what was accepted. Source: docs/how-to/teams.md#remove-somebody-who-left.
+The list is not stored, but derived from who created each record. So a leftover leaves the list no
+matter how it is removed. Only a *departure* record is stored, with the time of the operator's
+removal and the accepted leftovers. Source: docs/how-to/teams.md#remove-somebody-who-left.
 """
 
 import math
@@ -40,26 +41,27 @@ from strongroom.cluster.store.view import View
 _ORDER: Final = (
     "sign-on", "operator", "token", "node", "manager", "recovery-key", "unlock-key", "signatures",
 )  # fmt: skip
-"""The order in which leftovers are listed: those that can create further access come first."""
+"""The order in which types of leftovers are listed. Types that can grant more access come first."""
 
 
 class _Creation(NamedTuple):
-    """Something that an operator made or has, and that is a leftover if they are removed."""
+    """An object, such as a join token, that becomes a leftover if its creator is removed."""
 
     id: str
-    """Its kind and name, such as `node/n7`."""
+    """The object's type and name, such as `node/n7`."""
     operator: str
     created_at: float
     description: str
     command: tuple[str, ...]
-    """The command that removes this item.
+    """The arguments of the `strongroom` command that removes this object.
 
-    It is empty for an operator who has no access; the items that they created are still listed.
+    Empty if the object is an operator who is already removed or suspended. The objects that this
+    operator created are still listed.
     """
 
 
 def get_operator_name(caller: str) -> str:
-    """Return the operator's name from a caller's name in the audit; "" for any other caller."""
+    """Extract the operator's name from the SPIFFE id `caller`; "" if it is not an operator's."""
     return caller.partition("/operator/")[2]
 
 
@@ -73,10 +75,11 @@ def describe_origin(view: View, created_by: str, created_at: float = 0.0) -> str
 
 
 def choose_creator(view: View, created_by: str, through: str = "") -> str:
-    """Return the `created_by` of a new record; "" if the store's format has no such field.
+    """Return the value to store in a new record's `created_by` field.
 
-    `through`: the id of the token or provider that admits it. If that is an accepted leftover, the
-    result is "" too, so that what it admits does not become a leftover.
+    `through` is the id of the token or identity provider that admits the new machine or operator.
+    If an admin has accepted `through` as a leftover, the result is "", so that the new record does
+    not become a leftover too. The result is also "" if the store's format has no such field.
     """
     departure = view.departures.get_intact(get_operator_name(created_by))
     is_accepted = departure is not None and through in departure.record.accepted
@@ -84,7 +87,10 @@ def choose_creator(view: View, created_by: str, through: str = "") -> str:
 
 
 def get_departure(view: View, name: str) -> members.DepartureRecord | None:
-    """Return the last removal of an operator, also one that only the operator's record shows."""
+    """Return the record of the most recent removal of operator `name`, or None.
+
+    If no `DepartureRecord` is stored, the result is derived from the operator's own record.
+    """
     if (stored := view.departures.get_intact(name)) is not None:
         return stored.record
     operator = view.operators.get_intact(name)
@@ -94,7 +100,7 @@ def get_departure(view: View, name: str) -> members.DepartureRecord | None:
 
 
 def write_departure(view: View, departure: members.DepartureRecord) -> list[Step]:
-    """Return the step that stores a departure, if the store's format has that kind."""
+    """Return the write steps that record an operator's removal; none before store format 3."""
     if view.format < FORMAT_3 or view.departures.is_damaged(departure.id):
         return []
     before = view.departures.get(departure.id)
@@ -102,10 +108,10 @@ def write_departure(view: View, departure: members.DepartureRecord) -> list[Step
 
 
 def retain_departure(view: View, name: str, now_s: float) -> list[Step]:
-    """Return the step that records an operator's removal before their own record is replaced.
+    """Return write steps that preserve the fact of an operator's removal when `name` is reused.
 
-    Until then, that record may be all that shows the removal; without it, the leftovers would no
-    longer be listed.
+    The new operator's record overwrites the old record, which may be the only evidence of the
+    removal. Without that evidence, the old operator's leftovers would no longer be listed.
     """
     departure = get_departure(view, name)
     if departure is None:
@@ -116,7 +122,10 @@ def retain_departure(view: View, name: str, now_s: float) -> list[Step]:
 
 
 def list_leftovers(view: View, now_s: float, caller: str = "") -> list[Leftover]:
-    """Return the leftovers of all removed operators, each once. `caller` as in `find_leftovers`."""
+    """Return the leftovers of all removed operators, without duplicates.
+
+    `caller` is the name of the operator who will run the suggested commands; see `find_leftovers`.
+    """
     names = {stored.record.id for stored in (*view.departures.intact(), *view.operators.intact())}
     departures = [departure for name in sorted(names) if (departure := get_departure(view, name))]
     if not departures:
@@ -137,11 +146,12 @@ def find_leftovers(
     caller: str = "",
     creators: Mapping[str, str] | None = None,
 ) -> list[Leftover]:
-    """Return the leftovers of one operator. Damaged records are left out: they give no access.
+    """Return the leftovers of one removed operator, each with a command that removes it.
 
-    `caller`: the operator who will run the commands. If they are a leftover themselves, their
-    command accepts them instead of removing them. `creators`: who added the operators whose records
-    do not say so.
+    Damaged records are skipped, because they give no access. `caller` is the name of the operator
+    who will run the commands. If the caller's own account is a leftover, its command accepts the
+    account instead of removing it. `creators` maps operator names to their creators, for records
+    that name no creator.
     """
     by_operator = _group_by_operator(view, now_s, creators or {})
     return _order_for_removal(
@@ -154,7 +164,7 @@ def find_leftovers(
 
 
 def find_unknown_origins(view: View, removed: members.OperatorRecord) -> list[str]:
-    """Return the operators whom an admin may have added before the store recorded who did."""
+    """Return the operators whose creator is unknown and could have been the admin `removed`."""
     if removed.role is not members.OperatorRole.ADMIN:
         return []
     return sorted(
@@ -168,14 +178,15 @@ def find_unknown_origins(view: View, removed: members.OperatorRecord) -> list[st
 
 
 def is_retained_token(view: View, token: members.JoinTokenRecord) -> bool:
-    """Return whether a used token stays, because it shows who enrolled an operator again."""
+    """Return whether a used token must not be deleted, as it shows who re-enrolled an operator."""
     return not token.uses_left and _enrols_again(view, token)
 
 
 def _enrols_again(view: View, token: members.JoinTokenRecord) -> bool:
-    """Return whether a token gives an existing operator a new certificate.
+    """Return whether `token` was created to give an existing operator a new certificate.
 
-    Whoever created it could have used it, so that operator counts as their creation too.
+    The token's creator could have used it to take over the account. So the account counts as a
+    leftover if the token's creator is removed.
     """
     # An operator's first token is created together with their record.
     stored = (
@@ -185,7 +196,7 @@ def _enrols_again(view: View, token: members.JoinTokenRecord) -> bool:
 
 
 def _order_for_removal(view: View, by_id: dict[str, Leftover]) -> list[Leftover]:
-    """Return the leftovers so that their commands work one after the other."""
+    """Sort the leftovers into an order in which their removal commands can be run."""
     names = [entry.name for entry in _get_unlock_keys(view)]
     if names and all(f"unlock-key/{name}" in by_id for name in names):
         # One unlock key must remain, so the first is replaced instead of removed.
@@ -201,7 +212,7 @@ def _collect_leftovers(
     departure: members.DepartureRecord,
     caller: str,
 ) -> Iterator[Leftover]:
-    """Yield everything that a removed operator created, also through operators whom they added."""
+    """Yield a removed operator's leftovers, recursing into the operators that they added."""
     accepted = frozenset(departure.accepted)
     seen = {f"operator/{departure.id}"}
     pending = [
@@ -232,10 +243,11 @@ def _collect_leftovers(
 
 
 def _is_from_before(view: View, creation: _Creation, departure: members.DepartureRecord) -> bool:
-    """Return whether an item belongs to the removed operator rather than to a later namesake.
+    """Return whether the removed operator made `creation`, and not a later operator of that name.
 
-    The time of the removal does not decide it: their token or provider may admit nodes and
-    operators after that. Only an unlock key cannot arise in this way.
+    An object can stem from the removed operator even if it is newer than the removal, because that
+    operator's token or identity provider can still admit nodes and operators. This does not apply
+    to unlock keys.
     """
     if creation.created_at <= departure.removed_at:
         return True
@@ -245,7 +257,7 @@ def _is_from_before(view: View, creation: _Creation, departure: members.Departur
 
 
 def _find_name_reuse(view: View, departure: members.DepartureRecord) -> float:
-    """Return when the name of a removed operator was given again; infinity if it was not."""
+    """Return when a removed operator's name was reused for a new operator, or else infinity."""
     if departure.name_reused_at is not None:
         return departure.name_reused_at
     stored = view.operators.get_intact(departure.id)
@@ -271,10 +283,10 @@ def _describe_creation(made_id: str, by: str, at: float, what: str, *command: st
 
 
 def _find_creator(view: View, operator: members.OperatorRecord) -> str:
-    """Return who added an operator.
+    """Return who added `operator`, or "" if that is unknown.
 
-    Before store format 3, only their enrolment token records this, and it is deleted after two
-    hours.
+    Before store format 3, the creator is recorded only in the operator's enrolment token, which is
+    deleted after two hours.
     """
     return operator.created_by or next(
         (
@@ -288,7 +300,7 @@ def _find_creator(view: View, operator: members.OperatorRecord) -> str:
 
 
 def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Creation]:
-    """Yield the sign-on provider, the operators, and each signer's image signatures."""
+    """Yield these possible leftovers: the identity provider, operators, and image signatures."""
     if (provider := view.sign_on.get_intact(SIGN_ON_ID)) is not None:
         what = f"sign-on at {provider.record.place}, set by"
         yield _describe_creation("sign-on", provider.record.created_by, 0.0, what, "sign-on", "rm")
@@ -322,7 +334,7 @@ def _list_people(view: View, creators: Mapping[str, str]) -> Iterator[_Creation]
 
 
 def _list_machines(view: View, now_s: float) -> Iterator[_Creation]:
-    """Yield the join tokens that still work, and the nodes and managers that tokens admitted."""
+    """Yield these possible leftovers: valid join tokens, nodes, and managers."""
     for token in (stored.record for stored in view.join_tokens.intact()):
         # An operator's token goes with the operator.
         if (
@@ -354,7 +366,7 @@ def _list_machines(view: View, now_s: float) -> Iterator[_Creation]:
 
 
 def _list_keys(view: View) -> Iterator[_Creation]:
-    """Yield the recovery keys and the unlock keys."""
+    """Yield these possible leftovers: recovery keys and unlock keys."""
     for key in (stored.record for stored in view.recovery_keys.intact()):
         if not key.waiting:
             yield _describe_creation(
