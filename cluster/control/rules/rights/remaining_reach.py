@@ -1,9 +1,9 @@
-"""Finds what a team still reaches through other labels after it has lost a grant. Pure.
+"""Finds the objects that a team can still access after it has lost a grant. Pure.
 
-An operator who controls an object can add a second label that they control, and even remove the
-first. The object then stays in their reach when the grant for the first label is withdrawn. So a
-label that a team's member removes is recorded with the object's name, and a withdrawal names the
-objects that have or had the label.
+An operator who controls an object through label A can add a label B that they also control, and
+even remove label A. Withdrawing the grant for label A then does not end their access. So the store
+records the labels that team members remove from each object. When a grant is withdrawn, the
+response lists the objects that have or had the label and are still accessible.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -23,14 +23,20 @@ from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import View
 
 MOST_NAMED: Final = 200
-"""The most objects that a response lists. It is limited because the response is stored."""
+"""The most still-accessible objects to list in the response when a team loses a grant.
+
+The size is limited because the response is stored for retries.
+"""
 
 _Labelled = SecretRecord | ConfigRecord | ServiceRecord
 _Label = tuple[str, str]
 
 
 def record_former_labels(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step]:
-    """Return the steps that record which granted labels the caller removes from objects."""
+    """Return extra write steps that record the labels which `steps` remove from objects.
+
+    Only labels for which `principal` has a team grant are recorded.
+    """
     if not principal.grants or view.format < FORMAT_3:
         return []
     recorded: list[Step] = []
@@ -49,7 +55,8 @@ def record_former_labels(view: View, principal: Principal, steps: Sequence[Step]
 def find_remaining_reach(view: View, before: TeamRecord, after: TeamRecord) -> RemainingReach:
     """Return the objects that a team or its members can still access despite a lost grant.
 
-    These objects have or had the grant's label, and another label still gives a higher level.
+    `before` and `after` are the team's record before and after the change. Each object has or had
+    the lost grant's label, and now gives more access through another label than through that label.
     """
     found: dict[tuple[str, str], ReachedObject] = {}
     for rights, lost, operators in _list_losses(view, before, after):
@@ -84,9 +91,10 @@ def find_remaining_reach(view: View, before: TeamRecord, after: TeamRecord) -> R
 def _list_losses(
     view: View, before: TeamRecord, after: TeamRecord
 ) -> Iterator[tuple[Principal, frozenset[_Label], list[str]]]:
-    """Yield (remaining rights, lost labels, operators' names) for a change of a team.
+    """Yield who loses access when a team's record changes from `before` to `after`.
 
-    The team itself comes first, and then each group of its members with equal rights.
+    Each item is (remaining rights, labels with reduced access, operator names). The item for the
+    team as a whole comes first. Members with identical rights share one item.
     """
     was, now = ({label_of(k): v for k, v in team.grants.items()} for team in (before, after))
     if lost := _find_lowered_labels(was, now):
@@ -124,9 +132,10 @@ def _in_reach(view: View, rights: Principal) -> Iterator[_Labelled]:
 def _find_granting_labels(
     rights: Principal, labels: Mapping[str, str], level: Level
 ) -> dict[str, str]:
-    """Return the labels through which `rights` give `level` on an object.
+    """Return the labels that give the operator `rights` access at `level` to an object.
 
-    These are labels of teams' grants, or else a deployer's own labels.
+    `labels` are the object's labels. If no team grant gives that level, the operator is a deployer,
+    and the labels of the deployer's scope are returned.
     """
     grants = {k: v for k, v in labels.items() if rights.grants.get((k, v)) is level}
     return grants or dict(rights.labels)

@@ -1,8 +1,8 @@
-"""Protects the labels that nodes are reserved for, and warns if teams share nodes. Pure.
+"""Restricts the use of labels that nodes are reserved for, and warns if teams share nodes. Pure.
 
-Whoever can put such a label on a service can run commands on those nodes. The labels in a join
-token are protected as soon as the token exists, so that nobody can take one before the first node
-has joined.
+Anyone who can put such a label on a service can run commands on the reserved nodes. If a join token
+reserves its future nodes for a label, the label is restricted as soon as the token exists. So
+nobody can grab the label before the first node joins.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,7 +18,10 @@ from strongroom.cluster.store.view import View
 
 
 def may_give(principal: Principal, label: tuple[str, str]) -> bool:
-    """Return whether an operator has `control` of a label, or has it in their own scope."""
+    """Return whether an operator may put `label` on a service if nodes are reserved for it.
+
+    The operator needs `control` access to the label, or must be a deployer whose scope includes it.
+    """
     is_own = principal.role is Role.DEPLOYER and label in principal.labels.items()
     return is_own or in_reach(principal, dict([label]), Level.CONTROL)
 
@@ -30,7 +33,10 @@ def check_given_labels(
     after: Mapping[str, str],
     now_s: float,
 ) -> None:
-    """Raise PermissionDenied if a service gains a reserved label that the caller may not give."""
+    """Raise PermissionDenied if `principal` adds a label of others' reserved nodes to a service.
+
+    `before` and `after` are the service's old and new labels.
+    """
     foreign = {
         "=".join(label)
         for label in after.items() - before.items()
@@ -53,9 +59,10 @@ def _reserved_labels(view: View, now_s: float) -> set[str]:
 
 
 def tagged_services(view: View, labels: Iterable[str]) -> list[str]:
-    """Return the services that have one of these labels but a controller who may not set it.
+    """Return other teams' services that could use nodes which are reserved for `labels`.
 
-    Before a reservation, anybody may have set the label as a tag.
+    Such a service has one of the labels, but is controlled by someone with no right to that label.
+    This is possible because a label can be used freely as a tag until a node is reserved for it.
     """
     found: set[str] = set()
     for label in map(label_of, labels):
@@ -70,9 +77,9 @@ def tagged_services(view: View, labels: Iterable[str]) -> list[str]:
 
 
 def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
-    """Return the advice of `status` if unreserved nodes have services of different owners.
+    """Return advice for `strongroom status` if several teams' services share unreserved nodes.
 
-    An operator who does not see everything gets it only if one of those services is theirs.
+    Deployers and members get the advice only if they control one of those services.
     """
     if not sees_all(principal) and principal.role not in {Role.MEMBER, Role.DEPLOYER}:
         return []
@@ -104,9 +111,10 @@ def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
 
 
 def _have_different_owners(owners: Iterable[frozenset[int]]) -> bool:
-    """Return whether two services each have an owner that the other lacks.
+    """Return whether any two services each have an owner that the other service lacks.
 
-    So one team, and a platform team that controls everything, are not several teams.
+    `owners` has one set of owners per service. A set that is a subset of another does not count, so
+    a single team plus a platform team that controls everything gives False.
     """
     seen: set[frozenset[int]] = set()
     for current in owners:
@@ -117,7 +125,7 @@ def _have_different_owners(owners: Iterable[frozenset[int]]) -> bool:
 
 
 def _owners(everybody: Iterable[Principal], labels: Mapping[str, str]) -> frozenset[int]:
-    """Return the positions of the parties that control a service with these labels."""
+    """Return the indexes of the principals in `everybody` that control a service with `labels`."""
     return frozenset(
         i for i, party in enumerate(everybody) if in_reach(party, labels, Level.CONTROL)
     )

@@ -1,6 +1,6 @@
-"""Describes for the audit what a write changes in teams, projects and labels. Pure.
+"""Describes changes to teams, projects and labels for the audit log. Pure.
 
-With these entries, a reader can reconstruct who had which right at any time.
+From these descriptions, an auditor can reconstruct who had which right at any time.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -12,9 +12,10 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 
 
 def describe_changes(steps: Iterable[Step], resource: str) -> str:
-    """Return the changes as `grant env=prod: control -> use, ...`, or "".
+    """Describe how `steps` change access rights, as in `grant env=prod: control -> use`.
 
-    `resource`: that of the audit entry. Any other team or project is named before its changes.
+    Returns "" if nothing changes. `resource` is the object that the audit entry is about. Changes
+    to any other team or project are prefixed with that object's name.
     """
     texts = []
     for step in steps:

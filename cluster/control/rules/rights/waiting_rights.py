@@ -1,9 +1,10 @@
 """Suspends access rights after a restore or recovery, and lists them for admission. Pure.
 
-A backup, and the survivor of a lost quorum, do not know what was removed later. So nothing in them
-gives access until an admin admits it:
+After a restore or quorum recovery, the store may contain rights that had since been revoked. So
+every right is suspended until an admin admits it. The table shows how a suspended right is stored;
+*parked* means moved to a separate record.
 
-    right                    while it waits                  before format 3
+    right                    while suspended                 before format 3
     node                     `NodeRecord.waits`              the same
     operator                 `OperatorRecord.waits`          the same
     identity provider        has another record id           the same
@@ -11,8 +12,9 @@ gives access until an admin admits it:
     recovery or unlock key   nothing is sealed to it         parked
     signing key, signature   `waiting`                       do not exist
 
-After a recovery, nodes and operators wait only with `--await-admission`.
-A team's grants stay: they give nothing without a member, and each member is listed with them.
+A quorum recovery suspends nodes and operators only if `--await-admission` is given.
+A team's grants are not suspended, because they give no access while the team has no members. The
+admin sees the grants when admitting each member.
 Source: docs/how-to/backup.md#2-admit-operators-and-keys.
 """
 
@@ -53,9 +55,10 @@ _ADMIT: Final = ("backup", "rights", "admit")
 
 
 def suspend_members(view: View, *, retains_serials: bool) -> Iterator[Step]:
-    """Yield the steps after which every node and every operator waits for admission.
+    """Yield the write steps that suspend all nodes and operators until they are admitted.
 
-    `retains_serials`: whether an operator's admission makes their certificates valid again.
+    If `retains_serials` is true, an operator's existing certificates become valid again on
+    admission.
     """
     for node in view.nodes.values():
         if node.record.revoked_at is None:
@@ -72,10 +75,10 @@ def suspend_members(view: View, *, retains_serials: bool) -> Iterator[Step]:
 
 
 def suspend_rights(view: View, now_s: float, unlock_key: UnlockKeyEntry | None) -> list[Step]:
-    """Return the steps that suspend every right that is not a certificate or a join token.
+    """Return the write steps that suspend all access rights except certificates and tokens.
 
-    They need not share a transaction.
-    `unlock_key`: the only key that stays valid; None leaves the unlock keys as they are.
+    The steps may be committed in separate transactions. `unlock_key` is the only unlock key that
+    stays valid. If it is None, no unlock key is suspended.
     """
     steps: list[Step] = []
     if (provider := view.sign_on.get(SIGN_ON_ID)) is not None:
@@ -157,7 +160,10 @@ def remove_recovery_key(view: View, key_id: str) -> list[Step]:
 
 
 def choose_unlock_key_name(view: View, preferred: str) -> str:
-    """Return a name for a new unlock key that no valid or waiting key has."""
+    """Return an unused name for a new unlock key: `preferred` if possible, else `restored-N`.
+
+    The names of suspended unlock keys count as used.
+    """
     cluster = view.cluster[CLUSTER_ID].record
     taken = {
         key.name
@@ -169,7 +175,10 @@ def choose_unlock_key_name(view: View, preferred: str) -> str:
 
 
 def list_all(view: View) -> list[Right]:
-    """Return the rights that await admission. Operators come first, as other rights need them."""
+    """Return the suspended access rights that await admission.
+
+    Operators are listed first, because they must be admitted before their memberships and keys.
+    """
     operators = (stored.record for stored in view.operators.values() if stored.record.waits)
     rights = [
         _show_operator(view, operator)

@@ -1,13 +1,15 @@
-"""Stores waiting rights in a store of format 2, which has no fields for them. Pure.
+"""Stores suspended access rights in store format 2, which has no fields for them. Pure.
 
-They are parked as JSON in the `owner` of name records that no object can take. Every release
-seals, reseals, backs up and restores such a record, and releases before 0.4.0 never look it up. A
-new field would be dropped by their next write, and a new kind would be lost with its key epoch.
+The rights are *parked*: stored as JSON in the `owner` field of `NameRecord`s whose ids no real
+object can have. Releases before 0.4.0 never read these records, but still encrypt, re-encrypt, back
+up and restore them. In contrast, those releases would drop an unknown field on their next write,
+and would lose an unknown record type in a key rotation.
 
-Rights are parked only by a suspension. They stay parked until they are decided, also after
-`upgrade finish`. Meanwhile an earlier release may change teams and keys, so the readers here leave
-out what it has superseded. They return parked rights together with those in the fields of format 3.
-Source: docs/reference/formats.md.
+Rights are parked only at the moment of suspension. They stay parked until an admin admits or
+discards them, even after `upgrade finish`. Meanwhile an older manager may change teams and keys, so
+the functions here ignore parked rights that such changes have superseded. The functions also merge
+parked rights with the suspended rights in the regular fields of format 3. Source:
+docs/reference/formats.md.
 """
 
 from collections.abc import Collection, Iterable
@@ -43,7 +45,7 @@ class _ParkedTeam(msgspec.Struct, frozen=True):
     """A team's members and groups that wait for admission, as format 2 stores them."""
 
     created_at: float
-    """When the team was created, so that a later team with the same name inherits nothing."""
+    """The team's creation time, which distinguishes it from a later team with the same name."""
     members: dict[str, Level]
     groups: dict[str, Level]
 
@@ -64,7 +66,7 @@ def with_parked_memberships(view: View, team: TeamRecord) -> TeamRecord:
 def park_memberships(
     view: View, team: TeamRecord, members: dict[str, Level], groups: dict[str, Level]
 ) -> list[Step]:
-    """Return the steps that set a team's suspended members and groups in the format 2 record."""
+    """Return the write steps that save a team's suspended members and groups in store format 2."""
     parked = _ParkedTeam(team.created_at, members, groups)
     return _write(view, _team_id(team), parked if members or groups else None)
 
@@ -72,7 +74,10 @@ def park_memberships(
 def drop_parked_memberships(
     view: View, team: TeamRecord, members: Collection[str], groups: Collection[str] = ()
 ) -> list[Step]:
-    """Return the steps that remove these suspended members and groups from the format 2 record."""
+    """Return the write steps that delete suspended `members` and `groups` of a team.
+
+    Only the separate record that store format 2 uses for suspended memberships is changed.
+    """
     parked = _read(view, _team_id(team), _ParkedTeam)
     if parked is None or not (parked.members.keys() & members or parked.groups.keys() & groups):
         return []
@@ -103,7 +108,7 @@ def _team_id(team: TeamRecord) -> str:
 
 
 def get_present_operator(view: View, name: str) -> OperatorRecord | None:
-    """Return an operator who has access or waits for it."""
+    """Return the operator `name` if they are active or await admission, or else None."""
     stored = view.operators.get_intact(name)
     if stored is None or not (stored.record.removed_at is None or stored.record.waits):
         return None
@@ -123,19 +128,23 @@ def collect_recovery_keys(view: View) -> dict[str, RecoveryKeyRecord]:
 
 
 def park_keys(view: View, keys: ParkedKeys) -> list[Step]:
-    """Return the steps that set the suspended keys in the format 2 record."""
+    """Return the write steps that save suspended unlock and recovery keys in store format 2."""
     return _write(view, PARKED_KEYS_ID, keys if keys != ParkedKeys() else None)
 
 
 def drop_parked_unlock_keys(view: View, keys: Collection[UnlockKeyEntry]) -> list[Step]:
-    """Return the steps that remove these keys, and their namesakes, from the format 2 record."""
+    """Return the write steps that delete the suspended unlock keys that match one of `keys`.
+
+    Keys match by name or by public key. Only the separate record that store format 2 uses for
+    suspended keys is changed.
+    """
     parked = _get_parked_keys(view)
     others = without_superseded(parked.unlock_keys, keys)
     return park_keys(view, replace(parked, unlock_keys=others))
 
 
 def drop_parked_recovery_key(view: View, key_id: str) -> list[Step]:
-    """Return the steps that remove a suspended recovery key from the format 2 record."""
+    """Return the write steps that delete a suspended recovery key saved in store format 2."""
     parked = _get_parked_keys(view)
     others = tuple(key for key in parked.recovery_keys if key.id != key_id)
     return park_keys(view, replace(parked, recovery_keys=others))
@@ -144,7 +153,7 @@ def drop_parked_recovery_key(view: View, key_id: str) -> list[Step]:
 def without_superseded(
     waiting: Iterable[UnlockKeyEntry], keys: Collection[UnlockKeyEntry]
 ) -> tuple[UnlockKeyEntry, ...]:
-    """Return the waiting unlock keys that share neither name nor key with one of `keys`."""
+    """Return the unlock keys in `waiting` whose name and public key do not occur in `keys`."""
     return tuple(
         old
         for old in waiting

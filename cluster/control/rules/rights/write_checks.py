@@ -1,7 +1,7 @@
-"""Checks every operator's write against other teams' labels, closed projects and quotas. Pure.
+"""Checks each write by an operator against label ownership, closed projects and quotas. Pure.
 
-The checks examine the steps of a write rather than its operation, so that no operation can bypass
-them.
+The checks examine the records that are about to be written, so they apply to every API operation
+automatically.
 """
 
 from collections import defaultdict
@@ -28,10 +28,10 @@ _WHAT: Final = {
 def check_write(
     view: View, principal: Principal, steps: Sequence[Step]
 ) -> tuple[list[Step], list[Require]]:
-    """Check a decision's steps, and return all steps to commit and the conditions to add.
+    """Check an operator's write `steps` against label ownership, closed projects and quotas.
 
-    The returned steps include bookkeeping for quotas and removed labels. Raises PermissionDenied
-    and QuotaReached.
+    Returns the steps to commit, and extra preconditions for the transaction. The returned steps
+    include bookkeeping for quotas and removed labels. Raises PermissionDenied and QuotaReached.
     """
     check_labels_of_others(view, principal, steps)
     conditions = check_projects_open(view, principal, steps)
@@ -65,7 +65,10 @@ def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step
 def charge_labels(
     view: View, principal: Principal, added: Mapping[tuple[str, str], Use]
 ) -> list[Step]:
-    """Check quotas like `charge`, given the usage that is added under each label."""
+    """Raise QuotaReached if `added`, the extra usage per label, would exceed a project's quota.
+
+    Returns no-op writes of the checked projects, so that concurrent additions conflict.
+    """
     if any(amount > 0 for more in added.values() for amount in more):
         view.projects.check()  # a damaged project may have any label
     charged: list[Step] = []
@@ -89,7 +92,7 @@ def limit_of(project: ProjectRecord, what: str) -> int | None:
 
 
 def list_count_changes(step: Step) -> Sequence[tuple[Record, int]]:
-    """Return (record, delta) pairs for a step: -1 for the old record, +1 for the new one."""
+    """Return the records that a write step removes, as (record, -1), and adds, as (record, 1)."""
     match step:
         case Create(record):
             return ((record, 1),)
@@ -104,7 +107,10 @@ def list_count_changes(step: Step) -> Sequence[tuple[Record, int]]:
 def _check_limit(
     view: View, principal: Principal, project: ProjectRecord, what: str, more: int
 ) -> bool:
-    """Raise QuotaReached if adding `more` exceeds the limit; return whether a limit applied."""
+    """Raise QuotaReached if adding `more` would exceed the project's quota for `what`.
+
+    Returns False if there was nothing to check, because nothing is added or there is no quota.
+    """
     limit = limit_of(project, what)
     if more <= 0 or limit is None:
         return False
@@ -125,11 +131,12 @@ def _check_limit(
 
 
 def check_labels_of_others(view: View, principal: Principal, steps: Sequence[Step]) -> None:
-    """Raise PermissionDenied if a member sets or removes a label that belongs to others.
+    """Raise PermissionDenied if a team member adds or removes a label that others own.
 
-    An object with the label of another team would turn up in its lists and use up its project; one
-    without its own would leave its project. Deployers may, except in closed projects. Removing an
-    object changes no label: `control` is enough for it.
+    Adding another team's label would put the object in that team's lists, and use up that team's
+    quota. Removing a project's label would take the object out of the project. Deployers are exempt
+    from this check; only closed projects restrict them. Deleting an object does not count as
+    removing its labels, and needs only `control` access to the object.
     """
     if principal.role is not Role.MEMBER:
         return

@@ -2,12 +2,12 @@
 
 A wrong password that reached every task at once would stop the whole service. So a rollout
 *releases* its change, a new version of a secret or a new spec of a service, to one group of tasks
-at a time: first to the canaries, then to as many as its update policy allows. The next group
-follows only when every released task has a result. A rollout without a policy releases all tasks at
-its start.
+at a time: first to the canaries, then to groups whose size the update policy sets. The next group
+follows only when every released task has succeeded or failed. A rollout without an update policy
+releases the change to all tasks at once.
 
-There are two state machines. Each task is a *target* of the rollout, whose state follows from the
-reports of its agent (`with_current_state`):
+There are two state machines. The first is for each affected task, called a *target*. A target's
+state follows from its agent's reports (`with_current_state`):
 
     pending | unreachable --its group is released--> released
     released --files in place, and healthy for the monitor time--> done
@@ -18,7 +18,7 @@ reports of its agent (`with_current_state`):
 Each state is computed anew, so a task that recovers leaves `failed`. For a task that is done, only
 its health is checked again. During a rollback, `released` leads to `back` instead of `done`.
 
-The state of the rollout follows from those of its targets (`step`; begin there):
+The second is for the whole rollout, and is driven by the targets' states (begin with `step`):
 
     running --the group is complete and its delay over--> running, next group released
             --a task fails--> paused | rolling_back | running (by its policy)
@@ -26,16 +26,16 @@ The state of the rollout follows from those of its targets (`step`; begin there)
     paused  --all tasks succeed after all--> finished
     rolling_back --all tasks are back or given up--> rolled_back | failed
 
-The record has all of this state, so any manager can take the next step. Three cases need more:
+All state is in the rollout's record, so any manager can continue. There are three special cases:
 
 - A file in place does not show that a program uses it. A routine rotation therefore also waits for
-  the program's restart or notification (`version_uptake`). Without a policy, it is paused for as
-  long as a restarted program fails.
-- A secret's owner can overrule the services of other teams, which are then *followers*
-  (`ownership`). They are released last and together, only their files are judged, and their failure
-  stops nothing.
-- After a restore, a node that has not returned yet is *awaited* (`recovery.restored`). Unlike a
-  node that is down, it is neither left behind nor timed out.
+  the program's restart or notification (`version_uptake`). A rollout without a policy is paused
+  for as long as a restarted program fails.
+- A secret's owner can prevent other teams' services from blocking a rollout (`ownership`). Those
+  services are called *followers*. They get the change last and all at once, their health is
+  ignored, and their failure does not stop the rollout.
+- After a restore, a node that has not returned yet is *awaited* (`recovery.restored`). The rollout
+  waits for such a node without a timeout, whereas it skips a node that is merely down.
 
 `rollbacks` has the writes that restore the previous version or spec.
 Source: docs/how-to/grow.md#how-a-rollout-proceeds.
@@ -71,16 +71,17 @@ from strongroom.cluster.store.records.services import (
 NO_FILES: Final = "its files are not in place"
 NO_HEALTH: Final = "its health check gave no answer"
 NOTHING_BEFORE: Final = "there is nothing before this change to go back to"
-"""The error if a rollout has no previous version or spec."""
+"""The error message for rolling back a rollout that has no previous version or spec."""
 LONGEST_PROOF_S: Final = 30.0
-"""The longest time to watch a restarted program that runs, but may still fail.
+"""The longest time that a rollout waits to see whether a restarted program keeps running.
 
-Its agent reports it as *unproven*. A suspended program would stay unproven for ever.
+The agent reports the program as *unproven* while an early failure is still possible. The limit is
+needed because a suspended program would stay unproven for ever.
 """
 PATIENCE_CHECK_S: Final = 1.0
-"""How often to check a rollout without a policy while it waits for programs.
+"""The polling interval while a rollout with no update policy waits for programs to restart.
 
-`due_s` cannot compute a deadline for it, because each service has its own timeout.
+Such a rollout has no single deadline, because each service has its own timeout.
 """
 
 
@@ -91,7 +92,7 @@ def with_current_state(
     now_s: float,
     followers: Collection[ServiceId] = (),
 ) -> deliveries.RolloutTarget:
-    """Return a target in the state that its node's last report implies."""
+    """Return `target`, one task of a rollout, with its state updated from its agent's report."""
     task = facts.running.get(task_id(target.service_id, target.node_id))
     if task is None or not rollouts.affects(rollout, task, facts):
         return _with_state(target, deliveries.TargetState.GONE, now_s)
@@ -121,7 +122,7 @@ def with_rollback_state(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Return a target of a rollback with its current state."""
+    """Return `target` with its state updated from its agent's report, during a rollback."""
     if target.state in {deliveries.TargetState.BACK, deliveries.TargetState.GONE}:
         return target
     task = facts.running.get(task_id(target.service_id, target.node_id))
@@ -153,7 +154,7 @@ def with_rollback_state(
 
 
 def released(target: deliveries.RolloutTarget, now_s: float) -> deliveries.RolloutTarget:
-    """Return a target in the state `released`: its task gets the change from now on."""
+    """Return a copy of `target` in the state `released`, so that its task gets the change."""
     return msgspec.structs.replace(
         target,
         state=deliveries.TargetState.RELEASED,
@@ -171,7 +172,10 @@ def _judge_files(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Judge a target of a rollout without a policy by its files alone; there is no timeout."""
+    """Return `target` with its state updated by whether the task has received the new files.
+
+    This is for rollouts without an update policy, so there is no timeout.
+    """
     status = facts.status.get(TaskId(task.id))
     if status is None:
         return _with_state(target, deliveries.TargetState.RELEASED, now_s)
@@ -189,10 +193,11 @@ def _judge_programs(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Judge a target of a rollout without a policy, once its files are in place.
+    """Return `target` with its state updated by whether its programs picked up the new files.
 
-    It waits for the restart or notification of its programs. When `patience_s` has passed, it
-    counts as done, unless a program has failed. Here `healthy_since` is when that wait began.
+    This is for rollouts without an update policy, once the files are in place. The target is done
+    when its programs have been restarted or notified. After the timeout `patience_s` it is done
+    anyway, unless a program has failed. The start of the wait is stored in `target.healthy_since`.
     """
     uptake = _find_routine_uptake(rollout, facts.status[task.id], facts)
     if uptake is version_uptake.Uptake.COMPLETE or (spec := facts.spec_of(task)) is None:
@@ -222,9 +227,10 @@ def _judge_programs(
 def _find_routine_uptake(
     rollout: deliveries.RolloutRecord, status: TaskStatusRecord, facts: rollouts.Facts
 ) -> version_uptake.Uptake:
-    """Return how far a task's programs have got in switching to a routinely rotated version.
+    """Return the progress of a task's programs in switching to a new secret version.
 
-    For a service update, a rollback or an urgent rotation, the result is always `COMPLETE`.
+    Only routine rotations wait for programs. For a service update, a rollback or an urgent
+    rotation, the result is always `COMPLETE`.
     """
     secret = facts.secret.get(rollout.secret_id or "") if status.on_change_error else None
     if not isinstance(secret, SecretRecord) or not version_uptake.is_routine(
@@ -241,7 +247,10 @@ def _judge_follower(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Judge a follower by its files alone: its health check does not count."""
+    """Return `target` with its state updated from its files, ignoring its health check.
+
+    This is for tasks of other teams' services, which may not block the secret owner's rollout.
+    """
     status = facts.status.get(TaskId(task.id))
     if status is not None and _has_change(rollout, task, status, facts):
         return _with_state(target, deliveries.TargetState.DONE, now_s)
@@ -255,7 +264,11 @@ def _judge_with_policy(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Judge a target of a rollout with a policy: it needs its files, and then lasting health."""
+    """Return `target` with its state updated, for a rollout that has an update policy.
+
+    The target is done once it has the new files and has stayed healthy for the policy's
+    `monitor_s`.
+    """
     status = facts.status.get(TaskId(task.id))
     in_place = status is not None and _has_change(rollout, task, status, facts)
     # Before the next test, because a task that is done can still fail by its health.
@@ -288,7 +301,10 @@ def _judge_with_policy(
 
 
 def _proof_time_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> float:
-    """Return how long to watch a restarted program that may still fail; 0 with a health check."""
+    """Return how long a rollout should wait to see whether a restarted program keeps running.
+
+    Returns 0 if the task has a health check, or its agent does not report the program as unproven.
+    """
     spec = facts.spec_of(task)
     is_checked = spec is not None and spec.health is not None
     is_unproven = UNPROVEN in parts_of(status.on_change_error)
@@ -298,7 +314,10 @@ def _proof_time_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Fa
 def _judge_missing_files(
     target: deliveries.RolloutTarget, status: TaskStatusRecord | None, now_s: float, *, late: bool
 ) -> deliveries.RolloutTarget:
-    """Judge a target whose files are not in place: it fails by an error, or once it is `late`."""
+    """Return `target` with its state updated, given that its task lacks the new files.
+
+    The target fails if its agent has reported an error, or if the timeout has passed (`late`).
+    """
     waiting = msgspec.structs.replace(target, healthy_since=None)
     released_at = target.released_at or 0.0
     # An error from before the release concerns the previous change.
@@ -314,9 +333,9 @@ def _is_late(
     facts: rollouts.Facts,
     now_s: float,
 ) -> bool:
-    """Return whether a released target has exceeded the policy's timeout, `patience_s`.
+    """Return whether the timeout `patience_s` has passed since `target` was sent the change.
 
-    After a restore, the time counts from the return of the target's node.
+    After a restore, the timeout starts again when the target's node reconnects.
     """
     since_s = max(target.released_at or now_s, facts.returned_at(target))
     return now_s - since_s >= _require_policy(rollout).patience_s and not facts.is_awaited(
@@ -333,8 +352,8 @@ def _require_policy(rollout: deliveries.RolloutRecord) -> UpdatePolicy:
 def _judge_health(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> bool | None:
     """Return whether a task is healthy, or None if that is not known yet.
 
-    A task without a health check is healthy. But a program that is being restarted must run again
-    first, with or without a check.
+    The result is None while the task's program is restarting, and False if the restart failed.
+    Otherwise a task without a health check counts as healthy.
     """
     uptake = version_uptake.uptake_of(status.on_change_error)
     if uptake is version_uptake.Uptake.RESTARTING:
@@ -346,7 +365,7 @@ def _judge_health(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Fa
 
 
 def _describe_silence(status: TaskStatusRecord) -> str:
-    """Return the error of a target whose health is still unknown when its time is up."""
+    """Return the error message for a task whose health is unknown at the rollout's timeout."""
     return RESTARTING if RESTARTING in parts_of(status.on_change_error) else NO_HEALTH
 
 
@@ -362,7 +381,7 @@ def _has_change(
     status: TaskStatusRecord,
     facts: rollouts.Facts,
 ) -> bool:
-    """Return whether a task reports the files of the rollout's version or spec."""
+    """Return whether a task's `status` shows that it has the rollout's new version or spec."""
     if status.error:
         return False
     if rollout.what is deliveries.RolloutKind.ROTATE:
@@ -376,7 +395,7 @@ def _is_back(
     status: TaskStatusRecord,
     facts: rollouts.Facts,
 ) -> bool:
-    """Return whether a task reports the files that the rollback restores."""
+    """Return whether a task's `status` shows that it has been rolled back."""
     if status.error:
         return False
     if rollout.what is deliveries.RolloutKind.ROTATE:
@@ -390,7 +409,7 @@ def _has_version(
     secret_id: SecretId | None,
     version: VersionNumber | None,
 ) -> bool:
-    """Return whether a task reports a version as the secret's current file."""
+    """Return whether a task's `status` shows `version` as its current version of the secret."""
     mounted = [file.version for file in status.mounted if file.secret_id == secret_id]
     if version is None or version not in mounted:
         return False
@@ -405,7 +424,7 @@ def _has_version(
 def _has_spec(
     task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts, number: int
 ) -> bool:
-    """Return whether a task reports the spec `number` or a later one, with all its versions."""
+    """Return whether a task has spec `number` or later, and all secret versions that it needs."""
     service = facts.service.get(task.service_id)
     mounted: set[tuple[SecretId, VersionNumber | None]] = {
         (file.secret_id, file.version) for file in status.mounted
@@ -436,7 +455,10 @@ def _list_wanted_versions(
 def _with_state(
     target: deliveries.RolloutTarget, state: deliveries.TargetState, now_s: float, error: str = ""
 ) -> deliveries.RolloutTarget:
-    """Return a target with this state and error; its time `at` changes only if they do."""
+    """Return `target` with a new `state` and `error`.
+
+    The timestamp `at` is set to `now_s` only if the state or the error changes.
+    """
     if (state, error) == (target.state, target.error):
         return target
     return msgspec.structs.replace(target, state=state, at=now_s, error=error)
@@ -446,16 +468,20 @@ def _with_state(
 
 _OVER: Final = frozenset({deliveries.TargetState.DONE, deliveries.TargetState.GONE})
 _NAMED: Final = 3
-"""The most targets that a reason lists; each target has its own error."""
+"""The maximum number of tasks named in a rollout's failure message.
+
+The errors of the other tasks are still stored in `RolloutTarget.error`.
+"""
 
 
 def step(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
-    """Return an open rollout with its next state: judge the targets, then stop, wait or release.
+    """Advance an unfinished rollout by one step, and return its updated record.
 
-    If the state changes to `rolling_back`, the same transaction must restore the previous version
-    or spec (`rollbacks.begin`).
+    The state of each task is updated first. The rollout then stops, waits, or sends the change to
+    the next group of tasks. If the new state is `rolling_back`, the caller must restore the
+    previous version or spec in the same transaction (`rollbacks.begin`).
     """
     if rollout.state is deliveries.RolloutState.ROLLING_BACK:
         return _advance_rollback(rollout, facts, now_s)
@@ -485,7 +511,10 @@ def step(
 def begin_rollback(
     rollout: deliveries.RolloutRecord, reason: str, now_s: float
 ) -> deliveries.RolloutRecord:
-    """Return a rollout as rolling back; targets that were never changed are already back."""
+    """Return a copy of `rollout` in the state `rolling_back`.
+
+    Tasks that never got the change are marked as rolled back immediately.
+    """
 
     def turn_back(target: deliveries.RolloutTarget) -> deliveries.RolloutTarget:
         if target.state is deliveries.TargetState.GONE:
@@ -513,7 +542,7 @@ def can_go_back(rollout: deliveries.RolloutRecord) -> bool:
 
 
 def newest_s(rollout: deliveries.RolloutRecord) -> float | None:
-    """Return the newest timestamp from which the rollout counts a wait, in Unix seconds."""
+    """Return the latest Unix time at which one of the rollout's timers was started, or None."""
     moments = [rollout.rested_since]
     for target in rollout.targets:
         moments += [target.released_at, target.healthy_since]
@@ -521,9 +550,9 @@ def newest_s(rollout: deliveries.RolloutRecord) -> float | None:
 
 
 def due_s(rollout: deliveries.RolloutRecord, now_s: float) -> float | None:
-    """Return when the rollout must be judged again even without a report, in Unix seconds.
+    """Return the Unix time at which the rollout's next timeout or delay expires.
 
-    None: it has ended, or only a report can change it.
+    Returns None if the rollout has ended, or if only an agent's report can advance it.
     """
     policy = rollout.policy
     if rollout.finished_at is not None:
@@ -553,9 +582,11 @@ def _release_next_group(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutRecord:
-    """Release the canaries or the next group, if it is time; no group is in progress.
+    """Release the change to the canaries or to the next group of tasks, if that is due.
 
-    `own`: the targets that are no followers. When none of them is left, the followers are next.
+    No group may be in progress. `own` are the rollout's targets, except those of other teams'
+    services that the secret's owner has overruled. The overruled services get the change after all
+    of `own`.
     """
     started = [
         target
@@ -591,7 +622,7 @@ def _release_next_group(
 
 
 def _has_awaited_node(targets: Iterable[deliveries.RolloutTarget], facts: rollouts.Facts) -> bool:
-    """Return whether a target is unreachable only because its node is awaited after a restore."""
+    """Return whether any of `targets` waits for its node to reconnect after a restore."""
     return any(
         target.state is deliveries.TargetState.UNREACHABLE and facts.is_awaited(target.node_id)
         for target in targets
@@ -601,7 +632,10 @@ def _has_awaited_node(targets: Iterable[deliveries.RolloutTarget], facts: rollou
 def _release_followers(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
-    """Release the followers; finish the rollout once each of them has a result."""
+    """Release the change to the last group: other teams' tasks, which cannot block it.
+
+    The rollout finishes once each of these tasks has succeeded or failed.
+    """
     if waiting := [
         target for target in rollout.targets if target.state is deliveries.TargetState.PENDING
     ]:
@@ -625,10 +659,10 @@ def _release_group(
 def _finish(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
-    """End a rollout that has nothing left to release, unless it must wait.
+    """End a rollout whose reachable tasks have all had the change, if nothing else is pending.
 
-    Nodes that are down are left behind, but only if another target has a result: a rollout that no
-    task has tried has shown nothing.
+    Tasks on nodes that are down are skipped, but only if at least one other task has succeeded or
+    failed. Otherwise the change is untested, and the rollout keeps waiting.
     """
     left_behind = [
         target for target in rollout.targets if target.state is deliveries.TargetState.UNREACHABLE
@@ -652,7 +686,11 @@ def _finish(
 def _explain_stop(
     rollout: deliveries.RolloutRecord, failed: list[deliveries.RolloutTarget], facts: rollouts.Facts
 ) -> str:
-    """Return why a rollout stops; if only other teams' services failed, how to overrule them."""
+    """Return a message that explains which `failed` tasks stopped a rollout.
+
+    If all of them belong to other teams, the message tells the secret's owner how to proceed
+    anyway.
+    """
     reason = _describe_failures(failed, facts)
     secret = facts.secret.get(rollout.secret_id or "")
     if facts.ownership is None or not isinstance(secret, SecretRecord):
@@ -666,7 +704,10 @@ def _explain_stop(
 def _pause_while_programs_fail(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts
 ) -> deliveries.RolloutRecord:
-    """Pause a rollout without a policy while a restarted program fails, and resume it after."""
+    """Return `rollout` as paused if a restarted program is failing, and otherwise as running.
+
+    This is for rollouts without an update policy.
+    """
     failed = [target for target in rollout.targets if version_uptake.has_failed_program(target)]
     state = deliveries.RolloutState.PAUSED if failed else deliveries.RolloutState.RUNNING
     if state is rollout.state:
@@ -686,7 +727,7 @@ def _pause_or_roll_back(
 def _advance_rollback(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
-    """Judge the targets of a rollback, and end it once none is in progress."""
+    """Update the task states of a rollback, and end the rollback if no task is in progress."""
     targets = tuple(
         with_rollback_state(rollout, target, facts, now_s) for target in rollout.targets
     )
@@ -710,7 +751,11 @@ def _finish_if_complete(
     followers: Collection[ServiceId],
     now_s: float,
 ) -> deliveries.RolloutRecord:
-    """End a rollout if every target is done, gone, or a follower that has failed."""
+    """End a rollout if each of its tasks has succeeded or no longer exists.
+
+    Failed tasks of the services in `followers` do not prevent the end, but make the rollout end as
+    failed.
+    """
     remaining = [target for target in rollout.targets if target.state not in _OVER]
     if not all(
         target.state is deliveries.TargetState.FAILED and target.service_id in followers
@@ -728,7 +773,7 @@ def _finish_if_complete(
 def _add_new_targets(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> tuple[deliveries.RolloutTarget, ...]:
-    """Return the targets, followed by the tasks that were placed since the rollout began."""
+    """Return the rollout's targets, plus a new target for each task created since it began."""
     # Such a rotation keeps no task at the old version, so a new task has the new one anyway.
     if rollout.what is deliveries.RolloutKind.ROTATE and not is_holding(rollout):
         return rollout.targets
@@ -749,7 +794,10 @@ def _add_new_targets(
 
 
 def _is_fully_placed(rollout: deliveries.RolloutRecord, facts: rollouts.Facts) -> bool:
-    """Return whether all tasks of an updated service are placed, so no target will be added."""
+    """Return whether placement has created all tasks of the service that `rollout` updates.
+
+    Always True for the rollout of a secret version.
+    """
     if rollout.what is deliveries.RolloutKind.ROTATE or rollout.service_id not in facts.service:
         return True
     return rollout.service_id in facts.fully_placed

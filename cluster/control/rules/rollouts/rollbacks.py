@@ -1,11 +1,12 @@
-"""Builds the writes that roll back a failed change. Pure.
+"""Builds the writes that roll back a failed rollout. Pure.
 
-When a rollout fails, some tasks already have the wrong version or spec, and the store still names
-it as the current one. So the transaction that begins a rollback also restores the previous version
-or spec; `progress` then brings that to the tasks.
+When a rollout fails, some tasks already have the bad secret version or service spec, which is also
+still current in the store. So the transaction that begins a rollback makes the previous version or
+spec current again. The module `progress` then tracks its delivery to the tasks.
 
-The failed version is retired, so it is never issued again automatically. Its value stays, and an
-operator can still make it primary. Only an operator rolls back to an exposed version.
+The failed version is retired, so it is never delivered again automatically. Its value is not
+destroyed, so an operator can still make it primary. An automatic rollback never returns to an
+exposed version; only an operator can do that.
 """
 
 import msgspec
@@ -34,11 +35,11 @@ def begin(
     now_s: float,
     request_id: str = "",
 ) -> list[Step]:
-    """Return the writes that begin the rollback of an open rollout, and restore its old state.
+    """Return the writes that start a rollback and restore the previous version or spec.
 
-    `request_id`: that of the operator's request, or "" if the policy rolls back by itself. Raises
-    Conflict if the previous state cannot be restored, and InvalidReference if the previous spec
-    refers to a removed secret.
+    `stored` is the unfinished rollout. `request_id` is the id of the operator's request, or "" for
+    an automatic rollback. Raises Conflict if the previous state cannot be restored, and
+    InvalidReference if the previous spec refers to a removed secret.
     """
     rollout = stored.record
     if not progress.can_go_back(rollout):
@@ -52,7 +53,7 @@ def begin(
 
 
 def _restores_exposed(view: View, rollout: deliveries.RolloutRecord) -> bool:
-    """Return whether a rollback would give tasks an exposed version that the change took away."""
+    """Return whether rolling back `rollout` would put an exposed secret version back in use."""
     if rollout.what is deliveries.RolloutKind.ROTATE:
         secret = view.secrets.get(rollout.secret_id or "")
         return secret is not None and is_exposed(secret.record, rollout.before_version)
@@ -80,7 +81,10 @@ def _list_exposed_versions(
 def _restore_version(
     view: View, rollout: deliveries.RolloutRecord, now_s: float, request_id: str
 ) -> list[Step]:
-    """Return the writes that make the earlier version primary again, and retire the failed one."""
+    """Return the writes that make a secret's previous version primary again in a rollback.
+
+    The version whose rollout failed is retired.
+    """
     secret_id = rollout.secret_id
     secret = view.secrets.get(secret_id) if secret_id is not None else None
     if secret is None or secret_id is None or rollout.before_version is None:
@@ -114,9 +118,9 @@ def _restore_spec(
     now_s: float,
     request_id: str,
 ) -> list[Step]:
-    """Return the writes that give the service its earlier spec again, under a new number.
+    """Return the writes that restore a service's previous spec, under a new spec number.
 
-    `after`: the rollout in the state `rolling_back`.
+    `after` is the updated record of the rollout, in the state `rolling_back`.
     """
     rollout = stored.record
     service = view.services.get(rollout.service_id) if rollout.service_id is not None else None
@@ -146,7 +150,7 @@ def _restore_spec(
 
 
 def spec_before(rollout: deliveries.RolloutRecord) -> ServiceSpec:
-    """Return the spec that an update's rollback restores."""
+    """Return the service spec that a rollback of `rollout` would restore."""
     for earlier in rollout.held_specs:
         if earlier.number == rollout.before_spec_number:
             return earlier.spec

@@ -1,17 +1,17 @@
-"""Creates the rollout of a change, and gathers the facts by which it advances. Pure.
+"""Creates rollouts, and collects the records that are needed to advance them. Pure.
 
-When a secret gets another primary version, or a service another spec (the manual says *settings*),
-the change is stored at once, but it has yet to reach the tasks. A rollout is the record of that: it
-has a *target* for each affected task, and an update policy that says how many may change at a time.
-A version affects the tasks that follow the primary, and a spec the tasks of its service. Tasks that
-placement adds meanwhile are included.
+When a secret gets a new primary version, or a service gets a new spec (*settings* in the manual),
+the change is stored at once, but it has yet to reach the tasks. A rollout tracks that delivery. It
+has a *target* for each affected task, and an update policy that limits how many tasks change at a
+time. A new version affects all tasks that use the secret without pinning a version. A new spec
+affects all tasks of its service. Tasks that are created during the rollout are included.
 
 Begin with `new_primary` and `create_for_update`. `progress` then decides each step, and
 `store.indexes` knows which version or spec a task keeps until its turn.
 
-The hard case is a change that replaces an unfinished one. Say that version 1 works, version 2 has
-failed on the canary, and an operator now stores version 3. The code calls 2 the version that is
-*left*, and 1 the *good* one: the last that was rolled out successfully.
+The hard case is a new change during an unfinished rollout. Say version 1 works, version 2 has
+failed on the canary, and an operator now stores version 3. In the code, `left` is the version
+being replaced (2), and `good` is the last version that was rolled out successfully (1).
 
     task         keeps until its turn   then gets   after a rollback
     the canary   2                      3           1
@@ -60,15 +60,15 @@ from strongroom.cluster.store.view import Stored, View
 V = TypeVar("V")
 
 _STRICTNESS: Final = (FailureAction.CONTINUE, FailureAction.PAUSE, FailureAction.ROLLBACK)
-"""The reactions to a failure, from the mildest to the strictest."""
+"""The actions that a rollout can take when a task fails, from mildest to strictest."""
 
 
 class LiveRecords(Mapping[str, V]):
-    """A mapping that looks each record up in the view when it is asked for.
+    """A lazy, read-only mapping over the records in a view.
 
-    A view can have a hundred thousand secrets, of which a decision reads three, so a copy would
-    cost too much. Like every read of a view, it is valid until the next await. `find` returns the
-    value of an id, or None; `ids` yields the ids that may have one.
+    It avoids copying the view, which may have 100,000 secrets when only a few are needed. As with
+    any read of a view, results are valid only until the next `await`. `find` returns the value for
+    an id, or None. `ids` yields all ids that may have a value.
     """
 
     def __init__(self, find: Callable[[str], V | None], ids: Callable[[], Iterator[str]]) -> None:
@@ -91,7 +91,7 @@ class LiveRecords(Mapping[str, V]):
 R = TypeVar("R", bound=Record)
 
 MAX_FINISHED_ROLLOUTS: Final = 20
-"""The most finished rollouts that stay in the store."""
+"""The maximum number of finished rollouts to retain in the store."""
 NO_ROLLOUT: Final = (
     "there is no such rollout; finished ones are kept for a while only; `strongroom rollout ls` "
     "lists their ids"
@@ -111,22 +111,30 @@ class Facts:
     status: Mapping[str, TaskStatusRecord]
     """The last report of each task's agent, by task id."""
     fully_placed: Container[str]
-    """Services for which placement is complete."""
+    """The ids of the services that have no tasks left to place, move or remove."""
     ready: Container[str] = frozenset()
-    """Nodes with a session."""
+    """The ids of the nodes that are connected to a manager."""
     names: Mapping[str, str] = field(default_factory=dict)
-    """Node id -> name."""
+    """The name of each node, keyed by node id."""
     holds: RolloutHolds = field(default_factory=RolloutHolds)
-    """Which earlier version or spec each task keeps until it is released."""
+    """The old secret version or spec that each task keeps until a rollout reaches the task."""
     near: Callable[[deliveries.RolloutRecord], Iterable[TaskRecord]] | None = None
-    """Returns the running tasks that a rollout may affect; None: all running tasks."""
+    """A function that returns the running tasks that a given rollout may affect.
+
+    If it is None, all running tasks are considered.
+    """
     is_awaited: Callable[[str], bool] = lambda _node_id: False
-    """Returns whether a node has yet to return after a restore or recovery."""
+    """A function that says whether a node has yet to reconnect after a restore or recovery."""
     returned_at: Callable[[deliveries.RolloutTarget], float] = lambda _create_target: 0.0
-    """Returns when a target's node came back, if the target was released before a restore or
-    recovery; otherwise 0."""
+    """A function that returns when a rollout target's node reconnected after a restore.
+
+    It returns 0 unless the target was sent the change before that restore or quorum recovery.
+    """
     ownership: Ownership | None = None
-    """Distinguishes other teams' services from the secret owner's. None: all are the owner's."""
+    """Determines which services belong to teams other than the secret's owner.
+
+    If it is None, all services are treated as the owner's.
+    """
 
     def followers(self, rollout: deliveries.RolloutRecord) -> frozenset[ServiceId]:
         """Return the services whose health and update policy this rollout ignores."""
@@ -135,11 +143,14 @@ class Facts:
         return self.ownership.followers(rollout, (target.service_id for target in rollout.targets))
 
     def candidate_tasks(self, rollout: deliveries.RolloutRecord) -> Iterable[TaskRecord]:
-        """Return every running task that a rollout affects, and perhaps others."""
+        """Return a superset of the running tasks that `rollout` affects."""
         return self.running.values() if self.near is None else self.near(rollout)
 
     def spec_of(self, task: TaskRecord) -> ServiceSpec | None:
-        """Return a task's current spec: its service's, or the one that a rollout keeps for it."""
+        """Return the spec that applies to `task`, or None if its service was removed.
+
+        This is an older spec of the service if a rollout has not reached the task yet.
+        """
         earlier = self.holds.spec(task)
         if earlier is not None:
             return earlier.spec
@@ -148,7 +159,10 @@ class Facts:
 
 
 def facts_of(view: View, fully_placed: Container[str] = frozenset()) -> Facts:
-    """Return the `Facts` of a view. `fully_placed`: the services whose placement is complete."""
+    """Return the records from `view` that are needed to compute the state of rollouts.
+
+    `fully_placed` has the ids of the services that have no tasks left to place.
+    """
     return Facts(
         service=LiveRecords(lambda key: _record_of(view.services.get(key)), view.services.__iter__),
         secret=LiveRecords(
@@ -198,7 +212,7 @@ def _name_of(stored: Stored[NodeRecord] | None) -> str | None:
 
 
 def _list_candidate_tasks(view: View, rollout: deliveries.RolloutRecord) -> list[TaskRecord]:
-    """Return the running tasks of the rollout's service, or of the services with its secret."""
+    """Return the running tasks of the updated service, or of all users of the rotated secret."""
     services = {rollout.service_id} if rollout.service_id is not None else set()
     if rollout.secret_id is not None:
         referring = view.services_referring_to(rollout.secret_id)
@@ -222,7 +236,7 @@ def affects(rollout: deliveries.RolloutRecord, task: TaskRecord, facts: Facts) -
 
 
 def supersede(view: View, by: deliveries.RolloutRecord) -> list[Replace]:
-    """Return the steps that end the unfinished rollouts that `by` replaces."""
+    """Return the write steps that end the unfinished rollouts superseded by the rollout `by`."""
     return [
         Replace(
             stored,
@@ -241,10 +255,10 @@ def supersede(view: View, by: deliveries.RolloutRecord) -> list[Replace]:
 def outdated(
     rollouts: Iterable[Stored[deliveries.RolloutRecord]],
 ) -> list[Stored[deliveries.RolloutRecord]]:
-    """Return the finished rollouts except the `MAX_FINISHED_ROLLOUTS` that ended last.
+    """Return the finished rollouts to delete: all but the last `MAX_FINISHED_ROLLOUTS`.
 
-    The end counts, not the start: a client that waits for a long rollout must still find it after
-    its end, even if many others began and ended in the meantime.
+    Rollouts are ranked by end time and not by start time. So a client that waits for a long rollout
+    can still read the result, even if many other rollouts ran in the meantime.
     """
     ended = [
         (at, stored.record.id, stored)
@@ -258,10 +272,11 @@ def outdated(
 def desired_version(
     reference: SecretReference, secret: VersionedRecord | None, earlier: VersionNumber | None = None
 ) -> VersionNumber | None:
-    """Return the version that a task should have: the pinned one, else `earlier`, else the primary.
+    """Return the version of `secret` that a task should have.
 
-    `earlier`: the version that an open rollout keeps for the task. The result is None if the secret
-    was removed, and the reference pins no version.
+    A version pinned by `reference` comes first. Next is `earlier`, the old version that the task
+    keeps until a rollout reaches it. The default is the primary version. Returns None if the secret
+    was removed and no version is pinned.
     """
     if reference.version is not None or secret is None:
         return reference.version
@@ -278,7 +293,10 @@ def _has_same_object(first: deliveries.RolloutRecord, second: deliveries.Rollout
 
 
 class PolicyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Overrides the services' policies for one rollout; None: no override."""
+    """Overrides of the services' update policies for a single rollout.
+
+    A field that is None overrides nothing.
+    """
 
     parallelism: int | None = None
     delay_s: float | None = None
@@ -297,14 +315,14 @@ AT_ONCE: Final = PolicyChange(at_once=True)
 def policy_for(
     specs: Iterable[ServiceSpec], change: PolicyChange = UNCHANGED
 ) -> UpdatePolicy | None:
-    """Return the policy of a rollout to services with these specs.
+    """Return the update policy for a rollout to the services that have `specs`.
 
-    A new version affects every service that follows the secret, so the strictest of their policies
-    applies to all, unless the operator overrides it with `change`
+    A new secret version can affect several services. The strictest settings among their policies
+    then apply to all of them, unless `change` overrides a setting
     (docs/how-to/grow.md#roll-out-safely).
 
-    None: nothing asks for more than a change of all tasks at once, without health checks. Raises
-    InvalidRequest if `change` is out of range.
+    Returns None if all tasks can simply be updated at once, without health checks. Raises
+    InvalidRequest if a value in `change` is out of range.
     """
     if change.at_once:
         return None
@@ -318,7 +336,10 @@ def policy_for(
 
 
 def _combine_strictest(policies: list[UpdatePolicy]) -> UpdatePolicy:
-    """Return the strictest value of each setting; a parallelism of 0 means no limit."""
+    """Merge update policies by taking the strictest value of each setting.
+
+    A `parallelism` of 0 means unlimited, and so is the least strict value.
+    """
     if not policies:
         return UpdatePolicy()
     limited = [policy.parallelism for policy in policies if policy.parallelism]
@@ -333,7 +354,7 @@ def _combine_strictest(policies: list[UpdatePolicy]) -> UpdatePolicy:
 
 
 def _apply_overrides(policy: UpdatePolicy, change: PolicyChange) -> UpdatePolicy:
-    """Return the policy with the fields that `change` sets. Raises InvalidRequest."""
+    """Return a copy of `policy` with the overrides in `change`. Raises InvalidRequest."""
     fields = {name: getattr(change, name) for name in UpdatePolicy.__struct_fields__}
     overrides = {name: value for name, value in fields.items() if value is not None}
     return checked_update(msgspec.structs.replace(policy, **overrides))
@@ -341,14 +362,14 @@ def _apply_overrides(policy: UpdatePolicy, change: PolicyChange) -> UpdatePolicy
 
 @dataclass(frozen=True, slots=True)
 class NewPrimary:
-    """The steps that change a secret's primary version, and their rollout."""
+    """A change of a secret's primary version: the write steps, and the rollout they start."""
 
     rollout: deliveries.RolloutRecord
     steps: tuple[Step, ...]
 
 
 def describe_damaged_value(view: View, secret: SecretRecord, number: VersionNumber) -> str:
-    """Return why a version of `secret` cannot be primary if its value is damaged, else ""."""
+    """Return an error message if the stored value of version `number` is damaged, else ""."""
     exists = any(version.number == number for version in secret.versions)
     if not exists or not view.secret_values.is_version_damaged(secret.id, number):
         return ""
@@ -366,11 +387,12 @@ def new_primary(
     by: str,
     change: PolicyChange = UNCHANGED,
 ) -> NewPrimary:
-    """Return the steps that replace `stored` with `after`, which has another primary version.
+    """Return the write steps and the rollout that change a secret's primary version.
 
-    Every change of a primary uses this: rotations, rollbacks, schedules. The caller stores the
-    value of a new version in the same transaction. `by`: who requested the change. Raises
-    IntegrityError if the value of a version that exists already is damaged.
+    `stored` is the secret's current record, and `after` is the record with the new primary version.
+    `by` names who requested the change. Manual rotations, scheduled rotations and rollbacks all use
+    this function. If the version is new, the caller must store its value in the same transaction.
+    If the version already exists and its value is damaged, IntegrityError is raised.
     """
     if reason := describe_damaged_value(view, stored.record, after.primary.number):
         raise IntegrityError(reason)
@@ -388,7 +410,7 @@ def new_primary(
 _PROVEN: Final = frozenset(
     {deliveries.TargetState.DONE, deliveries.TargetState.GONE, deliveries.TargetState.UNREACHABLE}
 )
-"""The target states that give no reason to doubt a change; see `_is_proven`."""
+"""The task states that are acceptable when `_is_proven` decides whether a rollout succeeded."""
 
 
 def create_for_rotation(
@@ -399,7 +421,11 @@ def create_for_rotation(
     by: str,
     change: PolicyChange = UNCHANGED,
 ) -> deliveries.RolloutRecord:
-    """Return the rollout of the primary version of `after` to every task that follows it."""
+    """Create the rollout that delivers a secret's new primary version to the affected tasks.
+
+    `before` and `after` are the secret's old and new records. Tasks that only use a pinned version
+    are not affected.
+    """
     secret_id = SecretId(after.id)
     version, left = after.primary.number, before.primary.number
     tasks = affected_tasks(view, secret_id)
@@ -442,7 +468,7 @@ def create_for_rotation(
 
 
 def find_rollback_version(view: View, rollout: deliveries.RolloutRecord) -> VersionNumber | None:
-    """Return the version before a rotation if programs can safely return to it, else None."""
+    """Return the version that `rollout` replaced if a rollback to it is safe, or else None."""
     secret = view.secrets.get(rollout.secret_id or "")
     before = versions.find(secret.record, rollout.before_version or 0) if secret else None
     if secret is None or before is None or before.destroyed or before.exposed_at is not None:
@@ -468,10 +494,11 @@ def create_for_update(
     by: str,
     change: PolicyChange = UNCHANGED,
 ) -> deliveries.RolloutRecord:
-    """Return the rollout of a service's spec to its tasks; `before`: None for a new service.
+    """Create the rollout that delivers a service's new spec to its tasks.
 
-    A new service goes to all tasks at once. So does a change that nodes do not see, such as of the
-    replicas, unless an earlier update is still under way.
+    `before` is the service's old record, or None for a new service. A new service is delivered to
+    all tasks at once. So is a change that does not affect agents, such as a new replica count,
+    unless an earlier update is still in progress.
     """
     service_id = ServiceId(after.id)
     unfinished = _find_holding_rollout(view, service_id)
@@ -520,10 +547,10 @@ def create_for_update(
 def _create_target(
     task: TaskRecord, released_at: float | None, before: int | None
 ) -> deliveries.RolloutTarget:
-    """Return a rollout target for a task.
+    """Return the entry that tracks `task` in a rollout.
 
-    If `released_at` is None, the target is pending and stays at the version or spec number
-    `before`.
+    If `released_at` is None, the task must wait for its turn. Until then it keeps the secret
+    version or spec whose number is `before`.
     """
     state = (
         deliveries.TargetState.PENDING if released_at is None else deliveries.TargetState.RELEASED
@@ -538,14 +565,20 @@ def _create_target(
 
 
 def _unless_good(number: int, good: int) -> int | None:
-    """Return `number`, or None if it equals `good`, which the rollout itself already records."""
+    """Return the version or spec `number` to store for a task, or None if it equals `good`.
+
+    `good` is the default, which is stored once for the whole rollout.
+    """
     return None if number == good else number
 
 
 def _find_holding_rollout(
     view: View, object_id: SecretId | ServiceId
 ) -> deliveries.RolloutRecord | None:
-    """Return the rollout of a secret or service that keeps tasks at a previous state, or None."""
+    """Return the staged rollout that is in progress for a secret or service, or None.
+
+    Such a rollout keeps tasks at the old version or spec until their turn.
+    """
     for stored in view.open_rollouts():
         rollout = stored.record
         if object_id in {rollout.secret_id, rollout.service_id} and is_holding(rollout):
@@ -554,13 +587,17 @@ def _find_holding_rollout(
 
 
 def _is_proven(rollout: deliveries.RolloutRecord) -> bool:
-    """Return whether an unfinished rollout succeeded on all reachable tasks, and at least one."""
+    """Return whether a rollout has succeeded on at least one task, and on all reachable tasks."""
     states = {target.state for target in rollout.targets}
     return deliveries.TargetState.DONE in states and states <= _PROVEN
 
 
 def _find_good_version(view: View, secret_id: SecretId, left: VersionNumber) -> VersionNumber:
-    """Return the version that a rollback is to restore: `left`, unless its rollout is in doubt."""
+    """Return the secret's last known good version, which a rollback should restore.
+
+    This is normally `left`, the primary version that is being replaced. If the rollout of `left`
+    has not succeeded yet, the version from before that rollout is returned.
+    """
     unfinished = _find_holding_rollout(view, secret_id)
     if unfinished is None or _is_proven(unfinished):
         return left
@@ -568,9 +605,9 @@ def _find_good_version(view: View, secret_id: SecretId, left: VersionNumber) -> 
 
 
 def took_back_previous(view: View, service: ServiceRecord) -> bool:
-    """Return whether a rollback gave the service its present spec, because the previous one failed.
+    """Return whether the service's current spec was restored by rolling back a failed rollout.
 
-    Finished rollouts are stored for a while only; after that, the result is False.
+    Returns False once the record of that rollout has been deleted as too old.
     """
     return any(
         stored.record.service_id == service.id
@@ -582,7 +619,11 @@ def took_back_previous(view: View, service: ServiceRecord) -> bool:
 def _find_good_spec(
     unfinished: deliveries.RolloutRecord | None, left: deliveries.EarlierSpec
 ) -> deliveries.EarlierSpec:
-    """Return the spec that a rollback is to restore: `left`, unless its rollout is in doubt."""
+    """Return the service's last known good spec, which a rollback should restore.
+
+    This is normally `left`, the spec that is being replaced. If `unfinished`, the rollout of
+    `left`, has not succeeded yet, the spec from before that rollout is returned.
+    """
     if unfinished is None or _is_proven(unfinished):
         return left
     number = unfinished.before_spec_number
@@ -590,7 +631,7 @@ def _find_good_spec(
 
 
 def _as_nodes_see(spec: ServiceSpec) -> ServiceSpec:
-    """Return a spec without the fields that nodes do not see."""
+    """Return a copy of `spec` with the fields cleared that are not sent to agents."""
     return msgspec.structs.replace(
         spec, constraints=(), replicas=None, labels={}, update=UpdatePolicy()
     )
