@@ -1,4 +1,5 @@
-"""What the manager and its command offer beyond the core: one folder each, which can be deleted.
+"""Optional features of the manager and the `strongroom` command.
 
-Only `cluster/manager/features.py` and `cluster/cli/shared/features.py` name a feature.
+Each feature is one folder, which can be deleted. The core refers to features only in
+`cluster/manager/features.py` and `cluster/cli/shared/features.py`.
 """

@@ -1,17 +1,26 @@
 """`strongroom compose adopt`: moves the credentials of a compose project into Strongroom.
 
-The other verbs of `strongroom compose`, which docker compose calls, are in `compose`.
+The module `compose` has the other subcommands of `strongroom compose`, which docker compose calls.
 Needs the feature `imports`, and on nodes the agent's `volume_plugin`.
 
-Compose resolves the project (`project`), `credentials` finds the values, and `planning` decides how
-each service gets them. The plan (`moves`) has no values: `storing` creates its objects, and
-`override` writes it as a compose file, which is also the record for later runs. `removal` takes the
-originals from the disk once `evidence` has shown that they are no longer needed, and leaves a
-`guard` against a start without the override. `repair` corrects what earlier runs left unsafe,
-`renewal` follows an image update or an edit, `merging` joins secrets that `naming` separated, and
-`restarts` lets wrappers follow rotations. `harmless` decides which text beside a value may be
-copied, and `readers` names the scripts that lose a value.
+    project      asks docker compose for the project's configuration
+    credentials  finds the credentials in that configuration
+    naming       chooses the secret in which each credential is stored
+    planning     decides how each service gets its credentials
+    moves        the data types of the plan, which contain no secret values
+    storing      creates the planned secrets, configs and services
+    override     writes the plan as a compose override file, which later runs read back
+    evidence     verifies that the original values are no longer needed
+    removal      deletes the original values from the user's files
+    guard        prevents a start of the project without the override file
+    repair       corrects unsafe results of earlier runs
+    renewal      updates the override file after an image update or an edit
+    merging      merges separate secrets that contain the same credential
+    restarts     makes containers restart after a rotation
+    harmless     decides whether the text around a credential may be copied to other files
+    readers      finds the user's scripts that may break when a value is moved
 
-Values are plain text here, as compose prints them. They go to the managers and nowhere else: no
-message quotes a file, or the errors of compose and docker.
+This package handles secret values as ordinary strings, as compose prints them. The values are sent
+only to the managers. To avoid leaks, no message quotes a file's content or an error message of
+compose or docker.
 """

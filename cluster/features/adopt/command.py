@@ -1,14 +1,14 @@
 """The three steps of `strongroom compose adopt`: the plan, `--apply` and `--remove-originals`.
 
-A working compose project has its passwords in `.env` and in its compose file. They are to move into
-Strongroom, and a mistake must neither stop the application nor lose the only copy of a password. So
-each step is a run of its own, and only the last one destroys anything:
+A working compose project has its passwords in `.env` and in its compose file. While they are moved
+into Strongroom, a mistake must neither stop the application nor lose the only copy of a password.
+So each step is a separate invocation of the command, and only the last step deletes anything:
 
 1. Without a flag, the command prints the plan, and changes nothing.
 2. `--apply` stores the secrets, waits until the node has them, and only then writes the *override*:
-   a second compose file, which makes the containers use them.
+   a second compose file, which makes the containers use the secrets.
 3. `--remove-originals` takes the values out of the user's files, once the running containers and a
-   backup are seen to have the same bytes, and the user has said that the application works.
+   backup are verified to have the same values, and the user confirms that the application works.
 
 The override is also the record of what was moved. Every run reads it and plans what is still
 missing, so each step can be repeated, also after the project or an image has changed.
@@ -91,7 +91,7 @@ from strongroom.cluster.protocol.lockouts import EXEC_FILE
 
 
 def run(args: Namespace) -> int:
-    """Run the step that the flags choose."""
+    """Run `compose adopt`: show the plan, apply it, or remove the originals, as `args` selects."""
     _check_flags(args)
     project = find_project(Path(args.directory), args.file, args.env_file, args.project_name)
     step = _Run(args, project, resolve_project(project))
@@ -122,7 +122,11 @@ def _check_flags(args: Namespace) -> None:
 
 
 class _Run:
-    """One run on one project. Creating it makes the plan; its public methods are the steps."""
+    """One invocation of `compose adopt` on a compose project.
+
+    The constructor computes the plan. `show_plan`, `apply` and `remove_originals` implement the
+    command's three steps.
+    """
 
     def __init__(self, args: Namespace, project: Project, resolved: Resolved) -> None:
         self._args, self._project, self._resolved = args, project, resolved
@@ -157,7 +161,7 @@ class _Run:
         )
         self._notes = [*renewal.notes, *notes]
         self._updated = merging.merge_secrets(connected, merges)
-        """The record of earlier runs, with repairs, image updates and merges applied."""
+        """What earlier runs of `compose adopt` moved, after repairs, image updates and merges."""
         self._has_updates = bool(self._repair.findings) or self._updated != self._before
         corrected = replace(self._updated, corrections=corrections)
         self._plan = make_plan(
@@ -176,7 +180,7 @@ class _Run:
         self._up = f"{project.command_line()} up -d"
 
     def show_plan(self) -> int:
-        """Check and print the plan."""
+        """Check and print the plan for moving the project's credentials; return the exit code."""
         additions = self._note_additions(self._check_plan())
         if self._plan.new or self._has_updates or additions:
             later = list_steps_after_plan(self._args)
@@ -184,8 +188,11 @@ class _Run:
         return self._report_unchanged()
 
     def apply(self) -> int:
-        """Create the objects, write the override once the node has the files, and add missing
-        guards.
+        """Move the project's credentials into Strongroom, and return the exit code.
+
+        Creates the secrets, configs and services, waits until the node has their files, and then
+        writes the compose override file. Also adds any missing guards, which prevent a start
+        without that file.
         """
         objects = self._check_plan()
         repair = self._repair
@@ -223,7 +230,10 @@ class _Run:
         return complain(repair.obstacles[0]) if repair.obstacles else code
 
     def remove_originals(self) -> int:
-        """Delete the values from the user's files, once containers and backup have them."""
+        """Delete the moved credentials from the user's files, and return the exit code.
+
+        First verifies that the containers and a backup have the same values.
+        """
         if not self._override or self._connection is None:
             raise InvalidRequest("nothing was moved yet; run this command with --apply first")
         if self._repair.wrapped or self._repair.obstacles:
@@ -260,7 +270,10 @@ class _Run:
         return self._report("removed", changed, steps)
 
     def warn_of_findings(self) -> None:
-        """Warn about credentials that the user should change, when no report is printed."""
+        """Print warnings about credentials that the user should change.
+
+        Used when the full report is not printed: after an error, or with `--quiet`.
+        """
         copies = list_doubtful_copies(self._resolved, self._before.moves, self._args.harmless)
         for finding in (*self._repair.findings, *copies):
             warn(finding)
@@ -284,9 +297,9 @@ class _Run:
         return adoption
 
     def _note_additions(self, objects: storing.Objects | None) -> bool:
-        """Add a note for each label or script that earlier runs did not create.
+        """Add notes to the report about labels and scripts that earlier runs did not create.
 
-        Returns whether `--apply` has any of them to add.
+        Returns whether `--apply` would add such a label or script.
         """
         if objects is None:
             return False
@@ -317,7 +330,11 @@ class _Run:
         return list(list_rotations(self._resolved.configuration, self._plan.adoption.moves))
 
     def _write_override(self, text: str) -> None:
-        """Write the override. It keeps its mode; a new one gets that of the compose file."""
+        """Write `text` to the compose override file.
+
+        An existing file keeps its permissions. A new file gets the permissions of the main compose
+        file.
+        """
         path = self._project.override.resolve()
         mode = (path if self._override else self._project.files[0]).stat().st_mode & 0o666
         write = durable.replace if self._override else durable.create
@@ -325,9 +342,11 @@ class _Run:
         path.chmod(mode)
 
     def _refuse_stray_guards(self) -> None:
-        """Raise InvalidRequest if the override lacks a service whose values were removed.
+        """Raise InvalidRequest if an already adopted service is missing from the override file.
 
-        Adopting that service again would disable its guard, and deliver none of the removed values.
+        The service's credentials are gone from the user's files, and a guard keeps it from starting
+        without them. Adopting the service again would disable the guard without delivering the
+        credentials.
         """
         if stray := self._resolved.guarded - {move.service for move in self._before.moves}:
             raise InvalidRequest(
@@ -356,7 +375,10 @@ class _Run:
         return list(list_change_steps(originals, self._project.command_line()))
 
     def _connect(self) -> Connection | None:
-        """Return a connection, or None if there is no context and only the plan is asked for."""
+        """Connect to the cluster.
+
+        Returns None if the user has no saved context and only wants to see the plan.
+        """
         try:
             return connect(self._args)
         except NotFound:
@@ -373,7 +395,10 @@ class _Run:
         return Adoption(self._name, node, owner)
 
     def _read_adoption(self) -> Adoption:
-        """Return what the override records, without the services that the project no longer has."""
+        """Read from the override file what earlier runs of `compose adopt` have moved.
+
+        Services that the compose project no longer has are left out.
+        """
         saved = parse_override(self._override)
         file = self._project.override.name
         if saved.project != self._name or self._args.node not in {None, saved.node}:
@@ -391,7 +416,7 @@ class _Run:
         return saved
 
     def _merge_corrections(self, before: Corrections) -> Corrections:
-        """Return the corrections of earlier runs, such as `--exclude`, with those of this one."""
+        """Merge this run's flags, such as `--exclude`, into `before`, the flags of earlier runs."""
         args, configuration = self._args, self._resolved.configuration
         known = {*self._resolved.inputs, *mapping(configuration, "services")}
         for name, service in services_of(configuration).items():
@@ -419,9 +444,10 @@ class _Run:
         )
 
     def _check_plan(self) -> storing.Objects | None:
-        """Raise ClusterError unless the plan can be carried out; changes nothing.
+        """Check that the plan can be carried out, without changing anything. Raises ClusterError.
 
-        Returns the objects that the plan needs in the cluster, or None without a connection.
+        Returns the secrets, configs and services that the plan needs, or None if there is no
+        connection to a cluster.
         """
         if self._plan.new:
             if self._is_edited:
@@ -457,10 +483,10 @@ class _Run:
         return Plan(self._updated, [], [*plan.unmoved, *plan.new], [*plan.left, *left])
 
     def _verify_copies(self, connection: Connection) -> list[Move]:
-        """Check that containers, backup and the user's files have the same values.
+        """Check that the containers, a backup and the user's files have the same credentials.
 
-        Returns the moves that were verified, which excludes services without a container. Raises
-        ClusterError if any value differs.
+        Returns the `Move` of each verified service. A service without a container cannot be
+        verified, and is left out. Raises ClusterError if any value differs.
         """
         from strongroom.cluster.cli.backups.backup import opening_key
         from strongroom.cluster.features.adopt import evidence
@@ -515,7 +541,7 @@ class _Run:
         return steps
 
     def _list_lasting_notes(self, on_disk: Sequence[Place]) -> Iterator[str]:
-        """Yield the notes that every run repeats."""
+        """Yield the notes about unresolved problems that every run of `compose adopt` prints."""
         project, moves = self._project, self._plan.adoption.moves
         for move in moves:
             if edited := find_hidden_edits(self._resolved, move):
@@ -537,7 +563,10 @@ class _Run:
                 )
 
     def _list_splits(self) -> list[str]:
-        """Return notes on values stored as several secrets, with the flags that merge them."""
+        """Return notes about separate secrets that contain the same credential.
+
+        The notes name the command-line flags that merge these secrets.
+        """
         adoption = self._plan.adoption
         originals = [original for of_service in self._originals.values() for original in of_service]
         return [

@@ -1,15 +1,17 @@
 """`strongroom compose`: lets `docker compose up` declare a service and wait for its files.
 
-Compose 2.36 or later calls it for services with `provider: {type: strongroom}`: first `metadata`,
-then `up` or `down` with the options of the compose file as flags. It discards standard error and
-reads a JSON object from each line of standard output, so everything for the person goes there.
-Source: the page "extension" in the docs of docker/compose.
+Compose 2.36 or later runs this command for services with `provider: {type: strongroom}`. It first
+calls `metadata`, and then `up` or `down` with the compose file's options as flags. Compose discards
+standard error, and reads one JSON object from each line of standard output. So all messages for the
+user are written to standard output as JSON. Source: the page "extension" in the docs of
+docker/compose.
 
-It acts with the operator's context on this machine. There are no options for commands or accounts:
-a compose file decides which secrets its containers get, not what runs on nodes.
+The command uses the operator's saved context on this machine. It has no options for a service's
+commands or Unix account: a compose file may choose its containers' secrets, but not what runs on
+nodes.
 
-Anybody can set `LABEL`, so it only tells compose projects apart. Whose a service is, is decided by
-its other labels.
+The label `compose` records which compose project created a service. Any operator can set that
+label, so the team that owns the service is determined from the service's other labels.
 """
 
 import io
@@ -42,7 +44,7 @@ from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 from strongroom.cluster.protocol.ids import check_service_name
 
 LABEL: Final = "compose"
-"""The label of services that `up` created; its value is PROJECT@NODE."""
+"""The key of the label on services created by `compose up`. The label's value is PROJECT@NODE."""
 
 _SERVICE: Final = ("service", "the service's name in Strongroom, as in `driver_opts` of the volume")
 _NODE: Final = ("node", "this machine's name in Strongroom (default: its host name)")
@@ -59,7 +61,7 @@ _DOWN: Final = (_SERVICE, _NODE, _LABELS)
 
 
 def add_commands(parser: Parser) -> None:
-    """Add `adopt`, and the verbs that docker compose calls."""
+    """Add the subcommands of `strongroom compose`: `adopt`, `metadata`, `up` and `down`."""
     from strongroom.cluster.features.adopt.flags import add_adopt
 
     parser.add_argument(
@@ -101,7 +103,10 @@ def _print_metadata(_args: Namespace) -> None:
 
 
 class _Messages(io.TextIOBase):
-    """Converts output lines to compose's JSON messages. Compose stops reading at an error."""
+    """A text stream that converts each line into a JSON message for docker compose.
+
+    Compose stops reading after the first message of type "error".
+    """
 
     def __init__(self, out: TextIO) -> None:
         self._out = out
@@ -119,7 +124,7 @@ class _Messages(io.TextIOBase):
 
 
 def _run_with_compose_messages(args: Namespace) -> int:
-    """Run the verb, and convert its output and errors to compose's JSON messages."""
+    """Run the subcommand in `args`, and print its output and errors as compose's JSON messages."""
     act: Callable[[Namespace], int] = args.act
     messages = _Messages(sys.stdout)
     with redirect_stdout(messages), redirect_stderr(messages):
@@ -197,7 +202,10 @@ def _down(args: Namespace) -> None:
 
 
 def _explain_foreign(connection: Connection, service: api.Service, given: Mapping[str, str]) -> str:
-    """Return why a service with this project's `LABEL` may be another team's, or ""."""
+    """Return the reason to suspect that `service` belongs to another team, or "".
+
+    The service's labels are compared with `given`, the labels in the compose file.
+    """
     present = {key: value for key, value in service["spec"]["labels"].items() if key != LABEL}
     if conflict := ownership.explain_conflicting_labels(present, given):
         return conflict
@@ -219,7 +227,7 @@ def _refuse_foreign(name: str, reason: str) -> None:
 
 
 def _read_names(args: Namespace) -> tuple[str, str, str]:
-    """Return the names of service and node, and the value of `LABEL`."""
+    """Return (service name, node name, "PROJECT@NODE") from the command-line arguments."""
     name = check_service_name(args.service[-1] if args.service else "")
     node = args.node[-1] if args.node else socket.gethostname()
     return name, node, f"{args.project_name}@{node}"
@@ -238,7 +246,10 @@ def _get_owner(service: api.Service) -> str | None:
 
 
 def _other_node(service: api.Service, owner: str) -> str:
-    """Return the node's name if this project created the service on another node, or ""."""
+    """Return the node on which this compose project created `service`, if it is another node.
+
+    Otherwise returns "". `owner` identifies this project and this node, as PROJECT@NODE.
+    """
     project, at, node = owner.partition("@")
     found_project, found_at, found_node = str(_get_owner(service)).partition("@")
     same = (found_project, found_at) == (project, at)
@@ -246,7 +257,7 @@ def _other_node(service: api.Service, owner: str) -> str:
 
 
 def _explain_other_owner(service: api.Service, owner: str) -> str:
-    """Return why `owner` may not change a service, and what to do."""
+    """Return the error message for a `service` that `owner` (PROJECT@NODE) did not create."""
     name, other = service.get("name"), _other_node(service, owner)
     if other:
         return (

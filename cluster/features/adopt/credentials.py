@@ -1,17 +1,18 @@
-"""Finds the credentials in a compose project, and every place where one is repeated.
+"""Finds the credentials in a compose project, and every place where they are repeated.
 
-A password is seldom in only one place. It is `POSTGRES_PASSWORD` of the database, a part of the
-application's `DATABASE_URL`, and an argument of a healthcheck. A place that is missed keeps the
-value on disk, and breaks at the first rotation. So the search has two passes:
+A password is seldom in only one place. The same password may be the database's `POSTGRES_PASSWORD`,
+a part of the application's `DATABASE_URL`, and an argument of a healthcheck. A copy that is missed
+stays on disk, and stops working at the first rotation. So the search has two passes:
 
 1. by name and form: variables and options that are named like a credential, passwords in URLs, and
    the entries of `secrets:`;
 2. the same again, and also by value: wherever a value of the first pass, or a credential of `.env`,
    is repeated.
 
-Equal text is not always the same credential, though. `postgres` may be a password, and also a user
-and an image; and `changeme` may be the default of two unrelated keys. Such a value counts only
-where a password usually stands, or where both places get it from one variable.
+Equal text is not always the same credential, though. `postgres` may be a password, and also the
+name of a user and an image. `changeme` may be the default of two unrelated variables. Such a value
+is treated as a repeated credential only in a position where a password is expected, or if both
+occurrences come from the same variable.
 
 A text with credentials in it is returned as `Pieces`:
 
@@ -52,15 +53,18 @@ _PROBE: Final = "strongroom-probe"
 _DISTINCT_LENGTH: Final = 6
 """The minimum length at which a value is unlikely to occur in other text by chance."""
 _OWN_WORDS: Final = "/run/secrets strongroom password export"
-"""Words that this command writes itself. A password equal to a part of them is ambiguous."""
+"""The words that `compose adopt` itself writes into files.
+
+If a password is a substring of these words, an occurrence of it may be a coincidence.
+"""
 _NAMING: Final = re.compile(r"(?i)(user|username|name|db|database|host|hostname|type|engine)$")
-"""Matches keys whose value is a name, such as a user or host, and not a credential."""
+"""Matches configuration keys such as `DB_USER` or `host`, whose values are not credentials."""
 _STAND_IN: Final = re.compile(
     r"(?i)<.*>|x+|\*+|(?:please|my|super|top|an?)?[_ -]?(?:(?:change|replace|your|insert)[a-z_ -]*"
     r"|invalid|example|secret|password|default|dummy|placeholder|todo|unset|not[_ -]?set|unused"
     r"|undefined|disabled|empty|sample|test(?:ing)?)[123!]*"
 )
-"""The usual placeholders, such as `changeme`, `<password>` and `xxx`."""
+"""Matches common placeholders for a password, such as `changeme`, `<password>` and `xxx`."""
 _DEFAULT: Final = re.compile(r"\$\{(\w+):?-([^${}]+)\}")
 """Matches a variable with a default: `${NAME:-default}`."""
 _ASSIGNMENT: Final = re.compile(
@@ -69,32 +73,44 @@ _ASSIGNMENT: Final = re.compile(
         (?![|>&*!{\[])([^\n\0"'\#;]*[^\s\0"'\#;])(?=[ \t\r]*$|[ \t]+\#)""",
     re.MULTILINE | re.VERBOSE,
 )
-"""A value of YAML, JSON or an ini file: in quotes, or up to the end of its line."""
+"""Matches `name: value` or `name=value` in YAML, JSON or INI text.
+
+The value is either quoted, or extends to the end of its line.
+"""
 _WHOLE_REFERENCE: Final = re.compile(r"\$(\w+)|\$\{(\w+)(?::?[-?][^}]*)?\}")
-"""A text that is one variable and nothing else."""
+"""Matches a single variable reference, such as `$NAME` or `${NAME:-default}`."""
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Resolved:
-    """The project's configuration as compose resolves it, without the override and guards."""
+    """A compose project's configuration, as docker compose resolves it.
+
+    The additions made by `compose adopt` (the override file and the guard mounts) are left out.
+    """
 
     configuration: Tree
-    """The services, volumes and secrets, with all variables inserted."""
+    """The compose project's services, volumes and secrets, after variable substitution."""
     written: Tree
     """The configuration as written, before compose substitutes variables."""
     inputs: Mapping[str, str]
     """The variables that compose substitutes, from `.env` or the shell."""
     refilled: frozenset[tuple[str, str]]
-    """The (service, variable) pairs that compose fills in again if they are set to `null`."""
+    """The (service, variable) pairs for which setting the variable to `null` does not unset it.
+
+    Compose would take the variable's value from `.env` or the shell instead.
+    """
     names: str
-    """The names of services, images, users and the like, in one text."""
+    """The project's names of services, images, users and the like, joined by newlines.
+
+    Used to recognise a password that is also an ordinary name, such as `postgres`.
+    """
     guarded: frozenset[str]
     """The services with a guard, which prevents a start without the override file."""
     shared_defaults: frozenset[str]
-    """The defaults, as in `${NAME:-default}`, that several variables have."""
+    """The default values, as in `${NAME:-default}`, that are shared by two or more variables."""
 
     def needle(self, value: str) -> patterns.Needle:
-        """Return the search pattern for a value.
+        """Return a pattern that finds the credential `value` in other text.
 
         A value that is short, or is also a name in the project, matches only where a password is
         expected.
@@ -107,19 +123,23 @@ class Resolved:
         return is_default or bool(_STAND_IN.fullmatch(value))
 
     def narrow_needle(self, value: str) -> patterns.Needle:
-        """Return a pattern like `needle`, but one that is also strict about placeholders.
+        """Return a pattern that finds the credential `value`, with fewer accidental matches.
 
-        A value such as `changeme` then matches only where a password is expected.
+        Unlike with `needle`, a placeholder such as `changeme` matches only where a password is
+        expected.
         """
         return patterns.Needle(value, self.needle(value).is_word or self.is_stand_in(value))
 
     def is_assembled(self, service: str, name: str) -> bool:
-        """Return whether compose puts a variable together from several parts."""
+        """Return whether a service's variable `name` is built from parts, as in `${A}:${B}`."""
         written = environment_of(mapping(self.written, "services", service)).get(name) or ""
         return bool(referenced_names(written)) and not _WHOLE_REFERENCE.fullmatch(written)
 
     def inserted_names(self, service: str, key: str) -> list[str]:
-        """Return the variables that compose inserts into a variable or one of `WORD_FIELDS`."""
+        """Return the names of the variables that compose substitutes in a setting of `service`.
+
+        `key` is the name of an environment variable, or "entrypoint", "command" or "healthcheck".
+        """
         written = mapping(self.written, "services", service)
         return referenced_names(
             (written if key in WORD_FIELDS else environment_of(written)).get(key)
@@ -127,7 +147,7 @@ class Resolved:
 
 
 def resolve_project(project: Project) -> Resolved:
-    """Ask compose for everything that the plan depends on."""
+    """Run docker compose to get a project's configuration and the values of its variables."""
     whole = project.resolve(ignore_guards=True)
     configuration = without_guards(whole)
     written = project.resolve(interpolate=False, ignore_guards=True)
@@ -166,27 +186,32 @@ def resolve_project(project: Project) -> Resolved:
 
 @dataclass(slots=True, repr=False)
 class Credential:
-    """One occurrence of a value in a service."""
+    """One occurrence of a credential, such as a password, in a compose service's configuration."""
 
     service: str
     key: str
-    """Where the value occurs: a variable, an entry of `secrets:`, or one of `WORD_FIELDS`."""
+    """The name of the setting that contains the credential.
+
+    This is an environment variable, an entry of `secrets:`, "entrypoint", "command" or
+    "healthcheck".
+    """
     stem: str
     """The text from which the secret's name is derived."""
     value: str
     url: bool = False
-    """Whether the value is percent-encoded in this place."""
+    """Whether this occurrence of the credential is percent-encoded, as in a URL."""
     is_repetition: bool = False
     """Whether this occurrence was found because it equals another credential."""
     is_beside: bool = False
-    """Whether this credential was found only by sharing a variable with a moved value."""
+    """Whether this credential was found only because its variable contains another credential."""
     recorded: str | None = None
-    """The secret that an earlier run used at this position.
+    """The name of the secret in which an earlier run of `compose adopt` stored this credential.
 
-    It is "" for a new credential in a text that was moved earlier, and None in any other text.
+    This is "" if an earlier run moved the surrounding text but did not recognise this credential.
+    It is None if the surrounding text has not been moved before.
     """
     secret: str = ""
-    """The name of its secret, which `naming` fills in."""
+    """The name of the secret in which this credential is stored; set by the module `naming`."""
 
 
 Pieces = list[str | Credential]
@@ -194,23 +219,26 @@ Pieces = list[str | Credential]
 
 @dataclass(slots=True, repr=False)
 class Findings:
-    """The credentials of one service."""
+    """The credentials found in the configuration of one compose service."""
 
     variables: dict[str, Pieces] = field(default_factory=dict)
     """The variables that are or contain a credential, by name."""
     sources: dict[str, str] = field(default_factory=dict)
     """For each credential variable, the `.env` variable that supplies its value, or ""."""
     words: dict[str, list[Pieces]] = field(default_factory=dict)
-    """The words of each of `WORD_FIELDS`."""
+    """The arguments of the service's entrypoint, command and healthcheck, by field name.
+
+    Each argument is split into plain text and credentials.
+    """
     files: list[tuple[Tree, Credential]] = field(default_factory=list)
-    """The entries of `secrets:`, each with its value."""
+    """The entries in the compose service's `secrets:` list, each with its credential."""
     unmovable: dict[str, str] = field(default_factory=dict)
     """The entries of `secrets:` that cannot be moved, each with the reason."""
     added: list[Credential] = field(default_factory=list)
-    """New credentials inside texts that an earlier run has already moved."""
+    """Newly found credentials in settings that an earlier run of `compose adopt` has moved."""
 
     def credentials(self) -> list[Credential]:
-        """Return all occurrences."""
+        """Return every occurrence of a credential in the service."""
         texts = [
             *self.variables.values(),
             *(word for words in self.words.values() for word in words),
@@ -220,7 +248,7 @@ class Findings:
 
 
 def text_of(pieces: Sequence[str | Insert | Credential]) -> Text:
-    """Return the pieces with the names of secrets in place of values."""
+    """Return `pieces` with each `Credential` replaced by an `Insert` that names its secret."""
     return tuple(
         Insert(piece.secret, piece.url) if isinstance(piece, Credential) else piece
         for piece in pieces
@@ -228,10 +256,11 @@ def text_of(pieces: Sequence[str | Insert | Credential]) -> Text:
 
 
 def split_assignments(service: str, key: str, pieces: Pieces) -> Pieces:
-    """Return a variable's pieces, split further at assignments such as `api_key: VALUE`.
+    """Find further credentials in a variable's `pieces`, in assignments like `api_key: VALUE`.
 
-    A variable may contain a whole configuration file. If one value in it is moved, the rest is
-    copied into the override, so its other credentials must be moved too.
+    Returns the pieces, split at these credentials too. A variable may contain a whole configuration
+    file. If one credential in it is moved, the remaining text is copied into the override file, so
+    that text must not contain other credentials.
     """
     text, spans = "", []
     for piece in pieces:
@@ -254,7 +283,10 @@ def split_assignments(service: str, key: str, pieces: Pieces) -> Pieces:
 
 
 def _cut(text: str, spans: Iterable[tuple[int, int, Credential]]) -> Pieces:
-    """Cut a text at the spans. Of two that overlap, the earlier wins, and then the longer."""
+    """Split `text` into plain strings and credentials, at the (start, end, credential) `spans`.
+
+    If spans overlap, the span that starts first is used. For equal starts, the longer span is used.
+    """
     pieces: Pieces = []
     at = 0
     for start, end, credential in sorted(spans, key=lambda span: (span[0], -span[1])):
@@ -270,7 +302,10 @@ def selects(selectors: Sequence[str], service: str, *names: str) -> bool:
 
 
 def find_credentials(resolved: Resolved, corrections: Corrections) -> dict[str, Findings]:
-    """Return the credentials of each service; `naming` gives them their secrets."""
+    """Return the credentials found in each compose service, by service name.
+
+    The names of their secrets are filled in later, by the module `naming`.
+    """
     services = services_of(resolved.configuration)
     first = [
         _Search(resolved, corrections, name, {}, patterns.Needles(())).run() for name in services
@@ -289,7 +324,10 @@ def find_credentials(resolved: Resolved, corrections: Corrections) -> dict[str, 
 
 
 def read_compose_secret(resolved: Resolved, key: str) -> str:
-    """Return the value of an entry of `secrets:`. Raises InvalidRequest with the reason."""
+    """Return the value of the entry `key` in the compose file's `secrets:` section.
+
+    Raises InvalidRequest if the value cannot be read, is empty or is too large.
+    """
     entry = mapping(resolved.configuration, "secrets", key)
     if "environment" in entry:
         content = resolved.inputs.get(str(entry["environment"]), "").encode()
@@ -357,7 +395,7 @@ class _Search:
         return selects(self._corrections.exclude, self._name, *names)
 
     def _search_variable(self, name: str, value: str, written: str | None) -> None:
-        """Record a variable that is a credential, or any credentials embedded in it."""
+        """Record the credentials in an environment variable: its whole value, or parts of it."""
         reference = _WHOLE_REFERENCE.fullmatch(written or "")
         source = name if written is None else (reference[1] or reference[2]) if reference else ""
         if self._is_excluded(name, source):
@@ -376,9 +414,10 @@ class _Search:
     def _find_spans(
         self, key: str, text: str, before: str
     ) -> Iterator[tuple[int, int, Credential]]:
-        """Yield start, end and credential for each value in a text; the spans may overlap.
+        """Yield (start, end, credential) for each credential in `text`. Spans may overlap.
 
-        `before`: the preceding word of a command, which may be an option such as `--password`.
+        If `text` is an argument of a command, `before` is the preceding argument, such as
+        `--password`.
         """
         names = self._resolved.inserted_names(self._name, key)
         inserted = {self._resolved.inputs.get(name): name for name in names}

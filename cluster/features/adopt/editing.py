@@ -1,7 +1,8 @@
-"""Takes values out of the text of compose files and `.env` files; every other byte stays. Pure.
+"""Removes credentials from compose files and `.env` files, and changes no other byte. Pure.
 
-A variable that is a credential becomes empty; in a longer text `PLACEHOLDER` takes the value's
-place. Nothing is deleted, so comments, anchors and layout cannot be affected.
+If a variable's whole value is a credential, the value becomes empty. A credential within a longer
+text is replaced by `PLACEHOLDER`. No line or key is deleted, so comments, YAML anchors and layout
+are preserved.
 """
 
 import json
@@ -21,13 +22,13 @@ Keys = tuple[str, ...]
 
 _BOM: Final = "\ufeff"
 _PROPERTIES: Final = re.compile(r"(?:[&!]\S*\s+)*")
-"""The anchor and tag before a scalar."""
+"""Matches the anchor (`&name`) and tag (`!tag`) that may precede a YAML scalar."""
 _NODES_LIMIT: Final = 200_000
-"""The maximum number of YAML scalars to visit. Aliases can make a small file huge."""
+"""The maximum number of YAML scalars to visit, since aliases can expand a small file hugely."""
 
 
 def is_moved(moves: Mapping[str, Move], keys: Keys) -> bool:
-    """Return whether the override replaces the configuration value at this key path."""
+    """Return whether the compose override file replaces the setting at the path `keys`."""
     match keys:
         case ("services", service, "environment", name) if service in moves:
             return any(variable.name == name for variable in moves[service].variables)
@@ -40,15 +41,19 @@ def is_moved(moves: Mapping[str, Move], keys: Keys) -> bool:
 
 
 def _has_original(moves: Mapping[str, Move], keys: Keys) -> bool:
-    """Return whether the overridden value at this key path contains a credential.
+    """Return whether the overridden compose setting at the path `keys` contains a credential.
 
-    A command may have been copied into the override without containing any.
+    A command may have been copied into the override file although it contains no credential.
     """
     return keys[2] not in WORD_FIELDS or has_secret(moves[keys[1]].words(keys[2]))
 
 
 def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Needles) -> str:
-    """Return the file without the values that only moved services use. Raises InvalidRequest."""
+    """Return the `text` of a compose file with the moved credentials removed.
+
+    A value stays if a service that was not moved still uses it, for example through a YAML alias.
+    Raises InvalidRequest for invalid YAML.
+    """
     body = text.removeprefix(_BOM)
     uses: dict[yaml.ScalarNode, list[tuple[Keys, str]]] = defaultdict(list)
     with refusing_bad_yaml():
@@ -82,7 +87,11 @@ def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Needles) ->
 def _walk_scalars(
     node: yaml.Node, keys: Keys, before: str
 ) -> Iterator[tuple[Keys, str, yaml.ScalarNode]]:
-    """Yield each scalar with its keys and the word before it, once for each alias of it."""
+    """Yield (key path, preceding word, scalar) for each scalar under the YAML `node`.
+
+    The preceding word is the previous list item or the mapping key. A scalar with aliases is
+    yielded once for each place where it is used.
+    """
     if isinstance(node, yaml.ScalarNode):
         is_entry = keys[2:] == ("environment",)
         yield (*keys, node.value.partition("=")[0]) if is_entry else keys, before, node
@@ -130,10 +139,11 @@ def edit_variables_file(
     sources: Collection[str],
     required: Collection[str],
 ) -> str:
-    """Return the text of a `.env` file with the moved values removed.
+    """Return the text of a `.env` file with the moved credentials removed.
 
-    `sources`: variables that are credentials, whatever their name. `required`: variables that must
-    not become empty, because they are used with `${NAME:?}` or a default.
+    `sources` names the variables that are known to be credentials, even if their names do not
+    suggest it. `required` names the variables that must not become empty, because they are used as
+    `${NAME:?}` or with a default.
     """
     body = text.removeprefix(_BOM)
     edits: list[Edit] = []
