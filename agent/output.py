@@ -1,4 +1,4 @@
-"""What `strongroom-agent` prints: results, error messages of one line, and its exit codes."""
+"""The exit codes of `strongroom-agent`, and helpers that print its results and errors."""
 
 import sys
 
@@ -12,13 +12,16 @@ _NOT_YOURS = {"permission_denied", "not_found", "service_not_found"}
 
 
 def fail(message: str, code: int = FAILED) -> int:
-    """Print `message` on standard error, if it is open, and return `code`."""
+    """Print the error `message` to standard error, and return the exit code `code`."""
     note(message)
     return code
 
 
 def note(message: str) -> None:
-    """Print `message` on standard error, if it is open; control sequences in it become text."""
+    """Print `message` to standard error, with terminal control characters escaped.
+
+    Nothing happens if standard error is closed.
+    """
     from strongroom.cluster.protocol.printable import printable  # on use only: `get` starts fast
 
     try:
@@ -30,7 +33,7 @@ def note(message: str) -> None:
 
 
 def log_to_stderr() -> None:
-    """Send the log's events of a long-running command to standard error, one JSON object each."""
+    """Configure logging to write one JSON object per line to standard error."""
     from typing import TextIO, cast
 
     import structlog  # on use only: `get` starts fast
@@ -51,7 +54,7 @@ def log_to_stderr() -> None:
 
 
 def code_of(refusal: str) -> int:
-    """Return the exit code for the error code with which the agent refused a request."""
+    """Convert an error code from the agent, such as "not_found", to a process exit code."""
     return NOT_FOUND_OR_NOT_PERMITTED if refusal in _NOT_YOURS else FAILED
 
 

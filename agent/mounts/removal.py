@@ -1,7 +1,7 @@
-"""Takes single files out of a mount or a container's volume, and leaves the others as they are.
+"""Removes individual files from a service's tmpfs or Docker volume, leaving the other files.
 
-An update can fail in many ways, but a removal must not. So nothing here reads a value, renders a
-template or needs free space. `agent.session.detached` decides which files go.
+Removing a secret must succeed even when an update cannot. So nothing here reads a secret value,
+renders a template or needs free space. `agent.session.detached` decides which files to remove.
 """
 
 from collections.abc import Set as AbstractSet
@@ -17,7 +17,10 @@ from strongroom.cluster.protocol.errors import StorageFull
 
 
 def reduce_service(mount: ServiceMount, service: wire.ServiceAssignment, *, complete: bool) -> None:
-    """Publish a smaller set with only the files of `service`, which are all mounted already."""
+    """Remove every file from `mount` that `service` does not list.
+
+    All files that `service` lists must already exist in `mount`.
+    """
     targets, earlier = detached.list_targets(service), load_contents(mount)
     texts = tuple(text for text in earlier.templates if text.target in targets) if earlier else ()
     manifest = file_sets.encode_manifest(replace(service, templates=texts))
@@ -25,7 +28,10 @@ def reduce_service(mount: ServiceMount, service: wire.ServiceAssignment, *, comp
 
 
 def reduce_set(mount: ServiceMount, file_set: file_sets.FileSet, *, complete: bool) -> None:
-    """Publish a subset of the mounted files, erasing the others in place if the mount is full."""
+    """Remove every file from `mount` that is not named in `file_set.carried`.
+
+    The change is atomic, unless the tmpfs is full. Then the files are erased one by one.
+    """
     try:
         file_sets.write_set(mount, file_set, complete=complete)
     except StorageFull:
@@ -35,10 +41,11 @@ def reduce_set(mount: ServiceMount, file_set: file_sets.FileSet, *, complete: bo
 def erase_detached(
     mount: ServiceMount, service: wire.ServiceAssignment
 ) -> dict[wire.FileSpec, str]:
-    """Erase from the superseded generations the secrets that `service` no longer has.
+    """Erase the old copies in `mount` of secrets that were removed from `service`.
 
-    Returns the swapped and renamed files, which stay there for their minute, each with the newest
-    generation that has it.
+    A file that was only renamed, or now holds a different secret, keeps its old copy for the usual
+    one-minute grace period. The result maps each such file to the newest subdirectory that contains
+    an old copy.
     """
     references = {(file.secret_id, file.target) for file in service.files}
     remaining: dict[tuple[str, str], tuple[wire.FileSpec, str]] = {}
@@ -56,10 +63,11 @@ def erase_detached(
 def find_detached(
     earlier: wire.ServiceAssignment | None, held: set[str], service: wire.ServiceAssignment
 ) -> set[str]:
-    """Return the targets in `held` that contain a secret which `service` no longer has.
+    """Return the file names in `held` whose files contain a secret removed from `service`.
 
-    `earlier` describes those files. Without it, as in a volume that an earlier release has filled,
-    any rendered file may contain one that is gone.
+    `earlier` is the assignment from which the files were written, or None if unknown, as in a
+    volume written by an older release. With None, the removal of any file also selects all rendered
+    templates, because they might contain the removed secret.
     """
     if earlier is not None:
         return held - detached.list_targets(detached.select_remaining(earlier, service))
@@ -69,7 +77,10 @@ def find_detached(
 
 
 def load_contents(mount: ServiceMount, name: str | None = None) -> wire.ServiceAssignment | None:
-    """Return the manifest of a generation, by default the published one; None if it is unknown."""
+    """Return the service assignment that describes the files in `mount`, or None if unreadable.
+
+    `name` selects a subdirectory with older files instead of the current files.
+    """
     with suppress(BlockingIOError, FileNotFoundError):
         return file_sets.decode_manifest(mount.generations.manifest(name))
     return None
@@ -78,7 +89,7 @@ def load_contents(mount: ServiceMount, name: str | None = None) -> wire.ServiceA
 def select_present(
     service: wire.ServiceAssignment, held: AbstractSet[str]
 ) -> wire.ServiceAssignment:
-    """Return a manifest without the files that were erased after it was written."""
+    """Return a copy of `service` that lists only the files whose names are in `held`."""
     return replace(
         service,
         files=tuple(file for file in service.files if file.target in held),

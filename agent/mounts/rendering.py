@@ -1,8 +1,11 @@
-"""Renders templates: inserts a service's secrets and configs into a config, on the node.
+"""Renders templates on the node, by replacing placeholders with a service's secrets and configs.
 
-A program that reads the result gets each value byte for byte, or the file is refused with a reason,
-which does not quote the value. Inserted values are not searched for references. Takes linear time.
-`cluster.protocol.templates` has the language, `filters` the filters and `escapes` the formats.
+A program that parses the rendered file gets each value byte for byte. If that is impossible,
+rendering fails with an error that does not contain the value. Placeholders inside an inserted value
+are not expanded. Rendering takes linear time.
+
+The syntax is defined in `cluster.protocol.templates`, the filters in `filters`, and the escaping
+for each file format in `escapes`.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -20,17 +23,18 @@ from strongroom.cluster.protocol.wire import FileSpec, TemplateText, VersionKey
 
 MAX_RENDERED_BYTES: Final = 1_048_576
 MAX_FILTERED_BYTES: Final = 8 * 1_048_576
-"""The most bytes that a template's filters may read in total, however small their results."""
+"""The maximum total size of the input to all filters while one template is rendered."""
 
 
 @contextmanager
 def contents_of(
     files: Sequence[FileSpec], values: Mapping[VersionKey, SecretBytes]
 ) -> Iterator[Mapping[str, SecretBytes]]:
-    """Yield the content of each file by its target: its value, or the rendered template.
+    """Yield a mapping from file name to content for `files`, with templates rendered.
 
-    `values`: those of `files`, and no others, so a template cannot insert another service's secret.
-    What was rendered is wiped at the end of the block. Raises MountRefused, which names the target.
+    `values` must contain only this service's values, so that a template cannot insert another
+    service's secret. Rendered content is wiped from memory when the `with` block ends. Raises
+    MountRefused, with the file's name, if rendering fails.
     """
     contents: dict[str, SecretBytes] = {}
     made: list[SecretBytes] = []
@@ -50,7 +54,7 @@ def contents_of(
 def texts_of(
     files: Iterable[FileSpec], values: Mapping[VersionKey, SecretBytes]
 ) -> tuple[TemplateText, ...]:
-    """Return the texts of the templates among `files`."""
+    """Return the unrendered source text of each template among `files`."""
     return tuple(
         TemplateText(file.target, values[version_key(file)].reveal())
         for file in files
@@ -78,10 +82,10 @@ def rendered(
     secrets: Mapping[str, SecretBytes],
     configs: Mapping[str, SecretBytes] = MappingProxyType({}),
 ) -> SecretBytes:
-    """Return a template's text with `secrets` and `configs` inserted by their names in it.
+    """Render the template `text`, looking up its placeholders in `secrets` and `configs`.
 
-    Raises InvalidRequest for invalid text, and MountRefused if a value is missing, cannot be
-    filtered or written in its format, or makes the result too large.
+    Raises InvalidRequest for a syntax error. Raises MountRefused if a value is missing, cannot be
+    filtered or escaped, or makes the result too large.
     """
     pieces: list[bytes] = []
     size = 0

@@ -1,7 +1,7 @@
-"""Remembers the services that failed for lack of space, and finds out when there is more.
+"""Tracks services whose files did not fit in memory, and detects when space becomes available.
 
-Until then they are not tried again, unless their assignment changes: each attempt needs their
-values from a manager, and renders their templates.
+Such a service is retried only when there is more space, or when its assignment changes. Retries are
+expensive, because each fetches the secrets from a manager and renders the templates.
 """
 
 import os
@@ -14,7 +14,7 @@ _Space = tuple[int, int, int]
 
 
 class Shortages:
-    """Tracks the memory or tmpfs space that each failed service waits for."""
+    """Tracks the services whose files cannot be written until memory or tmpfs space is freed."""
 
     def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
@@ -22,7 +22,7 @@ class Shortages:
         self._full_mounts: dict[str, tuple[Path, _Space]] = {}
 
     def await_budget(self, service_id: str, size: int) -> None:
-        """Record that a service waits for `size` bytes of the node's budget."""
+        """Record that a service's files need `size` bytes, which the memory limit disallows now."""
         self._needed_bytes[service_id] = size
 
     def await_space(self, service_id: str, path: Path) -> None:
@@ -30,17 +30,17 @@ class Shortages:
         self._full_mounts[service_id] = path, _space_of(path)
 
     def forget(self, service_id: str) -> None:
-        """Stop waiting for a service."""
+        """Remove a service from the list of services that are waiting for free space."""
         self._needed_bytes.pop(service_id, None)
         self._full_mounts.pop(service_id, None)
 
     def keep_only(self, service_ids: Collection[str]) -> None:
-        """Forget all services except those in `service_ids`."""
+        """Stop tracking the space needed by any service that is not in `service_ids`."""
         for service_id in {*self._needed_bytes, *self._full_mounts}.difference(service_ids):
             self.forget(service_id)
 
     def take_relieved(self) -> list[str]:
-        """Return the services that may fit now, and stop waiting for them."""
+        """Remove and return the ids of the waiting services whose files may now fit in memory."""
         relieved = [
             service_id
             for service_id, (path, before) in self._full_mounts.items()

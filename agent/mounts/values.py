@@ -1,4 +1,4 @@
-"""The values for a change of the mounts: decrypted, or read back from a mount, and then wiped."""
+"""Provides plaintext secret values while a service's files are written, and then wipes them."""
 
 import errno
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -14,9 +14,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 def read_value(mount: ServiceMount, file: wire.FileSpec) -> SecretBytes:
-    """Return a file's value as a manager sent it: for a template its text, not what was rendered.
+    """Read a secret's or config's original value back from a service's tmpfs.
 
-    Raises OSError if it is missing.
+    For a template, the result is the unrendered source text. Raises OSError if the value is
+    missing.
     """
     if file.template is None:
         return mount.read(file.target)
@@ -29,12 +30,16 @@ def read_value(mount: ServiceMount, file: wire.FileSpec) -> SecretBytes:
 
 
 class AvailableValues:
-    """Provides the values for one change of the mounts, from a manager or from a mount.
+    """Provides the plaintext secret values that one update of the services' files needs.
 
-    `sealed`: those that a manager sent, which `open_value` decrypts. `read_mounted`: reads one from
-    a mount. Either kind is in plaintext only while its service's files are written, and is wiped
-    afterwards (ADR 0012). `resting`: values that were read ahead, from mounts that are about to
-    lose them; the caller wipes these.
+    There are three sources:
+
+    - `sealed` holds encrypted values from a manager, which `open_value` decrypts.
+    - `read_mounted` reads a value back from a service's tmpfs.
+    - `resting` holds values that were read in advance from files that are about to be removed.
+
+    Values from the first two sources are wiped as soon as a service's files are written (ADR 0012).
+    The caller must wipe the values in `resting`.
     """
 
     def __init__(
@@ -52,14 +57,15 @@ class AvailableValues:
 
     @property
     def unopened(self) -> tuple[wire.VersionKey, ...]:
-        """The versions whose sealed value could not be decrypted."""
+        """The secret versions whose value, as received from the manager, could not be decrypted."""
         return tuple(self._unopened)
 
     @contextmanager
     def of(self, files: Iterable[wire.FileSpec]) -> Iterator[Mapping[wire.VersionKey, SecretBytes]]:
-        """Yield the values of `files`; those opened here are wiped at the end of the block.
+        """Yield the plaintext values of `files`, keyed by secret version.
 
-        Raises MountRefused, which names the secret, if a value is missing or does not open.
+        Values that this call decrypts or reads are wiped when the `with` block ends. Raises
+        MountRefused, with the secret's name, if a value is missing or cannot be decrypted.
         """
         values: dict[wire.VersionKey, SecretBytes] = {}
         opened: list[SecretBytes] = []

@@ -1,12 +1,13 @@
-"""Causes the inotify events by which programs notice that a file has changed.
+"""Triggers inotify events so that programs notice when a secret file has been replaced.
 
-A watch on a file stays on the file of one generation (inotify(7)), which no rename modifies. So the
-agent *wakes* its watchers after each change.
+An inotify watch is attached to an inode (inotify(7)), and replacing a file by a rename does not
+modify the old inode. After each update, the agent therefore triggers events on the old file.
 
-That is not enough. A file's name and `..data` cannot be replaced in one step, so the first event
-comes while one of them still leads to the old value. A program that reads at that moment, and is
-not watching when the other events follow, would keep that value. So the agent *reminds* it once.
-Source: docs/design/mounts.md#replacing.
+A single notification is not enough. The file's name and the `..data` symlink cannot be replaced in
+one step, so the first event arrives while one of these two paths still leads to the old value. A
+program could read the old value, and then miss the other events while it renews its watch. The
+agent therefore triggers one more event a little later, which the code calls a *reminder*. Source:
+docs/design/mounts.md#replacing.
 """
 
 import os
@@ -19,21 +20,27 @@ from strongroom.agent import linux
 from strongroom.agent.mounts.erasing import open_at_once
 
 REMINDER_S = 2.0
-"""The delay of the second event, which gives a program time to renew its watch."""
+"""The delay before an inotify event for a changed file is repeated.
+
+The delay gives the watching program time to renew its inotify watch.
+"""
 
 
 class Watchers:
-    """Triggers inotify events for the files below `directory`, which is a descriptor."""
+    """Triggers inotify events on replaced files. `directory` is the tmpfs's file descriptor."""
 
     def __init__(self, directory: int) -> None:
         self._directory = directory
         self._due_s: dict[str, float | None] = {}
-        """By path: when its reminder is due; None until `remind` has seen it."""
+        """For each file path, when to repeat its inotify event. None until `remind` sets a time."""
         self._erased: dict[str, int] = {}
-        """By former path: O_PATH descriptors of files that were erased before their reminder."""
+        """O_PATH descriptors of deleted files that still need an inotify event, keyed by path."""
 
     def wake(self, superseded: str, targets: Iterable[str]) -> None:
-        """Trigger events on the replaced files of a generation, and schedule their reminders."""
+        """Trigger inotify events on the old files `targets` in the subdirectory `superseded`.
+
+        A second event is scheduled for `REMINDER_S` seconds later.
+        """
         for target in targets:
             path = f"{superseded}/{target}"
             # A program may watch either file by then.
@@ -42,7 +49,7 @@ class Watchers:
                 self._write_nothing(path)
 
     def remind(self, now_s: float) -> bool:
-        """Cause IN_ATTRIB on the files whose reminder is due; return whether there were any."""
+        """Trigger the delayed inotify events (IN_ATTRIB) that are due; return whether any were."""
         due_s = {path: at_s or now_s + REMINDER_S for path, at_s in self._due_s.items()}
         self._due_s = {path: at_s for path, at_s in due_s.items() if at_s > now_s}
         paths = sorted(due_s.keys() - self._due_s.keys())
@@ -51,9 +58,9 @@ class Watchers:
         return bool(paths)
 
     def hold(self, path: str) -> None:
-        """Open a file that is about to be erased, so that its reminder can still be sent.
+        """Open a file before it is deleted, so that its delayed inotify event can still be sent.
 
-        A watcher that stayed on the erased file would miss later changes.
+        Without that event, a program could keep watching the deleted file, and miss later changes.
         """
         if path in self._due_s and path not in self._erased:
             file = os.open(path, os.O_PATH | os.O_NOFOLLOW, dir_fd=self._directory)
@@ -62,7 +69,10 @@ class Watchers:
                 self.release()  # the erasing needs descriptors too
 
     def release(self) -> None:
-        """Send the reminders for erased files now, which frees their inodes."""
+        """Send the pending inotify events for deleted files now, and close those files.
+
+        Closing the files frees their inodes in the tmpfs.
+        """
         for path in tuple(self._erased):
             self._touch(path)
 
@@ -79,7 +89,10 @@ class Watchers:
             os.close(erased)
 
     def _write_nothing(self, path: str) -> None:
-        """Cause IN_ATTRIB, IN_MODIFY and IN_CLOSE_WRITE, by truncating a file to its own size."""
+        """Trigger inotify's IN_ATTRIB, IN_MODIFY and IN_CLOSE_WRITE without changing the file.
+
+        The file is truncated to its current size.
+        """
         here = self._directory
         status = os.lstat(path, dir_fd=here)
         if not stat.S_ISREG(status.st_mode):

@@ -1,1 +1,1 @@
-"""Runs programs as a service: `exec`, health checks and commands, with their limits and logs."""
+"""Runs services' programs, health checks and on-change commands in a sandbox."""

@@ -1,7 +1,8 @@
-"""Gives a service's uid a name, a group and a home, in the program's mount namespace only.
+"""Gives a service's uid a user name, a group and a home directory inside the program's sandbox.
 
-ssh, initdb and others refuse to run without them. Copies of /etc/passwd and /etc/group with one
-more line are mounted over the originals. Standard library only. Source: docs/design/exec.md.
+Programs such as ssh and initdb refuse to run under a uid that has no account. Copies of /etc/passwd
+and /etc/group, each with one extra line, are therefore mounted over the originals in the program's
+mount namespace. Standard library only. Source: docs/design/exec.md.
 """
 
 import os
@@ -20,7 +21,10 @@ _ID_FIELD: Final = 2
 
 
 def choose_user_name(service: str, uid: int) -> str:
-    """Return a name that no local account or group has, or "" if the uid has an account."""
+    """Return a user name for `uid`: the service's name, or `strongroom-UID` if that is taken.
+
+    Returns an empty string if `uid` already has an entry in /etc/passwd.
+    """
     accounts, groups = _read(_PASSWD), _read(_GROUP)
     if str(uid) in _column(accounts, _ID_FIELD):
         return ""
@@ -29,16 +33,21 @@ def choose_user_name(service: str, uid: int) -> str:
 
 
 class AccountEntries:
-    """Adds a service's passwd and group entries, and again after `useradd` replaces those files.
+    """Maintains a service's entries in /etc/passwd and /etc/group inside the program's sandbox.
 
-    The kernel then removes the mounts on those files in all namespaces (mount_namespaces(7)).
+    The entries are in copies that are mounted over both files. When a tool such as `useradd`
+    replaces the originals, the kernel removes those mounts (mount_namespaces(7)), so the entries
+    are added again.
     """
 
     period_s = 2.0
     is_idle = False
 
     def __init__(self, launch: Launch) -> None:
-        """Call it as root in the program's namespace, with the private directory in place."""
+        """Create the service's home directory, and add its passwd and group entries.
+
+        Call this as root in the program's mount namespace, after `PRIVATE_DIRECTORY` is mounted.
+        """
         name, uid, gid = launch.user_name, launch.uid, launch.gid
         self._entries = {
             _PASSWD: (uid, f"{name}:*:{uid}:{gid}:{name}:{_choose_home(launch)}:/bin/sh\n"),
@@ -49,15 +58,18 @@ class AccountEntries:
         self._add_missing()
 
     def look(self, _child: int, /) -> None:
-        """Add the entries again if they are missing. This fails while the home tmpfs is full."""
+        """Restore the service's entries in /etc/passwd and /etc/group if they are missing.
+
+        Errors are ignored. They occur while the tmpfs with the service's home directory is full.
+        """
         with suppress(OSError):
             self._add_missing()
 
     def note_signal(self, number: int) -> None:
-        """Do nothing: no signal changes the entries."""
+        """Do nothing, because signals do not affect the service's passwd and group entries."""
 
     def close(self) -> None:
-        """Do nothing: the entries end with the namespace."""
+        """Do nothing, because the passwd and group entries disappear with the mount namespace."""
 
     def _add_missing(self) -> None:
         for original, (number, line) in self._entries.items():
@@ -73,7 +85,11 @@ class AccountEntries:
 
 
 def _choose_home(launch: Launch) -> str:
-    """Return the operator's HOME if it is valid in /etc/passwd, else the private home."""
+    """Return the home directory for the service's entry in /etc/passwd.
+
+    This is the program's HOME variable if that is usable, and otherwise a private directory in the
+    sandbox.
+    """
     home = (launch.environment or {}).get("HOME", "/")
     is_usable = home.startswith("/") and home != "/" and not {":", "\n"} & set(home)
     return home if is_usable else str(_HOME)

@@ -1,9 +1,10 @@
-"""Wakes the supervisor when a service's files may have changed, so that it need not poll them.
+"""Signals `strongroom-agent exec` when a service's files may have changed, to avoid polling.
 
-The kernel reports the changes, so this works with any agent, and across its restarts. It uses
-F_NOTIFY of fcntl(2), not inotify. All of root's processes often share 128 inotify instances, which
-a node's supervisors would use up. And inotify needs a path, but the supervisor reaches the mount
-only through a descriptor. Standard library only. Source: docs/design/exec.md#idle-programs.
+The notifications come from the kernel, so they work with every release of the agent, and across
+agent restarts. F_NOTIFY of fcntl(2) is used instead of inotify for two reasons. First, root is
+often limited to 128 inotify instances, which a node's `exec` processes would exhaust. Second,
+inotify needs a path, but `exec` can reach the files only through a file descriptor. Standard
+library only. Source: docs/design/exec.md#idle-programs.
 """
 
 import fcntl
@@ -13,7 +14,10 @@ from pathlib import Path
 
 
 class DirectoryEvents:
-    """A subscription to the mount at `mount`, a path below the descriptor `parent`."""
+    """Asks the kernel to signal this process when the files in a service's tmpfs change.
+
+    `mount` is the path of the tmpfs, relative to the directory descriptor `parent`.
+    """
 
     def __init__(self, mount: Path, parent: int) -> None:
         # The mount is first, so that it reports a new generation while the old one is being opened.
@@ -23,9 +27,10 @@ class DirectoryEvents:
         self._directories: list[int] = []
 
     def subscribe(self) -> bool:
-        """Request a signal at the next change; return False if the caller must poll instead.
+        """Request a SIGCHLD for the next change to the service's files.
 
-        Read the files after this call, so that no change is missed in between.
+        Returns False if that fails, in which case the caller must poll. Read the files after this
+        call, so that no change is missed.
         """
         self.close()
         changes = fcntl.DN_CREATE | fcntl.DN_DELETE | fcntl.DN_MODIFY | fcntl.DN_ATTRIB
@@ -42,6 +47,6 @@ class DirectoryEvents:
         return True
 
     def close(self) -> None:
-        """End the subscription, if there is one."""
+        """Stop receiving signals about changes to the service's files."""
         while self._directories:
             os.close(self._directories.pop())

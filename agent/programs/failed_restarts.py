@@ -1,7 +1,9 @@
-"""Remembers that a restarted program has failed, until a program of its service runs.
+"""Saves to disk which services crashed when they were restarted with new secrets.
 
-The failure is otherwise known only while its `exec` lives. After a restart of the unit or a reboot,
-a hook would revoke the password that is the way back. Source: docs/design/internals.md#restarts.
+The record is cleared once a program of the service runs successfully. Without the record, the
+failure would be forgotten when `strongroom-agent exec` exits or the machine reboots. A rotation
+hook would then revoke the old password, which is needed for a rollback. Source:
+docs/design/internals.md#restarts.
 """
 
 import hashlib
@@ -20,14 +22,17 @@ from strongroom.cluster.protocol.wire import ServiceAssignment
 
 @dataclass(slots=True)
 class _Seen:
-    """What this process has seen of a failed service; times are those of `now_s`."""
+    """The agent's recent observations of a service that crashed after its secrets changed.
+
+    All times are CLOCK_BOOTTIME seconds.
+    """
 
     programs: frozenset[str] = frozenset()
     """The names of the service's running programs and containers."""
     same_since_s: float = math.inf
     crashed_s: float = -math.inf
     replaced_s: float = math.inf
-    """When the versions with which the service failed were replaced."""
+    """When the service received secret versions other than the versions that it crashed with."""
 
 
 class FailedRestarts:
@@ -37,16 +42,22 @@ class FailedRestarts:
         self._file = file
         self._now_s = now_s
         self._failed = load_state(file, dict[str, str]) or {}
-        """By service id: a digest of the numbers of the versions, never of a value."""
+        """For each failed service's id, a hash of its secrets' version numbers at the failure.
+
+        Secret values are never hashed.
+        """
         self._seen: defaultdict[str, _Seen] = defaultdict(_Seen)
 
     @property
     def service_ids(self) -> set[str]:
-        """The services that have failed; `follow` says whether that still counts."""
+        """The ids of the services with a recorded restart failure, which may be outdated."""
         return set(self._failed)
 
     def add(self, service: ServiceAssignment, mounted: Collection[str]) -> None:
-        """Note a failure with the present files, and forget services that are not `mounted`."""
+        """Record that `service` failed to restart with its current secret versions.
+
+        Also drops the records of services whose ids are not in `mounted`.
+        """
         if self._failed.get(service.service_id) != (versions := _identify_versions(service)):
             self._failed = {i: old for i, old in self._failed.items() if i in mounted}
             self._failed[service.service_id] = versions
@@ -54,18 +65,25 @@ class FailedRestarts:
             save_state(self._file, self._failed)
 
     def add_crash(self, service: ServiceAssignment, mounted: Collection[str]) -> None:
-        """Record that a program's first start has failed, if its service had failed before."""
+        """Record that a newly started program of `service` has crashed.
+
+        The crash is ignored unless a restart failure is already recorded for the service.
+        """
         if service.service_id in self._failed:
             self.add(service, mounted)
             self._seen[service.service_id] = _Seen(crashed_s=self._now_s())
 
     def follow(self, service: ServiceAssignment, programs: frozenset[str], *, fails: bool) -> str:
-        """Update a failed service's state, and return its notice for the managers.
+        """Check whether a service has recovered from a failed restart.
 
-        `fails`: whether an `exec` or a container still shows the failure.
+        Returns a status message for the managers, which is empty once the failure is cleared.
+        `programs` identifies the service's running programs and containers. `fails` says whether
+        any program or container still reports the failure.
 
-        A program that its unit starts again and again never stays the same for `PROOF_S`. The unit
-        has `PROBATION_S` to start it with other versions, so that the next rotation is judged too.
+        The failure is cleared when the same programs have run for `PROOF_S` seconds, which never
+        happens in a crash loop. The failure is also cleared `PROBATION_S` seconds after the secrets
+        change again. That delay lets systemd start the program with the new secrets, so that
+        another crash is detected.
         """
         service_id, now_s = service.service_id, self._now_s()
         seen = self._seen[service_id]

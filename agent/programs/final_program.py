@@ -1,6 +1,6 @@
-"""The last step of `exec`, without privileges: the program's environment, descriptors and execve.
+"""The last step of `strongroom-agent exec`: prepares the process, and calls execve(2).
 
-Standard library only.
+This code runs after privileges have been dropped. Standard library only.
 """
 
 import errno
@@ -26,14 +26,20 @@ from strongroom.cluster.protocol.printable import printable
 _FIRST_SOCKET = 3
 _LONGEST_FIRST_LINE = 256
 _NO_ACCOUNT_TO_USE = (0, 65534)
-"""The uids never suggested for `--account`: root, and unmapped owners in a user namespace."""
+"""The uids that error messages never suggest as a service's `--account`.
+
+They are root, and the uid that a user namespace shows for unmapped file owners.
+"""
 _INSTALL = "install it where every account may read it, such as in /opt"
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PASSED_ENVIRONMENT = ("TERM", "LANG", "LC_ALL", "TZ")
 
 
 def run_program(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> int:
-    """Become the program, with its directory and signal mask; return a code if that fails."""
+    """Set the working directory and signal mask, then replace this process with the program.
+
+    Returns an exit code only if the program cannot be executed.
+    """
     # By path, through the new mounts: the inherited directory could be below a covered one.
     refused_cwd = ""
     try:
@@ -58,9 +64,10 @@ def run_program(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> in
 def replace_process(
     launch: Launch, environment: Mapping[str, str], files: Path, refused_cwd: str = ""
 ) -> int:
-    """Become the program; return an exit code only if that fails.
+    """Replace this process with the program in `launch`. Return an exit code if that fails.
 
-    `files`: its secrets. `refused_cwd`: the caller's directory, if the service cannot enter it.
+    `files` is the directory with the service's secrets. `refused_cwd` is the user's working
+    directory if the service could not enter it, and is used in error messages.
     """
     argv, service = launch.argv, launch.mount_path.name
     try:
@@ -126,7 +133,7 @@ def _explain_denied(name: str, environment: Mapping[str, str], service: str) -> 
 
 
 def _explain_closed(directory: Path, subject: str, service: str) -> str:
-    """Return the message that the service cannot enter a directory, with the remedies."""
+    """Return an error message, with advice, saying that the service cannot enter `directory`."""
     text = (
         f"the service (uid {os.getuid()}) cannot enter {printable(str(directory))} to reach "
         f"{subject}; {_INSTALL}"
@@ -143,7 +150,7 @@ def _explain_closed(directory: Path, subject: str, service: str) -> str:
 
 
 def _find_closed_directory(file: Path) -> Path | None:
-    """Return the first directory on the way to a file that this process cannot enter."""
+    """Return the first directory in the path `file` that this process cannot enter, or None."""
     reached = Path("/")
     for part in file.absolute().parts:
         # The result leads as far through symbolic links as this process can read them.
@@ -177,7 +184,11 @@ def find_program(name: str, environment: Mapping[str, str]) -> str:
 
 
 def default_environment(inherited: Mapping[str, str], passed: Sequence[str] = ()) -> dict[str, str]:
-    """Return PATH, HOME, the locale, and the variables named in `passed`."""
+    """Return a minimal environment for a service's program.
+
+    PATH and HOME get default values. TERM, TZ, the locale and the variables named in `passed` are
+    copied from `inherited`.
+    """
     names = (*_PASSED_ENVIRONMENT, *passed)
     selected = {name: inherited[name] for name in names if name in inherited}
     return {"PATH": DEFAULT_PATH, "HOME": "/", **selected}
@@ -186,7 +197,8 @@ def default_environment(inherited: Mapping[str, str], passed: Sequence[str] = ()
 def passed_sockets(inherited: Mapping[str, str]) -> int:
     """Return the number of sockets that systemd passed to this process (sd_listen_fds(3)).
 
-    Raises ValueError if a descriptor is no socket: a directory would lead past the covers.
+    Raises ValueError if a passed file descriptor is not a socket. A directory descriptor would give
+    the program access to paths that the sandbox hides.
     """
     if inherited.get("LISTEN_PID") != str(os.getpid()):
         return 0

@@ -1,7 +1,7 @@
-"""Starts and stops the process that forks the agent's commands, and asks it for supervisors.
+"""Controls the fork server, a helper process that runs health checks and on-change commands.
 
-That process is a new program and no copy of the agent, so it has none of the agent's values and
-keys. It runs only while commands are in use. `agent.cli.forks` is its code, and has the protocol.
+The fork server is started as a fresh Python process, so its memory contains none of the agent's
+secrets or keys. It is stopped when idle. Its code and protocol are in `agent.cli.forks`.
 """
 
 import asyncio
@@ -24,15 +24,15 @@ from strongroom.cluster.host.system_calls import open_pidfd, send_pidfd_signal
 from strongroom.cluster.protocol import dev_paths
 
 IDLE_S: Final = 60.0
-"""The server is stopped after this time without a command."""
+"""How long the fork server may be idle before the agent stops it."""
 _LIBRARY: Final = str(Path(__file__).parents[3])
-"""The directory that contains the package."""
+"""The directory that contains the `strongroom` package."""
 _PYTHON_VARIABLES: Final = ("LC_CTYPE", "LD_LIBRARY_PATH")
 _DEV_VARIABLES: Final = (dev_paths.VARIABLE, "HOME", "PATH")
 
 
 class Supervisor:
-    """A child of the fork server, which runs one command."""
+    """A handle for the forked process that runs one health check or on-change command."""
 
     def __init__(
         self, pid: int, pidfd: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -44,22 +44,22 @@ class Supervisor:
         self._code: int | None = None
 
     def start(self, request: Mapping[str, object]) -> None:
-        """Send the supervisor the command to run."""
+        """Tell the forked process which command to run, and for which service."""
         self._writer.write(json.dumps(request).encode() + b"\n")
 
     def is_running(self) -> bool:
-        """Return whether the supervisor is still running."""
+        """Return whether the process that supervises the command is still running."""
         poller = select.poll()
         poller.register(self._pidfd, select.POLLIN)
         return not poller.poll(0)
 
     def kill(self) -> None:
-        """Send SIGKILL to the supervisor, unless it has ended."""
+        """Send SIGKILL to the process that supervises the command, if it is still running."""
         with suppress(ProcessLookupError):
             send_pidfd_signal(self._pidfd, signal.SIGKILL)
 
     async def wait(self) -> int:
-        """Wait for the supervisor's end, and return its exit code; negative for a signal."""
+        """Wait for the command to finish, and return its exit code (-N if killed by signal N)."""
         if self._code is None:
             code = await _read_number(self._reader)
             # Without a code the server has died, and the kernel then kills its supervisors.
@@ -68,7 +68,10 @@ class Supervisor:
 
 
 class ForkServer:
-    """The agent's side of the fork server. Starts it on demand, also after it was killed."""
+    """A client for the helper process that forks health checks and on-change commands.
+
+    The helper process is started on demand, and started again if it has died.
+    """
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
@@ -78,7 +81,10 @@ class ForkServer:
 
     @asynccontextmanager
     async def fork(self) -> AsyncIterator[Supervisor]:
-        """Yield a new supervisor, which waits for its command. Raises OSError."""
+        """Have the fork server create a process for one command, and yield a handle for it.
+
+        The process waits until `Supervisor.start` sends the command. Raises OSError.
+        """
         with ExitStack() as stack:
             self._acquire()
             stack.callback(self._release)
@@ -95,7 +101,7 @@ class ForkServer:
             yield Supervisor(pid, pidfd, reader, writer)
 
     def close(self) -> None:
-        """Stop the server, and with it all commands."""
+        """Kill the fork server, which also kills all commands that it is running."""
         if self._socket is not None:
             self._socket.close()
         if self._process is not None:
@@ -104,7 +110,7 @@ class ForkServer:
         self._socket = self._process = None
 
     def _connect(self) -> socket.socket:
-        """Return the socket of a running server."""
+        """Return the socket to the fork server, starting the server first if necessary."""
         if self._socket is None or self._process is None or self._process.poll() is not None:
             self.close()
             self._socket, passed = socket.socketpair()
@@ -141,12 +147,15 @@ def _start_server(requests: socket.socket) -> subprocess.Popen[bytes]:
 
 
 def _choose_environment() -> dict[str, str]:
-    """Return only what commands need, because the agent's environment may contain credentials."""
+    """Return a minimal environment for the fork server.
+
+    The agent's full environment is not passed on, because it may contain credentials.
+    """
     return default_environment(os.environ, (*_PYTHON_VARIABLES, *_DEV_VARIABLES))
 
 
 async def _read_number(reader: asyncio.StreamReader) -> int | None:
-    """Return the server's next number; None if it has closed the connection."""
+    """Read a pid or exit code from the fork server. Return None if the connection is closed."""
     with suppress(ConnectionError):
         if line := await reader.readline():
             return int(line)

@@ -1,21 +1,21 @@
-"""Schedules health checks and derives each service's health from the results (pure).
+"""Schedules health checks and derives each service's health from the results.
 
 Theory of operation
 -------------------
-Every mounted service with a check has a *watch*. The watch belongs to one combination of service,
-spec, versions and check. It starts as unknown. If any part of the combination changes, a new watch
-starts, so a result never counts for other versions than the tested ones.
+Every mounted service with a health check has a health state, which starts as unknown. The state is
+reset to unknown whenever the service's settings, secret versions or health check change. A result
+therefore applies only to the secret versions that were tested.
 
     unknown    --success-->  healthy      --`retries` failures in a row-->  unhealthy
     unknown    --`retries` failures in a row-->  unhealthy                  --success-->  healthy
 
-The first check runs one interval after the change: before that, a service that still uses its old
-credential would succeed. The next check starts one interval after the previous one has ended. A
+The first check runs one interval after a reset, because an earlier check could pass with the
+service's old credential. The next check starts one interval after the previous one has ended. A
 service has at most one running check. `agent.programs.service_command` limits how many commands run
 at once.
 
-Each verdict is reported once per connection, because the manager of a new connection may not know
-it. Must not read a clock or do any IO. Source: docs/how-to/services.md#health-checks.
+The health state is reported when it changes, and again on each new connection to a manager. This
+module must not read a clock or do any IO. Source: docs/how-to/services.md#health-checks.
 """
 
 from collections.abc import Iterable
@@ -31,7 +31,7 @@ MAX_INTERVAL_S: Final = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class Basis:
-    """The service, spec, versions and check to which a health result applies."""
+    """A health check, together with the service settings and secret versions that it tests."""
 
     service_id: str
     name: str
@@ -43,7 +43,10 @@ class Basis:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `detail`: the reason of a failure, never the check's output."""
+    """The result of one run of a health check.
+
+    `detail` says why the check failed. It never contains the check's output.
+    """
 
     healthy: bool
     detail: str = ""
@@ -56,11 +59,11 @@ class _Watch:
     failures: int = 0
     verdict: Finding | None = None
     reported: tuple[int, bool] | None = None
-    """The last report: the connection, and whether the service was healthy."""
+    """The last health report sent to a manager, as (connection id, whether healthy), or None."""
 
 
 def basis_of(service: wire.ServiceAssignment) -> Basis | None:
-    """Return the basis for a mounted service; None if it has no check."""
+    """Return the service's health check with the secret versions to test, or None if no check."""
     if service.health is None:
         return None
     return Basis(
@@ -81,7 +84,11 @@ class HealthWatch:
         self._in_flight: set[str] = set()
 
     def follow(self, services: Iterable[wire.ServiceAssignment], now_s: float) -> tuple[str, ...]:
-        """Track these mounted services; return the ids of those with an obsolete running check."""
+        """Set the services whose health is tracked.
+
+        Returns the ids of services whose running health check must be cancelled, because the
+        service was changed or removed.
+        """
         wanted = {b.service_id: b for s in services if (b := basis_of(s)) is not None}
         ended = [i for i, watch in self._watches.items() if wanted.get(i) != watch.basis]
         for service_id in ended:
@@ -92,7 +99,7 @@ class HealthWatch:
         return tuple(i for i in ended if i in self._in_flight)
 
     def start_due(self, now_s: float) -> tuple[Basis, ...]:
-        """Return the checks to start now; each counts as running until `finish`."""
+        """Return the health checks that are due. They count as running until `finish` is called."""
         due = [
             watch
             for service_id, watch in self._watches.items()
@@ -104,7 +111,7 @@ class HealthWatch:
         return begun
 
     def finish(self, basis: Basis, finding: Finding | None, now_s: float) -> None:
-        """Record the result of a check from `start_due`; None: it was cancelled."""
+        """Record the result of a health check. `finding` is None if the check was cancelled."""
         self._in_flight.discard(basis.service_id)
         watch = self._watches.get(basis.service_id)
         if watch is None or watch.basis is not basis:
@@ -117,7 +124,7 @@ class HealthWatch:
             watch.verdict = finding
 
     def reports(self, connection_id: int) -> tuple[wire.HealthReport, ...]:
-        """Return the verdicts not sent on this connection yet, and mark them as sent."""
+        """Return the health reports not yet sent on `connection_id`, and mark them as sent."""
         news: list[wire.HealthReport] = []
         for watch in self._watches.values():
             verdict = watch.verdict

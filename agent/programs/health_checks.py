@@ -1,10 +1,12 @@
-"""Runs health checks: a command, an HTTP request on loopback, or a search for the process.
+"""Runs the health checks of services.
 
-`agent.programs.health` decides when a check is due and what its result means. Each check runs in
-its own task with a time limit, so that none delays the agent's loop. Output and HTTP bodies are
-discarded; only the status is reported. With given volumes the agent has no rights in the service's
-container, so only HTTP checks work. Source: docs/how-to/services.md#health-checks, RFC 9112
-(implemented by h11).
+A check runs a command, sends an HTTP request to a loopback address, or tests whether the service's
+process exists. `agent.programs.health` schedules the checks and interprets the results. Each check
+runs in its own asyncio task with a timeout, so that it cannot delay the agent. Command output and
+HTTP bodies are discarded, and only the status is reported.
+
+With `--mounts given`, the agent has no access to the service's container, so only HTTP checks work.
+Source: docs/how-to/services.md#health-checks, RFC 9112 (implemented by h11).
 """
 
 import asyncio
@@ -31,17 +33,17 @@ log = structlog.get_logger(__name__)
 
 
 HEAD_LIMIT = 16 * 1024
-"""The size limit of a status line with its headers, in bytes."""
+"""The maximum size in bytes of the status line and headers of an HTTP response."""
 ALL_HEADS_LIMIT = 64 * 1024
-"""The size limit of everything before the final status, including informational responses."""
+"""The maximum bytes read while waiting for the final HTTP status, including any 1xx responses."""
 _READ_SIZE = 8 * 1024
 
 
 async def fetch_status(url: LoopbackUrl) -> int | None:
-    """Return the status of a GET request, or None if the response is not HTTP.
+    """Send a GET request to `url`; return the status code, or None for a non-HTTP response.
 
-    Resolves no name, follows no redirect and reads no body. Raises OSError if the connection fails.
-    The caller sets the time limit.
+    There is no DNS lookup, redirects are not followed, and the body is not read. Raises OSError if
+    the connection fails. The caller must apply a timeout.
     """
     reader, writer = await _connect(url)
     try:
@@ -89,7 +91,7 @@ _GOOD: Final = range(200, 400)
 
 
 class HealthChecks:
-    """Runs the checks of one node's services."""
+    """Runs the health checks of the services on this node."""
 
     def __init__(
         self,
@@ -100,9 +102,13 @@ class HealthChecks:
         *,
         finds_programs: bool = True,
     ) -> None:
-        """`commands`: None with given volumes, where the agent cannot run commands as a service.
-        `path_of`: returns the path of a service's files by its id; raises KeyError if it is not
-        mounted. `finds_programs`: False if the services' programs cannot be told apart.
+        """Set up the health checks.
+
+        - `commands` runs commands as a service. It is None with `--mounts given`, where that is
+          impossible.
+        - `path_of` maps a service id to the directory of its files, and raises KeyError if the
+          service is not mounted.
+        - `finds_programs` is False if the agent cannot tell which process belongs to which service.
         """
         self._finds_programs = finds_programs
         self._commands = commands
@@ -112,10 +118,13 @@ class HealthChecks:
         self._watch = HealthWatch()
         self._tasks: dict[str, asyncio.Task[Finding | None]] = {}
         self._programs: dict[str, Path | None] = {}
-        """What each service's last process check found."""
+        """For each service id, the process that its last health check found running, or None."""
 
     def follow(self, services: Iterable[ServiceAssignment]) -> None:
-        """Update the checks for the mounted services, and cancel obsolete ones."""
+        """Set the services whose health is checked.
+
+        A running check is cancelled if its service was changed or removed.
+        """
         services = tuple(services)
         for service_id in self._programs.keys() - {service.service_id for service in services}:
             del self._programs[service_id]
@@ -123,22 +132,22 @@ class HealthChecks:
             self._tasks[service_id].cancel()
 
     def begin_due(self) -> None:
-        """Start the checks that are due."""
+        """Start each health check that is due, as a background task."""
         for basis in self._watch.start_due(self._clock.boottime_s()):
             task = self._group.create_task(self._check(basis))
             self._tasks[basis.service_id] = task
             task.add_done_callback(partial(self._record_result, basis))
 
     def reports(self, connection_id: int) -> tuple[HealthReport, ...]:
-        """Return the verdicts that were not sent on this connection yet."""
+        """Return the health reports not yet sent to the manager on `connection_id`."""
         return self._watch.reports(connection_id)
 
     def cancel(self) -> None:
-        """Cancel all checks and start no more."""
+        """Cancel all running and scheduled health checks."""
         self.follow(())
 
     def _record_result(self, basis: Basis, task: asyncio.Task[Finding | None]) -> None:
-        """Record the result of a check, also if it was cancelled before it started."""
+        """Record the result of a health check's `task`, even if the task was cancelled early."""
         del self._tasks[basis.service_id]
         if not task.cancelled() and (error := task.exception()):
             log.error("health.check_crashed", service=basis.name, trace=describe_failure(error))
@@ -162,7 +171,10 @@ class HealthChecks:
     async def _run(
         self, commands: ServiceCommands, basis: Basis, timeout_s: float
     ) -> Finding | None:
-        """Run a check's command; None: it was stopped in favour of others, without a result."""
+        """Run a health check's command, and return the result.
+
+        Returns None if the command was stopped to make room for other services' commands.
+        """
         # The time limit starts with its turn: waiting for slow checks of other services is no
         # failure.
         try:

@@ -1,7 +1,8 @@
-"""Finds the accounts and groups that own a uid or a gid on this machine.
+"""Finds the accounts and groups that use a uid or a gid on this machine.
 
-Calls can be slow, because accounts may come from a directory service (nsswitch.conf(5)). Standard
-library only, for `doctor`. Source: passwd(5), group(5), subuid(5).
+Calls can be slow, because accounts may come from a directory service such as LDAP
+(nsswitch.conf(5)). Only the standard library is imported, so that `strongroom-agent doctor` works
+without dependencies. Source: passwd(5), group(5), subuid(5).
 """
 
 import grp
@@ -18,7 +19,10 @@ _SUBORDINATE: Final = {"uid": Path("/etc/subuid"), "gid": Path("/etc/subgid")}
 
 
 def owners_of(name: str, number: int) -> Iterator[str]:
-    """Yield a description of each owner of a uid or gid. `name`: "uid" or "gid"."""
+    """Describe each account, group or subordinate id range that uses the id `number`.
+
+    `name` is the type of the id: "uid" or "gid".
+    """
     with suppress(KeyError):
         if name == "uid":
             yield f"the account {pwd.getpwuid(number).pw_name}"
@@ -50,9 +54,9 @@ def _lines(file: Path) -> Iterator[list[str]]:
 
 
 def owners_within(first: int, last: int) -> Iterator[str]:
-    """Yield the owners of ids from `first` to `last`.
+    """Describe each account, group or subordinate id range with an id from `first` to `last`.
 
-    Accounts of a directory service that does not list them are missing.
+    Accounts are missed if they come from a directory service that does not support enumeration.
     """
     for account in pwd.getpwall():
         if first <= account.pw_uid <= last:

@@ -1,7 +1,8 @@
-"""Lends the named FIFO behind standard input to a service, by an entry in its ACL.
+"""Temporarily lets a service open /dev/stdin when standard input is a named FIFO.
 
-This is for a FIFO whose group cannot be replaced, because its members may be the writers. A copy
-through a pipe would not do either: it would consume input that the program never reads.
+Access is granted by adding an entry to the FIFO's ACL. Changing the FIFO's group instead could lock
+out the processes that write to it. Copying the data through a pipe would consume input that the
+program never reads.
 
 Standard library only. Source: docs/design/exec.md#standard-streams.
 """
@@ -24,7 +25,10 @@ _LOCK_TRIES, _LOCK_PAUSE_S = 100, 0.01
 
 @contextmanager
 def lent_for_reading(launch: Launch) -> Iterator[None]:
-    """Let the service open /dev/stdin while the block lasts, or say what to do instead."""
+    """Let the service's uid open the FIFO behind /dev/stdin during the `with` block.
+
+    If access cannot be granted, a warning with a workaround is printed.
+    """
     with ExitStack() as loan:
         try:
             if not _find_rights(0, launch) & _READ:
@@ -45,7 +49,10 @@ def lent_for_reading(launch: Launch) -> Iterator[None]:
 
 
 def _add_entry(fifo: int, launch: Launch) -> bool:
-    """Add the service's entry, unless it has one. Return whether it was added."""
+    """Add an ACL entry that lets the service's uid read `fifo`.
+
+    Returns False, and changes nothing, if the uid already has an entry.
+    """
     with _locked(fifo):
         entries = acl.load(fifo)
         if (acl.USER, launch.uid) in entries:
@@ -58,7 +65,11 @@ def _add_entry(fifo: int, launch: Launch) -> bool:
 
 
 def _remove_entry(fifo: int, uid: int) -> None:
-    """Remove only this uid's ACL entry, because other services may have changed theirs."""
+    """Remove the entry for `uid` from the ACL of `fifo`.
+
+    The original ACL is not simply restored, because other services' entries may have changed
+    meanwhile.
+    """
     with suppress(OSError), _locked(fifo):
         entries = acl.load(fifo)
         entries.pop((acl.USER, uid), None)
@@ -68,7 +79,7 @@ def _remove_entry(fifo: int, uid: int) -> None:
 
 
 def _find_rights(fifo: int, launch: Launch) -> int:
-    """Return the service's rwx bits, by the access check of acl(5)."""
+    """Return the rwx permission bits that the service has on `fifo`, as acl(5) defines them."""
     found, entries = os.fstat(fifo), acl.load(fifo)
     if found.st_uid == launch.uid:
         return entries[acl.OWNER, acl.NO_ID]
@@ -85,9 +96,10 @@ def _find_rights(fifo: int, launch: Launch) -> int:
 
 @contextmanager
 def _locked(fifo: int) -> Iterator[None]:
-    """Lock the FIFO, so that another `exec` cannot write back a removed ACL entry.
+    """Lock `fifo` with flock(2), so that concurrent ACL updates do not overwrite each other.
 
-    The wait is limited, because every user of the FIFO can hold its lock.
+    After about a second, the block runs without the lock, because any user of the FIFO could hold
+    the lock forever.
     """
     for _ in range(_LOCK_TRIES):
         with suppress(BlockingIOError):

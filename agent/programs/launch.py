@@ -1,4 +1,4 @@
-"""Describes a program for `agent.programs.sandbox` to run, and reports failures of `exec`."""
+"""Shared definitions for `strongroom-agent exec`: launch settings, exit codes and error output."""
 
 import os
 import signal
@@ -17,38 +17,51 @@ BROKEN_PIPE = 128 + signal.SIGPIPE
 
 
 class Watch(Protocol):
-    """A periodic check in the supervisor, which may end the program."""
+    """A check that `strongroom-agent exec` repeats while a program runs.
+
+    The check may terminate the program.
+    """
 
     @property
     def period_s(self) -> float:
-        """The time between two calls of `look`."""
+        """The interval between two runs of this periodic check, in seconds."""
 
     @property
     def is_idle(self) -> bool:
-        """Whether the next `look` can wait until a signal arrives or a mount changes."""
+        """Whether this periodic check can pause until a signal arrives or a mount changes."""
 
     def look(self, child: int, /) -> None:
-        """Check once. SIGTERM to `child` stops the program gracefully, and SIGKILL at once."""
+        """Run the periodic check once. `child` is the pid to signal to stop the program.
+
+        SIGTERM stops the program gracefully, and SIGKILL stops it immediately.
+        """
 
     def note_signal(self, number: int) -> None:
-        """Learn of a signal that the supervisor has received."""
+        """Inform this check that `strongroom-agent exec` has received the signal `number`."""
 
     def close(self) -> None:
-        """Close all descriptors. The supervisor's child calls this for its copy."""
+        """Close this check's file descriptors. Also called in the child process after a fork."""
 
 
 class Launch(NamedTuple):
-    """The program to run, and what it can access."""
+    """The settings for running a service's program in a sandbox: command, user, files and more."""
 
     mount_path: Path
-    """The service's attached mount."""
+    """The host path of the tmpfs that contains the service's files."""
     workload_socket: Path
-    """The service's socket. Its directory is mounted, so a restarted agent's socket appears."""
+    """The host path of the socket on which the service can request secrets from the agent.
+
+    The socket's whole directory is mounted into the sandbox, so that the program sees the new
+    socket after the agent restarts.
+    """
     uid: int
     gid: int
     argv: tuple[str, ...]
     hidden: tuple[Path, ...] = ()
-    """Directories to cover in addition to the parents of the mount and the socket."""
+    """Extra directories to hide from the program.
+
+    The directories that contain other services' files and sockets are always hidden.
+    """
     log_socket: Path | None = None
     """The socket that serves the last lines of the program's output, or None for no log."""
     environment: Mapping[str, str] | None = None
@@ -57,37 +70,55 @@ class Launch(NamedTuple):
     None means only PATH, HOME and the locale, because root's environment may contain credentials.
     """
     confirm: Callable[[], None] = lambda: None
-    """Called when the mounts are open and before anything runs; raises if they may belong to
-    another service.
+    """A callback that raises an error if the opened mounts may belong to a different service.
+
+    It is called before the program starts.
     """
     restrict: Callable[[], None] = lambda: None
-    """Called as root in the program's pid 1, to set limits for it and its children."""
+    """A callback that sets the program's resource limits.
+
+    It runs as root in the sandbox's pid 1.
+    """
     prepare_run: Callable[[], None] = lambda: None
-    """Called in the new mount namespace, before the mount points in /run are created."""
+    """A callback that prepares /run in the new mount namespace, before mount points are created."""
     groups: tuple[int, ...] = ()
-    """Supplementary groups; root's own are always dropped."""
+    """The program's supplementary group ids. The groups inherited from root are always dropped."""
     user_name: str = ""
-    """The user name to create for the uid; "" if the uid has an account already."""
+    """The user name to give the service's uid in the sandbox. Empty if the uid has an account."""
     sockets: int = 0
-    """The number of listening sockets, from descriptor 3 on, that the program gets
-    (sd_listen_fds(3))."""
+    """The number of listening sockets that systemd passed for the program (sd_listen_fds(3)).
+
+    Their file descriptors start at 3.
+    """
     beside: int | None = None
-    """A pidfd of the program whose pid namespace is shared; None: a new namespace."""
+    """A pidfd of a running process whose pid namespace to join, or None for a new namespace."""
     watches: tuple[Watch, ...] = ()
-    """Periodic checks to run besides the one on the mount. The caller closes them."""
+    """Extra checks to repeat while the program runs. The code that creates them must close them.
+
+    The check on the service's tmpfs always runs, and is not listed here.
+    """
     is_restartable: bool = False
     """Whether `exec` may start the program again after it has ended."""
     note_ready: Callable[[], None] = lambda: None
-    """Called in the supervisor when the program tells systemd that it is ready."""
+    """A callback, run in the supervising process, for when the program sends systemd `READY=1`."""
     read_variables: Callable[[Path], Mapping[bytes, bytes]] = lambda _directory: {}
-    """Called without privileges, with the directory of the files; returns the secret variables."""
+    """A function that returns the secrets to pass to the program as environment variables.
+
+    It is called after privileges are dropped, with the directory of the service's files.
+    """
     is_job: bool = False
-    """Whether the program ends when its output cannot be delivered."""
+    """Whether `--job` was given, so that the program ends if its output cannot be written."""
     note_loss: Callable[[int], None] = lambda _code: None
-    """Called after a run that lost output, with the exit code that must replace a success."""
+    """A callback for when some of the program's output could not be written.
+
+    The argument is the exit code to report if the program itself succeeded.
+    """
 
 
 def complain(message: str) -> None:
-    """Print a message of `exec` on standard error, if that is open."""
+    """Print `message` to standard error with the prefix `strongroom-agent exec:`.
+
+    Write errors are ignored.
+    """
     with suppress(OSError):
         os.write(2, os.fsencode(f"strongroom-agent exec: {message}\n"))

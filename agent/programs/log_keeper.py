@@ -3,11 +3,13 @@
     program --pipe--> keeper --> the standard output and error of `exec`
                       keeper --> a ring buffer, readable over a socket that only root can use
 
-It is the copier of `agent.programs.output_copy`: a separate process, so that the service's pipes
-survive the agent. It ends when the program and all its children have ended, and the lines are lost
-then. They are never written to a disk.
-Secret values are redacted when a line arrives. For that, the keeper has them in its memory until it
-ends, also after they were erased from the service's files.
+`agent.programs.output_copy` starts the keeper as a separate process, so that the program's pipes
+stay open when the agent restarts. The keeper exits after the program and all its children have
+exited. The lines are then lost, because they are never written to disk.
+
+Secret values are redacted from each line as it arrives. The keeper therefore holds the values in
+memory until it exits, even after they have been erased from the service's files.
+
 Standard library only. Source: docs/how-to/troubleshoot.md#logs.
 """
 
@@ -32,9 +34,12 @@ from strongroom.cluster.protocol.postgresql_login import split_login
 RING_BYTES: Final = 524_288
 RING_LINES: Final = 5_000
 MAX_LINE: Final = 8_192
-"""Longer lines are cut to this length, after redaction."""
+"""The length in bytes to which a log line is truncated, after secrets have been redacted."""
 MAX_PENDING: Final = 65_536
-"""Longer lines are dropped: a cut before redaction could leave the first part of a secret value."""
+"""The maximum length in bytes of a log line before secrets are redacted.
+
+A longer line is dropped entirely, because truncating it could leave part of a secret unredacted.
+"""
 TOO_LONG: Final = b"[line too long]"
 _CUT: Final = b" [cut]"
 _STEP_S: Final = 1e-6
@@ -42,12 +47,15 @@ _STEP_S: Final = 1e-6
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One line, without its newline."""
+    """One line of a program's output, without the trailing newline."""
 
     at_s: float
-    """CLOCK_BOOTTIME seconds; unique in its ring, and used as the cursor."""
+    """When the log line arrived, in CLOCK_BOOTTIME seconds.
+
+    The time is unique within one program's log, so readers use it as a cursor.
+    """
     time_s: float
-    """Seconds since 1970, for display."""
+    """The Unix time at which the log line arrived, for display."""
     stream: str
     text: str
 
@@ -87,9 +95,10 @@ class LineCutter:
 
 
 class Ring:
-    """The last lines of both streams, limited in number and size (pure).
+    """A ring buffer of a program's latest stdout and stderr lines, limited in count and size.
 
-    `at_s` increases strictly, so a reader that has all lines up to a time can request later ones.
+    The lines' timestamps increase strictly, so a reader can continue after the last timestamp that
+    it saw.
     """
 
     def __init__(self) -> None:
@@ -98,7 +107,7 @@ class Ring:
         self._last_s = 0.0
 
     def add(self, stream: str, text: bytes, at_s: float, time_s: float) -> None:
-        """Add a redacted line, and drop the oldest lines above the limits."""
+        """Append an already redacted log line, and drop the oldest lines if the buffer is full."""
         if len(text) > MAX_LINE:
             text = text[:MAX_LINE] + _CUT
         self._last_s = max(at_s, self._last_s + _STEP_S)
@@ -114,15 +123,24 @@ class Ring:
 
 
 MAX_RESPONSE_BYTES: Final = 1_000_000
-"""The size limit of one response. It is larger than a message to a manager, also with six bytes for
-each character and `LOG_LINES` rows, so it never limits that message."""
+"""The maximum size of the JSON response in which the log keeper returns log lines.
+
+The limit leaves room for all lines that the agent can forward to a manager in one message, even if
+JSON escapes every character as six bytes.
+"""
 _STREAMS: Final = {1: "stdout", 2: "stderr"}
 _CLIENT_TIMEOUT_S: Final = 1.0
-"""The time limit for a client of the socket: the program's output waits meanwhile."""
+"""The timeout for a client of the log socket.
+
+It is short, because the program's output is not forwarded while a client is served.
+"""
 
 
 def keep_log(launch: Launch, socket_path: Path) -> Captured:
-    """Start a keeper and send this process's standard output and error to it. See `capture`."""
+    """Redirect this process's stdout and stderr through a new log keeper process.
+
+    The keeper forwards the output, and serves the most recent lines on `socket_path`.
+    """
     # A descriptor, not a path: another service may get the path before the program ends.
     with linux.opened(launch.mount_path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC) as files:
         keeper = Keeper(socket_path, Path(f"/proc/self/fd/{files}"), Clock())
@@ -140,7 +158,7 @@ class Keeper:
         self._cutters = {stream: LineCutter() for stream in _STREAMS}
 
     def run(self, copier: Copier) -> None:
-        """Run until both pipes are closed."""
+        """Forward and buffer the program's output until its stdout and stderr are both closed."""
         readers = {}
         try:
             listening = self._listen()
@@ -173,7 +191,10 @@ class Keeper:
         return listening
 
     def _keep(self, stream: int, data: bytes) -> None:
-        """Keep the lines that `data` completes; b"" ends the stream."""
+        """Split the output `data` into lines, redact secrets, and add the lines to the log.
+
+        Empty `data` signals the end of the stream.
+        """
         cutter = self._cutters[stream]
         lines = list(cutter.feed(data) if data else cutter.rest())
         patterns = self._redactor.patterns() if lines else []
@@ -193,9 +214,9 @@ class Keeper:
                 connection.sendall(json.dumps(header).encode() + b"\n" + body)
 
     def _encode_lines(self, after_s: float, *, last: bool) -> bytes:
-        """Return the lines after `after_s` as JSON, as many as fit into one response.
+        """Return the log lines newer than `after_s` as JSON, within `MAX_RESPONSE_BYTES`.
 
-        `last`: whether to prefer the newest lines to the oldest.
+        If not all lines fit, the oldest are returned, or the newest if `last` is true.
         """
         lines = self._ring.after(after_s)
         rows: list[bytes] = []
@@ -210,7 +231,10 @@ class Keeper:
 
 
 def _parse_request(line: bytes) -> tuple[float, bool]:
-    """Return a request's `after` and `last`. Raises ValueError if it is malformed."""
+    """Parse a JSON log request, and return its fields `after` and `last`.
+
+    Raises ValueError if the request is malformed.
+    """
     try:
         request = json.loads(line)
         return float(request["after"]), bool(request["last"])
@@ -226,25 +250,37 @@ def _parse_request(line: bytes) -> tuple[float, bool]:
 REDACTED: Final = b"[redacted]"
 WITHHELD: Final = b"[withheld: the service's files are gone or busy; if this lasts, restart it]"
 SHORTEST: Final = 4
-"""Shorter values are not redacted: they match too much text, and can be guessed anyway."""
+"""The minimum length of a secret value that is redacted from logs.
+
+Shorter values would match too much ordinary text, and can be guessed anyway.
+"""
 SHORTEST_LINE: Final = 8
 MAX_VALUE_LINES: Final = 200
-"""The most lines of one value that are redacted. Each costs time for every line of output."""
+"""The maximum number of lines of a multi-line secret that are redacted from logs.
+
+The limit bounds the time spent searching each line of output.
+"""
 FORMER_VALUES: Final = 4
-"""How many erased values of a file are still redacted, besides its first. Each costs time."""
+"""How many previous values of each secret file are still redacted from logs.
+
+The value from when the program started is always redacted too. The limit bounds the time spent
+searching each line of output.
+"""
 _MAX_VALUE: Final = 1_048_576
 _FRAME: Final = b"-----"
-"""The start of the first and last line of a PEM block, which are public."""
+"""The prefix of PEM's BEGIN and END lines, which are not secret and so are not redacted."""
 
 
 class Redactor:
-    """Returns the patterns for one service's output, and remembers the values of its files.
+    """Tracks the secret values that must be redacted from one service's log.
 
-    A program can print a value long after it was replaced or detached. Most programs read a file
-    once at their start, or follow its changes. So each file's first and latest values are retained.
+    A program can print a secret long after the secret was rotated or removed. Most programs either
+    read a file once at startup, or reload it on every change. So each file's first value and its
+    most recent values are remembered.
 
-    All output is withheld while the program may know a value that cannot be read: there is no
-    generation, a file is busy, or a file is gone and its last generation may have been missed.
+    All output is withheld from the log while the program may know a value that this class could not
+    read. That is the case if all files were wiped, if a file is locked with F_SETLEASE, or if a
+    file was removed and its last update may have been missed.
     """
 
     def __init__(self, mount: Path) -> None:
@@ -257,7 +293,10 @@ class Redactor:
         self._patterns: list[bytes] = []
 
     def patterns(self) -> Sequence[bytes] | None:
-        """Return the patterns to redact; None if all output must be withheld."""
+        """Return the byte strings to redact from the service's log, longest first.
+
+        Returns None if some secret could not be read, in which case no output may be logged.
+        """
         # Read before the files, so that the next call notices files published in between.
         current = _identify_generation(self._mount)
         if current is None:
@@ -284,9 +323,10 @@ class Redactor:
 
 
 def redacted(text: bytes, patterns: Sequence[bytes] | None) -> bytes:
-    """Return a line of output with all matches redacted; withhold it if `patterns` is None.
+    """Return the log line `text` with each of `patterns` replaced by `[redacted]`.
 
-    `patterns`: the longest first.
+    `patterns` must be sorted longest first. If `patterns` is None, the whole line is replaced by a
+    placeholder.
     """
     if patterns is None:
         return WITHHELD
@@ -298,7 +338,10 @@ def redacted(text: bytes, patterns: Sequence[bytes] | None) -> bytes:
 
 
 def patterns_of(values: Iterable[bytes]) -> list[bytes]:
-    """Return the patterns for these values, the longest first: one may contain another."""
+    """Return the byte strings to redact from logs in order to hide the secret `values`.
+
+    The longest string comes first, because a longer string may contain a shorter string.
+    """
     found: set[bytes] = set()
     for value in values:
         found.update(form for form in (value, value.strip()) if len(form.strip()) >= SHORTEST)
@@ -324,7 +367,11 @@ def _list_encodings(value: bytes) -> set[bytes]:
 
 
 def _identify_generation(mount: Path) -> tuple[int, int] | None:
-    """Return the published generation's number and its link's inode; None if there is none."""
+    """Return a value that changes with every update of the files in `mount`.
+
+    The value is the number in the target of the `..data` symlink, and the symlink's inode. The
+    result is None if the symlink is missing.
+    """
     link = mount / "..data"
     try:
         # The inode too: after all files were wiped, generation numbers start again.
@@ -334,9 +381,9 @@ def _identify_generation(mount: Path) -> tuple[int, int] | None:
 
 
 def _load_values(mount: Path) -> Mapping[str, list[bytes]]:
-    """Return the values of each file name in all generations, the oldest first.
+    """Return the old and current contents of each file in `mount`, oldest first, by file name.
 
-    Raises BlockingIOError if a program has a file lease (fcntl(2)) on one of them.
+    Raises BlockingIOError if a program has locked any of the files with F_SETLEASE (fcntl(2)).
     """
     found: dict[str, list[bytes]] = {}
     for directory in sorted(_generations(mount), key=lambda path: (len(path), path)):
