@@ -1,9 +1,9 @@
-"""Hides from a rollout what it says about services that the caller may not see. Pure.
+"""Redacts a rollout's error messages about services that the reader may not see. Pure.
 
 Whoever may see a secret may see its rollouts, but other teams' services may use the same secret.
 The agent's error for such a service is free text: it can name the service's other secrets, its
 configs and its containers. No filter could find every name in it, so the whole text is replaced.
-The caller still learns on which node a task failed, and whether by its health check.
+The reader still learns on which node a task failed, and whether a health check was the cause.
 
     stored   billing on n1: cannot render app.conf: secret stripe has no value for ...
     shown    another team's service on n1: its agent reports an error
@@ -29,16 +29,17 @@ _OTHER_PART: Final = re.compile(
 
 
 def hide_error(error: str) -> str:
-    """Return a task's error without any text of its agent."""
+    """Return a task's error message, with any free text from the agent made generic."""
     if error in _FIXED_ERRORS:
         return error
     return _UNHEALTHY if error.startswith(_UNHEALTHY) else "its agent reports an error"
 
 
 def hide_errors_in(reason: str, visible_services: Collection[str], nodes: str) -> str:
-    """Return why a rollout stopped, with the agents' texts only for services of these names.
+    """Redact `reason`, the message that says why a rollout stopped.
 
-    `nodes` is a regular expression for the names of the rollout's nodes.
+    Agents' error texts are hidden for all services except `visible_services`. `nodes` is a regular
+    expression that matches the names of the rollout's nodes.
     """
     failure_part = re.compile(_FAILURE.format(nodes=nodes), re.DOTALL)
     shown = []

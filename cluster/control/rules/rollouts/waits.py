@@ -1,6 +1,7 @@
-"""Says what a rollout that is neither finished nor paused waits for. Pure.
+"""Explains to operators what a running rollout is waiting for. Pure.
 
-The text names no service but the rollout's own: a secret's tasks may belong to other teams.
+For the rollout of a secret, the explanation names no services, because the services that use the
+secret may belong to other teams.
 """
 
 from collections.abc import Iterator
@@ -21,7 +22,7 @@ _OVER: Final = frozenset({TargetState.DONE, TargetState.GONE, TargetState.BACK})
 
 
 def list_nodes_down(view: View, rollout: RolloutRecord) -> list[str]:
-    """Return the names of the nodes that lack the change and are not ready."""
+    """Return the names of the disconnected nodes that `rollout` has not updated yet."""
     lacking = (target for target in rollout.targets if target.state not in _OVER)
     return _names(view, [target for target in lacking if not _is_ready(view, target)])
 
@@ -32,10 +33,12 @@ def explain(view: View, rollout: RolloutRecord) -> str:
 
 
 def explain_retained(view: View, rollout: RolloutRecord, *, names_files: bool) -> str:
-    """Return which nodes cannot confirm the change because they retain lost versions, or "".
+    """Return a message about nodes that stall a rollout because they hold lost versions.
 
-    A task's status lists only versions that the store has issued, and a report on other versions
-    does not count (`dispatcher.assignments.is_about`). So such a task has no health.
+    Returns "" if there are no such nodes. The manager ignores agents' reports about versions that
+    the store does not know (`dispatcher.assignments.is_about`). So a task with such a version can
+    confirm neither its files nor its health. With `names_files`, the message also names the
+    secrets.
     """
     silent = filter(_is_silent, rollout.targets)
     held = {target: list_retained(view, target.node_id, target.service_id) for target in silent}

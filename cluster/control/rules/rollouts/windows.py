@@ -1,10 +1,13 @@
-"""Takes a step of a large rollout by judging only the targets that can matter for it. Pure.
+"""Advances a large rollout efficiently, by evaluating only some of its tasks. Pure.
 
-A target's state changes only with its task, its node, or the time while it is released. Of the
-other targets `progress.step` needs the first few in each state: they are the next group, or
-show that the rollout is not over. So `step` is called with a *window* of the targets, and returns
-the same as with all of them. All are judged whenever the rollout's state would change, after a
-change of what all of them depend on, and at least every `RECHECK_S`. Source: ADR 0029.
+A rollout has one *target* per task. A target's state can change only if its task or node changes,
+or if it is being updated and a timer expires. Apart from these targets, `progress.step` needs only
+the first few targets in each state, to pick the next group and to see that the rollout is not
+finished. So `progress.step` is called with this subset, the *window*, and gives the same result as
+for all targets.
+
+All targets are still evaluated when the state of the whole rollout would change, when a record
+changes that affects every target, and at least every `RECHECK_S` seconds. Source: ADR 0029.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -25,18 +28,19 @@ from strongroom.cluster.store.view import RecordChange, View
 
 RECHECK_S: Final = 60.0
 COLLECT_S: Final = 0.5
-"""How long to collect reports before the next step, while some released tasks have not reported.
+"""How long a rollout batches agents' reports while other tasks of the group have yet to report.
 
-No group can be released meanwhile, so this delays only the displayed progress and the reaction to a
-failure.
+The next group could not start in that time anyway. So batching delays only the displayed progress
+and the reaction to a failure.
 """
 _OF_TASKS: Final = frozenset({Kind.TASK, Kind.TASK_STATUS})
 _OF_NODES: Final = frozenset({Kind.NODE, Kind.NODE_STATUS})
 _OF_OBJECTS: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.CONFIG})
 _OF_ALL: Final = frozenset({Kind.CLUSTER, Kind.TEAM, Kind.OPERATOR})
-"""The kinds of records whose change can affect every target.
+"""The record types whose changes can affect every task of a rollout.
 
-They hold the store's incarnation, and the rights that decide which services are followers.
+These records hold the store's incarnation, and the access rights that determine which services
+belong to a secret's owner.
 """
 _CODES: Final = {
     (state, is_follower): 2 * number + is_follower
@@ -54,11 +58,11 @@ class Changed:
     objects: set[str] = field(default_factory=set)
     """The ids of the changed services, secrets and configs."""
     rollouts: dict[str, str] = field(default_factory=dict)
-    """Rollout id -> its secret or service."""
+    """Maps the id of each changed rollout to the id of the secret or service that it updates."""
     everything: bool = False
 
     def add(self, changes: Iterable[RecordChange]) -> None:
-        """Note changes of records."""
+        """Add the ids of the records in `changes` to this collection."""
         for kind, record_id, before, after in changes:
             if kind in _OF_TASKS:
                 self.tasks.add(record_id)
@@ -78,32 +82,35 @@ class Changed:
 
 
 class RolloutWindow:
-    """An index of one rollout's targets by task, node and state."""
+    """Advances one rollout incrementally, using an index of its tasks by id, node and state."""
 
     def __init__(
         self, rollout: RolloutRecord, facts: Facts, now_s: float, monotonic_s: float
     ) -> None:
-        """`rollout`: the result of a step that has judged all targets."""
+        """Build the index. `rollout` must come from a `progress.step` over all of its tasks."""
         self._made_s = self._stepped_s = monotonic_s
         self._postponed = Changed()
         self._followers = facts.followers(rollout)
         self._rollout = rollout
-        """The result of the last step."""
+        """The rollout's record after the most recent step."""
         self._places: dict[str, int] = {}
         self._of_node: dict[str, list[int]] = {}
         self._services: set[str] = set()
         self._codes = bytearray()
-        """One byte for each target's state, so that `bytearray.find` can search for a state."""
+        """The state of each task of the rollout as one byte, for fast search with `find`."""
         self.newest_s: float | None = None
-        """The highest value that `progress.newest_s` has had for this rollout so far."""
+        """The latest time at which any of this rollout's timers was started, or None."""
         self.due_s = due_s(rollout, now_s)
-        """When the rollout must be evaluated again without a report, as of the last step."""
+        """When the rollout's next timeout or delay expires, as computed in the last step."""
         self._index(rollout, range(len(rollout.targets)))
 
     def is_valid(
         self, rollout: RolloutRecord, changed: Changed, view: View, monotonic_s: float
     ) -> bool:
-        """Return whether the last results still hold for the targets that are not in `changed`."""
+        """Return whether this index is still current for all tasks that are not in `changed`.
+
+        If not, all tasks of the rollout must be evaluated again.
+        """
         if changed.everything or view.faults or monotonic_s - self._made_s >= RECHECK_S:
             return False
         if msgspec.structs.replace(rollout, steps=self._rollout.steps) != self._rollout:
@@ -117,7 +124,11 @@ class RolloutWindow:
         return not objects or objects.isdisjoint(self._depends_on(rollout, view))
 
     def postpone(self, changed: Changed, now_s: float, monotonic_s: float) -> float | None:
-        """Defer the changes to a later step and return its time, or None to take the step now."""
+        """Decide whether to delay the rollout's next step, in order to batch more reports.
+
+        If so, `changed` is saved for that step, and the time of the step is returned. None means
+        that the step should be taken now.
+        """
         left_s = self._stepped_s + COLLECT_S - monotonic_s
         if left_s <= 0 or (self.due_s is not None and self.due_s <= now_s):
             return None
@@ -130,9 +141,9 @@ class RolloutWindow:
     def step(
         self, rollout: RolloutRecord, new: Changed, facts: Facts, now_s: float, monotonic_s: float
     ) -> RolloutRecord | None:
-        """Return the rollout's next state, or None if all targets must be evaluated for that.
+        """Advance `rollout` by evaluating only the relevant tasks, and return the new record.
 
-        Call it only if `is_valid` is true.
+        Returns None if all tasks must be evaluated instead. Call this only if `is_valid` is true.
         """
         changed, self._postponed, self._stepped_s = self._postponed, Changed(), monotonic_s
         changed.merge(new)
@@ -164,14 +175,14 @@ class RolloutWindow:
         return self._rollout
 
     def _find_changed_targets(self, changed: Changed) -> set[int]:
-        """Return the indexes of the targets whose task or node changed."""
+        """Return the indexes in `rollout.targets` whose task or node is in `changed`."""
         places = {
             self._places[changed_id] for changed_id in changed.tasks if changed_id in self._places
         }
         return places.union(*(self._of_node.get(node_id, ()) for node_id in changed.nodes))
 
     def _choose_targets(self, changed: Changed) -> list[int]:
-        """Return the indexes of the targets that the next step needs, in order."""
+        """Return the sorted indexes in `rollout.targets` that the next step must evaluate."""
         policy = self._rollout.policy
         chosen = self._find_changed_targets(changed)
         if policy is not None:  # their time may be over
@@ -189,7 +200,10 @@ class RolloutWindow:
         return sorted(chosen)
 
     def _next_group(self, size: int, judged: Collection[int]) -> list[int]:
-        """Return the indexes of the next group's targets; of all waiting ones if it may be last."""
+        """Return the indexes in `rollout.targets` of the next group of tasks to update.
+
+        If that group may be the last, the indexes of all waiting tasks are returned.
+        """
         policy = self._rollout.policy
         if policy is not None and policy.parallelism:
             group = list(islice(self._find(TargetState.PENDING, False, judged), size))
@@ -205,14 +219,18 @@ class RolloutWindow:
     def _find(
         self, state: TargetState, is_follower: bool, without: Collection[int] = ()
     ) -> Iterator[int]:
-        """Yield the indexes of the targets in a state, in order."""
+        """Yield the indexes in `rollout.targets` that have `state`, in ascending order.
+
+        `is_follower` selects the tasks of other teams' overruled services instead of the ordinary
+        tasks. Indexes in `without` are skipped.
+        """
         code, place = _CODES[state, is_follower], -1
         while (place := self._codes.find(code, place + 1)) >= 0:
             if place not in without:
                 yield place
 
     def _index(self, rollout: RolloutRecord, places: Iterable[int]) -> None:
-        """Update the index for a new state of the rollout; the targets at `places` have changed."""
+        """Update the index after the entries of `rollout.targets` at `places` have changed."""
         changed = []
         for place in places:
             target = rollout.targets[place]
@@ -230,7 +248,7 @@ class RolloutWindow:
         self.newest_s = max((moment for moment in moments if moment is not None), default=None)
 
     def _depends_on(self, rollout: RolloutRecord, view: View) -> Iterator[str]:
-        """Yield the services, secrets and configs by which the targets are judged."""
+        """Yield the ids of the services, secrets and configs that the rollout depends on."""
         yield from self._services
         yield rollout.service_id or ""
         if rollout.secret_id is not None:

@@ -1,6 +1,7 @@
-"""Finds the programs that keep a value after its hook has revoked it. Pure.
+"""Finds programs that cannot reload a secret, and so lose access when it is rotated. Pure.
 
-The result only warns: no rotation waits for it. Source: docs/design/internals.md#lockouts.
+Such a program keeps using the old value after the secret's hook has revoked that value. The result
+is used only for warnings, and never delays a rotation. Source: docs/design/internals.md#lockouts.
 """
 
 from collections.abc import Iterable, Iterator
@@ -23,7 +24,10 @@ MAX_NAMED: Final = 10
 def announce_lockouts(
     view: View, principal: Principal, secrets: Iterable[SecretRecord]
 ) -> LockoutWarnings:
-    """Return the response fields that name the services which a revocation would lock out."""
+    """Return warnings about services that would lose access if `secrets` were rotated.
+
+    The programs of these services cannot reload the secret, and would keep using a revoked value.
+    """
     found = [
         (service, lockout)
         for secret in secrets
@@ -76,9 +80,10 @@ def _find_lockout(view: View, service: ServiceRecord, secret: SecretRecord) -> L
 
 
 def _list_fixed(view: View, task: TaskRecord, targets: set[str]) -> Iterator[tuple[str, bool]]:
-    """Yield (program, is certain) for each program that cannot reload one of the files.
+    """Yield the task's programs that would not notice a change to a file in `targets`.
 
-    An empty name means a container's shell wrapper.
+    Each item is (program name, whether the problem is certain). The name is empty for a shell
+    wrapper that reads the secrets when a container starts.
     """
     if (status := view.task_statuses.get_intact(task.id)) is None:
         return
@@ -91,7 +96,10 @@ def _list_fixed(view: View, task: TaskRecord, targets: set[str]) -> Iterator[tup
 
 
 def _list_targets(view: View, service: ServiceRecord, secret: SecretRecord) -> Iterator[str]:
-    """Yield the files that a rotation of the secret changes, directly or through a template."""
+    """Yield the names of the service's files that change when `secret` is rotated.
+
+    This includes templates that contain the secret.
+    """
     references = service.spec.references
     for reference in references:
         config = view.configs.get_intact(reference.secret_id)

@@ -1,4 +1,7 @@
-"""Decides when a rotation starts while another one of the same secret is open. Pure.
+"""Decides what happens if a secret is to be rotated while a rotation is still running. Pure.
+
+The rows are states of the running (*open*) rotation, and "it" means that rotation. The columns are
+the triggers of a new rotation. A request that *joins* is fulfilled by the running rotation.
 
     the open rotation is       a request     an urgent request    the schedule
     before `push`              joins it      joins it             waits
@@ -7,9 +10,10 @@
     failing to retire          ends it       ends it              ends it
     stalled: a program failed  ends it       ends it              ends it, unless a policy paused it
 
-A rotation is urgent if it gives no overlap. One that is ended leaves its revocation owed
-(`revocations`). Stores of a format before 3 can record neither this nor a queued request: there a
-request makes the schedule due, and waits. Source: docs/how-to/hooks.md#rotate-at-once.
+A rotation is urgent if its overlap is zero. If a rotation is ended early, its revocation stays
+pending and is done later (`revocations`). Store formats before 3 cannot record pending revocations
+or queued requests. There, a request moves the next scheduled rotation to now, and that rotation
+starts when the running rotation has finished. Source: docs/how-to/hooks.md#rotate-at-once.
 """
 
 from dataclasses import dataclass
@@ -35,7 +39,7 @@ from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 QUEUED: Final = "queued"
-"""Shown as the step of a rotation that has not started."""
+"""The step name that the API shows for a secret rotation that is waiting to start."""
 BEFORE_PUSH: Final = frozenset(
     {secrets.RotationStep.GENERATE, secrets.RotationStep.PREPARE, secrets.RotationStep.PUSH}
 )
@@ -43,11 +47,17 @@ BEFORE_PUSH: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """The outcome of a request for a rotation: it starts, joins the open one, or is queued."""
+    """The outcome of a request to rotate a secret.
+
+    The request starts a rotation, is merged into the running rotation, or is queued.
+    """
 
     steps: list[Step]
     operation: str | None
-    """The id of the rotation that fulfils the request; None if the next scheduled one will."""
+    """The id of the rotation that fulfils the request.
+
+    It is None if the request is left to the secret's next scheduled rotation.
+    """
     step: str
     waits_for: secrets.RotationRecord | None = None
 
@@ -60,7 +70,7 @@ def admit_request(
     *,
     is_urgent: bool,
 ) -> Admission:
-    """Return the steps that start `wanted`, join it to the open rotation, or queue it."""
+    """Decide whether to start the rotation `wanted`, merge it into `running`, or queue it."""
     now_s = wanted.started_at
     # Writing the secret's record makes one of two concurrent requests conflict.
     secret = msgspec.structs.replace(stored.record, updated_at=now_s)
@@ -88,7 +98,10 @@ def admit_request(
 def dequeue(
     secret: secrets.SecretRecord, queued: secrets.QueuedRotation, now_s: float
 ) -> tuple[secrets.SecretRecord, secrets.RotationRecord]:
-    """Return the secret without its queued rotation, and that rotation as it starts now."""
+    """Start a secret's queued rotation.
+
+    Returns the secret with its queue emptied, and the record of the new rotation.
+    """
     rotation = secrets.RotationRecord(
         id=queued.operation,
         secret_id=SecretId(secret.id),
@@ -115,9 +128,10 @@ def end_for_next(
     *,
     is_scheduled: bool,
 ) -> WriteState | None:
-    """Return the move that ends the open rotation early for the next one, or None to wait.
+    """Return the state change that ends `running` early, so that the next rotation can start.
 
-    `is_scheduled`: whether the schedule is due.
+    Returns None if the next rotation has to wait. `is_scheduled` says whether a scheduled rotation
+    is due.
     """
     if running.step is secrets.RotationStep.RETIRE and running.error:
         return after_abort(running, running.error, now_s)
@@ -136,7 +150,7 @@ def end_for_next(
 
 
 def end_on_request(view: View, running: secrets.RotationRecord, now_s: float) -> WriteState:
-    """Return the next state of an open rotation that an operator cancels."""
+    """Return the next state of the rotation `running` after an operator has cancelled it."""
     if view.format >= FORMAT_3 and running.step is secrets.RotationStep.RETIRE:
         # Its revocation is reported by itself, and only until it is done.
         return _end_rotation(running, secrets.RotationStep.FAILED, GIVEN_UP, now_s)
@@ -144,7 +158,7 @@ def end_on_request(view: View, running: secrets.RotationRecord, now_s: float) ->
 
 
 def _is_stalled_by_program(view: View, running: secrets.RotationRecord) -> bool:
-    """Return whether a rotation cannot go on while a restarted program fails."""
+    """Return whether a rotation is stuck because a program fails with the new secret version."""
     rollout = find_paused_by_program(view, running.secret_id)
     if rollout is None:
         return False
@@ -169,7 +183,10 @@ def _may_join(
     running: secrets.RotationRecord,
     wanted: secrets.RotationRecord,
 ) -> bool:
-    """Return whether the open rotation does what is requested, and no node has its value yet."""
+    """Return whether the request `wanted` can be merged into the rotation `running`.
+
+    Both must use the same generator and hook, and no node may have the new value yet.
+    """
     if running.step not in BEFORE_PUSH or secret.queued is not None:
         return False
     is_alike = (running.generator, running.length) == (wanted.generator, wanted.length)
@@ -189,7 +206,10 @@ def _with_terms_of(
 def _merge_requests(
     queued: secrets.QueuedRotation | None, wanted: secrets.RotationRecord
 ) -> secrets.QueuedRotation:
-    """Return one queued rotation for both requests; the later one's options count."""
+    """Merge the request `wanted` into the rotation that is already `queued`, if any.
+
+    The options of `wanted` take precedence.
+    """
     first = queued or secrets.QueuedRotation(
         wanted.id, wanted.generator, wanted.started_at, wanted.started_by, wanted.request_id
     )
@@ -203,7 +223,10 @@ def _merge_requests(
 
 
 def _overlap_of_both(earlier_s: float | None, later_s: float | None) -> float | None:
-    """Return the later request's overlap, but never give one to an urgent rotation."""
+    """Return the overlap period for two merged rotation requests.
+
+    `later_s` wins if it is set, unless `earlier_s` is 0: an urgent rotation stays urgent.
+    """
     return earlier_s if later_s is None or earlier_s == 0 else later_s
 
 

@@ -1,6 +1,6 @@
-"""Reports rotations that are queued or overdue, and revocations: in responses and `status`. Pure.
+"""Describes queued and overdue rotations, and revocations, for the API and `status`. Pure.
 
-No text names a service: it may be another team's.
+The messages never name a service, because the service may belong to another team.
 """
 
 import math
@@ -31,9 +31,9 @@ from strongroom.cluster.store.view import View
 REPORTED_OVERDUE_S: Final = 30.0
 """How late a scheduled rotation must be before it is reported as overdue."""
 MAX_NAMED: Final = 20
-"""The most findings that `status` lists."""
+"""The most problems with rotations and revocations that `strongroom status` lists individually."""
 REVOKED_SHOWN: Final = 5
-"""The most revocations that are shown after they are done."""
+"""The maximum number of completed revocations shown in a secret's rotation status."""
 _ORDINARY: Final = frozenset(
     {
         revocations.RevocationState.DUE,
@@ -44,14 +44,14 @@ _ORDINARY: Final = frozenset(
 
 
 def login_check_response(check: HookCheck | None) -> api.LoginCheck | None:
-    """Return what a hook checked, for a response."""
+    """Convert the result of a hook's login test to its API representation."""
     if check is None:
         return None
     return {"checked": check.checked, "reason": check.reason}
 
 
 def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.RotationBacklog:
-    """Return a secret's queued rotation and its revocations, for a response."""
+    """Return a secret's queued rotation, and its pending and recent revocations, for the API."""
     queued = secret.queued
     revoked = [
         (version.number, version.revoked)
@@ -87,12 +87,13 @@ def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.Rota
 
 
 def _list_other_passwords(secret: SecretRecord) -> list[str]:
-    """Return the account's other passwords, as the last revocation described them.
+    """Describe the unknown passwords that the secret's account at the third party also accepts.
 
-    Each description gets a warning if a version was added since.
-
-    A hook names an unknown password by its place in the account's list, because even a part of its
-    hash would help to guess it. A later version can move a password that is in use to that place.
+    The secret's hook wrote these descriptions at the last revocation. It identifies each password
+    by its position in the account's password list, because even part of a hash would help to guess
+    the password. Adding a version can shift the positions, so that a description points to a
+    password in use. If a version was added since, each description is therefore prefixed with a
+    warning.
     """
     newest = max(secret.versions, key=lambda version: version.number)
     checked_at = max(
@@ -147,9 +148,10 @@ def describe_revocation(
 
 
 def findings(view: View, principal: Principal, now_s: float) -> Iterator[Finding]:
-    """Yield the findings of `status` about the secrets that the caller may see, worst first.
+    """Yield `status` findings about rotations and revocations, the most severe first.
 
-    Local root sees no names, and gets their number.
+    Only secrets that `principal` may see are covered. Root on the admin socket may not see the
+    names of secrets, and gets only a count of the problems.
     """
     secrets = {
         stored.record.name: stored.record
@@ -175,7 +177,7 @@ def findings(view: View, principal: Principal, now_s: float) -> Iterator[Finding
 
 
 def has_findings(view: View, secret: SecretRecord, now_s: float) -> bool:
-    """Return whether `status` reports on the secret's rotations or revocations."""
+    """Return whether `strongroom status` warns about the secret's rotations or revocations."""
     return any(_findings_of(view, secret, now_s))
 
 

@@ -34,19 +34,18 @@ from strongroom.cluster.store.view import Stored, View
 
 MAX_ACTIVE: Final = 40
 CROWDED: Final = 10
-"""If a secret has this many active versions, a rotation first retires those that are due."""
+"""The number of active versions at which a rotation first retires the secret's unneeded ones."""
 WARNING_S: Final = 7 * 86_400.0
 NAMED: Final = 20
-"""The most versions that `status` lists."""
+"""The most expiring or expired versions that `strongroom status` lists individually."""
 _ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
 
 
 def retire_if_crowded(view: View, secret: SecretRecord, now_s: float) -> RetireResult:
-    """If a secret has many active versions, retire the due ones to make room for another.
+    """Retire a secret's unneeded versions if it has at least `CROWDED` active versions.
 
-    Returns the changed secret. Raises Conflict if too many versions must stay active.
-
-    Usually `duties.sweep` retires versions, but it can fall behind fast rotations.
+    This makes room for a new version. Normally `duties.sweep` retires versions, but it can fall
+    behind when rotations are frequent. Raises Conflict if too many versions must stay active.
     """
     if active_count(secret) < CROWDED:
         return RetireResult(secret)
@@ -62,7 +61,10 @@ def retire_if_crowded(view: View, secret: SecretRecord, now_s: float) -> RetireR
 def retire_unneeded(
     view: View, secret: SecretRecord, now_s: float, keep: int | None = None
 ) -> RetireResult:
-    """Retire a secret's due versions, sparing those that a service, rollout or hook needs."""
+    """Retire the secret's old versions whose overlap has ended.
+
+    Versions that a service, a rollout or a hook still needs are spared.
+    """
     owed = revocations.list_owed(view, secret)
     retained = {
         number
@@ -82,10 +84,11 @@ def needed_versions(view: View, secret: SecretRecord) -> frozenset[int]:
 
 
 def needed_by_rollouts(view: View, secret: SecretRecord) -> frozenset[int]:
-    """Return the versions that an unfinished rollout may still issue or roll back to.
+    """Return the secret's versions that an unfinished rollout may deliver or roll back to.
 
-    A rollout without a policy goes to all tasks at once and issues only the new version. It keeps
-    the previous one only if no overlap is set: an offline node must not prolong an overlap.
+    A rollout without an update policy delivers only the new version, to all tasks at once. For such
+    a rollout, the previous version is included only if that version has no overlap period.
+    Otherwise an offline node could extend the overlap by keeping the rollout unfinished.
     """
     needed: set[int] = set()
     for rollout in (stored.record for stored in view.open_rollouts()):
@@ -102,7 +105,10 @@ def needed_by_rollouts(view: View, secret: SecretRecord) -> frozenset[int]:
 
 
 def retire_steps(view: View, stored: Stored[SecretRecord], after: RetireResult) -> list[Step]:
-    """Return the steps that write `after` and remove the destroyed values, if anything changed."""
+    """Return the write steps that store a secret after some of its versions were retired.
+
+    The steps also delete the values of destroyed versions. The list is empty if nothing changed.
+    """
     if after.record is stored.record:
         return []
     secret_id = SecretId(stored.record.id)
@@ -112,7 +118,7 @@ def retire_steps(view: View, stored: Stored[SecretRecord], after: RetireResult) 
 def value_removals(
     view: View, secret_id: SecretId, numbers: Collection[VersionNumber]
 ) -> list[Remove]:
-    """Return the steps that remove the existing values of these versions."""
+    """Return the write steps that delete the stored values of the secret's versions `numbers`."""
     found = (view.secret_values.version(secret_id, number) for number in numbers)
     return [Remove(stored) for stored in found if stored is not None]
 
@@ -128,7 +134,7 @@ class Expiring:
 
     @property
     def warning(self) -> str:
-        """The warning to record: "expiring" or "expired"."""
+        """The type of expiry warning for this version: "expiring" or "expired"."""
         return "expired" if self.expired else "expiring"
 
 
@@ -142,7 +148,10 @@ def expiring(secrets: Iterable[SecretRecord], now_s: float) -> Iterator[Expiring
 
 
 def with_warnings_recorded(secret: SecretRecord, now_s: float) -> SecretRecord:
-    """Return `secret` with its current warnings recorded; the same object if they already are."""
+    """Return `secret` with each expiring or expired version marked as warned about.
+
+    Returns the same object if all marks are already up to date.
+    """
     warnings = {notice.version.number: notice.warning for notice in expiring((secret,), now_s)}
     versions = tuple(
         msgspec.structs.replace(version, warned=warnings[version.number])
@@ -156,7 +165,7 @@ def with_warnings_recorded(secret: SecretRecord, now_s: float) -> SecretRecord:
 
 
 def next_warning(secrets: Iterable[SecretRecord], now_s: float) -> float | None:
-    """Return when the next warning is due, or None."""
+    """Return the time at which the next expiry warning for any of `secrets` is due, or None."""
     ends = (
         version.expires_at
         for secret in secrets
@@ -168,7 +177,7 @@ def next_warning(secrets: Iterable[SecretRecord], now_s: float) -> float | None:
 
 
 def expiring_shown(found: Iterable[Expiring]) -> list[ExpiringVersion]:
-    """Return expiring versions for a response, sorted by expiry."""
+    """Convert expiring versions to their API representation, sorted by expiry time."""
     return [
         {
             "secret": notice.secret.name,
@@ -181,7 +190,7 @@ def expiring_shown(found: Iterable[Expiring]) -> list[ExpiringVersion]:
 
 
 def findings(view: View, shown: Sequence[ExpiringVersion]) -> Iterator[Finding]:
-    """Yield the findings of `status` about the versions in `shown`."""
+    """Yield the `status` warnings about the expiring or expired versions in `shown`."""
     for row in shown[:NAMED]:
         name, at = row["secret"], row["expires_at"]
         version, secret = f"version {row['version']} of secret {name}", about("secret", name)

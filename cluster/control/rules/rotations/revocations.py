@@ -1,16 +1,20 @@
-"""Revocations that are owed: versions that a third party may still accept. Pure.
+"""Tracks pending (*owed*) revocations: old versions that a third party may still accept. Pure.
+
+A version's revocation becomes due once the hook has confirmed the replacement, the overlap has
+ended, and no service pins the version. It is also due if a failed rotation could not revoke its own
+new version. It is cancelled if the version becomes primary again. As a diagram:
 
     replaced as primary --the hook confirms a successor--> due, after its overlap and its pins
     new, and its rollback failed ------------------------> due
     due --the hook succeeds--> revoked                     made primary again: no longer owed
 
-The secret's record lists them, so they outlive the rotation that caused them, and their values are
-retained. While a rotation is open, it calls the hook for its own version itself; all others are
-carried out by `duties.revocations`. Stores of a format before 3 have no such list: only the open
-rotation's revocation is known.
+Pending revocations are listed in the secret's record, so they outlive the rotation that caused
+them. The values of the listed versions are retained. A running rotation performs its own
+revocation, and `duties.revocations` performs all other revocations. Store formats before 3 have no
+such list, so there only the running rotation's revocation is known.
 
-A revocation belongs to a version and a hook. If the secret loses a hook, the list also gets the
-primary version for that hook, which counts as owed once the version is replaced.
+Each entry names a version and a hook. When a hook is removed from a secret, an entry is added for
+that hook and the primary version. The entry takes effect once that version is replaced.
 Source: docs/how-to/hooks.md#owed-revocations.
 """
 
@@ -31,7 +35,7 @@ from strongroom.cluster.store.steps import Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 MAX_FAILING: Final = 40
-"""With this many failing revocations, a secret starts only urgent rotations."""
+"""The number of failing revocations at which a secret's non-urgent rotations are refused."""
 MAX_FAILING_IF_URGENT: Final = 200
 
 
@@ -40,21 +44,30 @@ class RevocationState(StrEnum):
 
     DUE = "due"
     FAILING = "failing"
-    """The hook failed, and is called again."""
+    """The hook failed to revoke the version, and will be retried."""
     OVERLAP = "overlap"
     PINNED = "pinned"
     WAITING = "waiting"
     """The revocation waits for a rotation or rollout that is under way."""
     NEEDS_PROGRAM = "needs_program"
-    """A restarted program fails with the primary version, so the operator may want to go back."""
+    """The revocation waits because a restarted program fails with the new version.
+
+    The operator may need the old version for a rollback.
+    """
     NEEDS_ROTATION = "needs_rotation"
     """The hook has not confirmed a replacement, so revoking could leave no working credential."""
     NEEDS_HOOK = "needs_hook"
-    """No replacement is confirmed, and the secret no longer has the hook that would revoke it."""
+    """The revocation waits because its hook was removed from the secret.
+
+    The hook had not confirmed a replacement for the version yet.
+    """
 
 
 def list_owed(view: View, secret: secrets.SecretRecord) -> list[secrets.OwedRevocation]:
-    """Return a secret's pending revocations, including the open rotation's, sorted by version."""
+    """Return a secret's pending revocations, sorted by version.
+
+    The revocation that a running rotation will perform is included.
+    """
     running = rotation_rules.get_open(view, SecretId(secret.id))
     own = _revocation_of(running.record, secret) if running is not None else None
     listed = (secret if own is None else with_revocation(secret, own)).revocations
@@ -116,9 +129,9 @@ def active_versions(view: View, secret: secrets.SecretRecord, hook: str, now_s: 
 
 
 def has_room_to_fail(secret: secrets.SecretRecord, *, is_urgent: bool = False) -> bool:
-    """Return whether few enough revocations are failing for another rotation to start.
+    """Return whether the secret may start another rotation despite its failing revocations.
 
-    Each rotation can add a failing revocation to the secret's record.
+    There is a limit because each rotation can add a failing revocation to the secret's record.
     """
     limit = MAX_FAILING_IF_URGENT if is_urgent else MAX_FAILING
     return count_failing(secret) < limit
@@ -130,9 +143,10 @@ def count_failing(secret: secrets.SecretRecord) -> int:
 
 
 def check_nothing_owed(secret: secrets.SecretRecord) -> None:
-    """Raise Conflict if removing the secret would forget a revocation that a rotation owes.
+    """Raise Conflict if a rotation has left a revocation pending, so the secret must stay.
 
-    A version that was replaced by hand is no obstacle: its operator changes the third party too.
+    Versions that were replaced manually do not count, because the operator who replaced them is
+    expected to update the third party too.
     """
     if (
         owed := next((entry for entry in secret.revocations if not entry.is_by_hand), None)
@@ -145,7 +159,10 @@ def check_nothing_owed(secret: secrets.SecretRecord) -> None:
 
 
 def unrevoked_versions(secret: secrets.SecretRecord) -> list[int]:
-    """Return the versions that a hook's third party may still accept, with the primary."""
+    """Return the secret's versions that the third party may still accept.
+
+    If the secret has a hook, this includes the primary version unless that is revoked.
+    """
     numbers = {owed.version for owed in secret.revocations}
     if hook_of(secret) and secret.primary.revoked is None:
         numbers.add(secret.primary.number)
@@ -155,7 +172,11 @@ def unrevoked_versions(secret: secrets.SecretRecord) -> list[int]:
 def with_hook_changed(
     view: View, before: secrets.SecretRecord, after: secrets.SecretRecord, operation: str
 ) -> secrets.SecretRecord:
-    """Return `after`, noting that a removed hook must later revoke the current primary version."""
+    """Return the secret `after` with its pending revocations updated for a change of hook.
+
+    If the hook of `before` was removed or replaced, that hook still has to revoke the current
+    primary version once the version is replaced.
+    """
     hook, number = hook_of(before), after.primary.number
     if hook == hook_of(after) or view.format < FORMAT_3:
         return after
@@ -166,7 +187,11 @@ def with_hook_changed(
 def with_primary_replaced(
     view: View, before: secrets.SecretRecord, after: secrets.SecretRecord, operation: str
 ) -> secrets.SecretRecord:
-    """Return `after` with a revocation pending for the old primary, and none for the new one."""
+    """Return the secret `after` with its revocations updated for a new primary version.
+
+    A revocation is scheduled for the primary version of `before`. Any pending revocation of the new
+    primary version is cancelled.
+    """
     if view.format < FORMAT_3:
         return after
     hook, number = hook_of(before), after.primary.number
@@ -184,9 +209,10 @@ def with_primary_replaced(
 def with_successor_confirmed(
     secret: secrets.SecretRecord, rotation: secrets.RotationRecord
 ) -> secrets.SecretRecord:
-    """Return `secret` with a confirmed rotation's version as the successor in its revocations.
+    """Return `secret` updated after its hook has confirmed the new version of `rotation`.
 
-    The hook's pending revocations can then be tried without delay.
+    The hook's pending revocations record that version as their replacement, and can be tried
+    immediately.
     """
     if secret.primary.number != rotation.version:
         return secret
@@ -202,7 +228,10 @@ def with_successor_confirmed(
 def with_revocation(
     secret: secrets.SecretRecord, owed: secrets.OwedRevocation
 ) -> secrets.SecretRecord:
-    """Return `secret` with a revocation added, or replaced."""
+    """Return `secret` with the pending revocation `owed` added.
+
+    An existing entry for the same version and hook is replaced.
+    """
     others = without_revocation(secret, owed.version, owed.hook).revocations
     revocations = tuple(sorted((*others, owed), key=lambda entry: (entry.version, entry.hook)))
     return msgspec.structs.replace(secret, revocations=revocations)
@@ -211,7 +240,10 @@ def with_revocation(
 def without_revocation(
     secret: secrets.SecretRecord, number: int, hook: str | None = None
 ) -> secrets.SecretRecord:
-    """Return `secret` without the revocation of a version by `hook`; None: by any hook."""
+    """Return `secret` with the pending revocation of version `number` by `hook` removed.
+
+    If `hook` is None, the version's entries for all hooks are removed.
+    """
     revocations = tuple(
         owed
         for owed in secret.revocations
@@ -227,9 +259,10 @@ def with_revoked(
     revoked: secrets.Revoked | None,
     other_passwords: Sequence[str],
 ) -> secrets.SecretRecord:
-    """Return `secret` after a revocation.
+    """Return `secret` updated after `hook` has revoked its version `number`.
 
-    `revoked`: None if the hook was not called, because a version in use has the same value.
+    `revoked` is the hook's result. It is None if the revocation was skipped because a version in
+    use has the same value.
     """
     after = without_revocation(secret, number, hook)
     if revoked is None:
@@ -252,10 +285,11 @@ def state_steps(
     move: rotation_rules.WriteState,
     secret: secrets.SecretRecord | None = None,
 ) -> list[Step]:
-    """Return the steps that write a rotation's new state.
+    """Return the write steps that store a rotation's new state.
 
-    A rotation that ends removes the secret's older ones, and leaves a revocation that it has not
-    carried out in the secret's record. `secret`: that record, if the caller changed it.
+    If the rotation ends, the records of the secret's earlier rotations are deleted, and any
+    unfinished revocation is saved in the secret's record. Pass `secret` if the secret's record has
+    other changes to store.
     """
     before, after = stored.record, move.record
     found = view.secrets.get(before.secret_id)
@@ -312,7 +346,7 @@ def _with_handed_over(
 def _revocation_of(
     rotation: secrets.RotationRecord, secret: secrets.SecretRecord
 ) -> secrets.OwedRevocation | None:
-    """Return the revocation that an open rotation has yet to carry out, or None."""
+    """Return the revocation that an unfinished rotation has yet to carry out, or None."""
     if not rotation.hook or rotation.version is None:
         return None
     owed = secrets.OwedRevocation(rotation.previous, rotation.hook, rotation.id)
@@ -331,9 +365,11 @@ def _revocation_of(
 
 
 def _has_usable_successor(secret: secrets.SecretRecord, owed: secrets.OwedRevocation) -> bool:
-    """Return whether the successor is primary, or replaced and not revoked yet.
+    """Return whether the version that replaced `owed.version` is still a working credential.
 
-    A rollback takes only the primary, because a hook may make it the account's only password.
+    The replacement must be primary, or be an older version whose own revocation has not begun. If
+    `owed` undoes a failed rotation, the replacement must be primary, because the hook may make it
+    the account's only password.
     """
     if owed.successor == secret.primary.number:
         return True
@@ -357,7 +393,10 @@ def _state_without_successor(
 
 
 def _is_changing_credential(rotation: secrets.RotationRecord) -> bool:
-    """Return whether the third party has a new credential that another call might remove."""
+    """Return whether `rotation` has added a credential at the third party, not yet confirmed.
+
+    Other revocations must then wait, because their hook calls might remove the new credential.
+    """
     if rotation.step is secrets.RotationStep.PREPARE:
         return rotation.attempts > 0
     return rotation.step not in {secrets.RotationStep.GENERATE, secrets.RotationStep.RETIRE}
