@@ -1,10 +1,12 @@
-"""Splits an entry such as `URL=redis://app:${PASSWORD}@db` into a template and its parts. Pure.
+"""Splits an imported setting such as `URL=redis://app:${PASSWORD}@db` into a template and secrets.
 
-Operators can read a template, so it has only placeholders. The text between the variables may
-contain further credentials, and each piece of it becomes a secret, a *part*.
+Operators can read a template, so the template contains only placeholders. The literal text around
+the variables may contain further credentials, so each piece of that text becomes a secret, called a
+*part*.
 
-The names of the config and of its parts follow from the placeholders, never from a value. An entry
-with other variables therefore gets new parts, and its service changes to them in one update.
+The names of the template and its parts are derived from the placeholders, never from a value. If
+the setting is imported again with different variables, it therefore gets new parts, and the service
+switches to the new parts in a single update. This module does no I/O.
 """
 
 import hashlib
@@ -17,24 +19,28 @@ from strongroom.cluster.protocol.entry_parts import part_target
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _STEM_LENGTH: Final = 52
-"""The maximum length of a name before the digest and the part number are appended."""
+"""The maximum length of a template's name before a digest and a part number are appended."""
 _URL_LOGIN: Final = re.compile(rb"://([^\s/?#@]*+)@")
 _URL_SAFE: Final = re.compile(rb"[\w.~-]*")
 
 
 class Template(NamedTuple):
-    """A config that a node renders to an entry's value."""
+    """A config with placeholders, from which a node rebuilds the value of an imported setting."""
 
     name: str
     entry: Entry
     text: str
     variables: frozenset[str]
     parts: Mapping[str, Entry]
-    """The pieces of text between the variables, by the name of the secret for each."""
+    """The literal pieces of text around the variables, keyed by the secret that stores each."""
 
 
 def split_entry(name: str, entry: Entry, secret_keys: Container[str]) -> Template:
-    """Return an entry's template. `secret_keys`: the variables that its service has as secrets."""
+    """Convert an imported setting whose value uses variables into a template.
+
+    `secret_keys` names the variables that the service receives as secrets. Any other variable's
+    value is treated as literal text.
+    """
     value, at = entry.value.reveal(), 0
     placeholders: list[str] = []
     parts: list[Entry] = []
@@ -60,15 +66,15 @@ def split_entry(name: str, entry: Entry, secret_keys: Container[str]) -> Templat
 
 
 def is_template_of(name: str, config: str) -> bool:
-    """Return whether a config is named as `split_entry` names the templates of an entry."""
+    """Return whether `config` is a template name that `split_entry` could derive from `name`."""
     return bool(re.fullmatch(rf"{re.escape(name[:_STEM_LENGTH])}-[0-9a-f]{{8}}", config))
 
 
 def _format_of(value: bytes, expansion: Expansion) -> str:
-    """Return the `url` filter for a variable in the user or password of a URL, or "".
+    """Return " | url" if a variable is in the user name or password of a URL, otherwise "".
 
-    The next password may contain a `/`. The filter is added only if it leaves the current value
-    unchanged.
+    This template filter percent-encodes the variable, because a future password may contain a `/`.
+    The filter is omitted if it would change the current value.
     """
     _, start, end = expansion
     is_login = any(

@@ -1,4 +1,4 @@
-"""Reads what `vault kv get -format=json` and `bao kv get -format=json` print, for KV 1 and 2."""
+"""Parses the JSON output of `vault kv get` and `bao kv get`, for KV engine versions 1 and 2."""
 
 from collections.abc import Collection, Iterator
 
@@ -8,7 +8,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 def read_vault(text: str, keys: Collection[str] = ()) -> Iterator[entries.Entry]:
-    """Yield the chosen fields of each secret. Raises InvalidRequest."""
+    """Yield an entry for each field in Vault's JSON output, limited to `keys` if given.
+
+    Raises InvalidRequest if `text` is malformed.
+    """
     documents = (document for document, _ in entries.read_json_documents(text))
     fields = (field for document in documents for field in _secret_fields(document))
     for number, (key, value) in enumerate(fields, 1):

@@ -1,4 +1,4 @@
-"""`strongroom lab`: the entry point of the package `strongroom.lab`, a part of this feature.
+"""The `strongroom lab` command, which runs the code in the package `strongroom.lab`.
 
-Needs the features `dev` and `ui`.
+That package is part of this feature. The feature depends on the features `dev` and `ui`.
 """

@@ -1,6 +1,7 @@
 """`strongroom lab`: starts the guided lab, which is the package `strongroom.lab`.
 
-The images of managers and agents do not contain that package. There the command says what to use.
+The container images for managers and agents omit that package. In those images, the command only
+explains how to get the lab.
 """
 
 from argparse import REMAINDER, Namespace
@@ -17,7 +18,7 @@ _NOT_INSTALLED: Final = (
 
 
 def add_commands(parser: Parser) -> None:
-    """Add the lab's flags and verbs."""
+    """Add the flags and subcommands of `strongroom lab` to the parser."""
     if find_spec("strongroom.lab") is None:
         parser.epilog = _NOT_INSTALLED
         parser.prefix_chars = "\0"  # the lab's flags are plain words, and so reach `_refuse`

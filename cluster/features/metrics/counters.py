@@ -1,7 +1,8 @@
-"""A manager's counters and histograms, and the output in Prometheus' text format.
+"""A manager's counters and histograms, and their output in Prometheus' text format.
 
-Gauges are read from the manager's state at each scrape and passed to `render`. Labels are route
-templates, states or kinds, never text from a client and never names, because names are sealed data.
+Gauges are read from the manager's state at each scrape and passed to `render`. Metric labels take
+fixed values such as route templates and states. They never contain text from a client, nor the name
+of a secret or other object, because such names are confidential.
 Reference: docs/how-to/alerts/README.md#metrics.
 """
 
@@ -92,7 +93,10 @@ class Metrics(RequestCounters):
         )
 
     def request(self, listener: str, method: str, route: str, status: int, took_s: float) -> None:
-        """Count a completed request; `route` is a template, or empty where no route matched."""
+        """Record a completed HTTP request and its duration.
+
+        `route` is the path template that matched, or empty if no route matched.
+        """
         known = method if method in METHODS and route else "other"
         key = (listener, known, route, status)
         counted = self._request_metrics.get(key)
@@ -105,20 +109,21 @@ class Metrics(RequestCounters):
         counted[1].observe(took_s)
 
     def refusing(self, listener: str, reasons: Iterable[str]) -> Callable[[str], None]:
-        """Return a function that counts refusals of one listener, by reason.
+        """Return a function that counts a connection or request that `listener` refused.
 
-        Creates a counter for each of `reasons`, so that all are visible from the start, at 0.
+        The function's argument is one of `reasons`. The counter for each reason is created now, so
+        that it is exported as 0 before the first refusal.
         """
         by_reason = {reason: self._refused.labels(listener, reason) for reason in reasons}
         return lambda reason: by_reason[reason].inc()
 
     def transaction(self, outcome: str, operations: int, took_s: float) -> None:
-        """Count an engine transaction."""
+        """Record the outcome, size and duration of a storage engine transaction."""
         self._transaction_s.labels(outcome).observe(took_s)
         self._operations.observe(operations)
 
     def barrier(self, outcome: str, took_s: float) -> None:
-        """Count a barrier."""
+        """Record the outcome and duration of a barrier, a quorum read of the latest revision."""
         self._barrier_s.labels(outcome).observe(took_s)
 
     def delivered(self) -> None:
@@ -126,7 +131,7 @@ class Metrics(RequestCounters):
         self._deliveries.inc()
 
     def acknowledged(self, took_s: float) -> None:
-        """Count the acknowledgement of a receipt that this manager recorded."""
+        """Record how long a node took to acknowledge a secret version from this manager."""
         self._delivery_s.observe(max(0.0, took_s))
 
     def render(self, gauges: Iterable[Gauge] = ()) -> bytes:

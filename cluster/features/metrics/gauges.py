@@ -1,7 +1,8 @@
-"""The gauges of a manager, which are read from its state at each scrape.
+"""The Prometheus gauges of a manager, which are read from its state at each scrape.
 
-Counters and histograms are in `counters.py`, thresholds in the alert rules
-(docs/how-to/alerts). No label contains a name, because names are sealed data; node ids are random.
+Counters and histograms are in `counters.py`, and alert thresholds are in docs/how-to/alerts. The
+names of nodes and secrets are confidential, so no metric label contains a name. Nodes are
+identified by their random ids.
 """
 
 import asyncio
@@ -35,11 +36,11 @@ from strongroom.cluster.store.start_check import checkpoint_of
 from strongroom.cluster.store.view import ViewChange
 
 ENGINE_S: Final = 2.0
-"""How long a scrape waits for the engine; after that, the engine's gauges are omitted."""
+"""How long a metrics scrape waits for the storage engine before it omits the engine's gauges."""
 SLOW_S: Final = 30.0
-"""Gauges that read every secret are computed at most this often."""
+"""How long to cache the gauges whose computation reads every secret."""
 NODES: Final = 100
-"""The highest number of nodes with gauges of their own, which limits the number of time series."""
+"""The maximum number of nodes that get per-node gauges, to limit the number of time series."""
 
 
 @dataclass(slots=True)
@@ -48,7 +49,7 @@ class OpenReceipts:
 
     receipts: int
     oldest_at: float
-    """When the oldest one was issued, in Unix seconds."""
+    """When the node's oldest unacknowledged receipt was issued, in Unix seconds."""
 
 
 @dataclass(slots=True)
@@ -67,7 +68,7 @@ class Receipts:
         self.store.view.subscribe(self._on_change)
 
     def unacknowledged(self) -> dict[NodeId, OpenReceipts]:
-        """Return the nodes with unacknowledged receipts, without evicted nodes."""
+        """Return a summary of each node's unacknowledged receipts. Evicted nodes are omitted."""
         found: dict[NodeId, OpenReceipts] = {}
         for node_id, issued_at in self._waiting.values():
             pending = found.get(node_id)
@@ -118,13 +119,17 @@ class Gauges:
     certificate_end_s: Callable[[], float]
     """When this manager's own certificate expires, in Unix seconds."""
     count_audit_records: Callable[[], int]
-    """Returns the number of audit records since the last trim. Only the duty holder counts."""
+    """Returns the number of records added to the audit log since the log was last trimmed.
+
+    Only the manager that runs the background duties maintains this number.
+    """
     _slow: tuple[float, tuple[Gauge, ...]] | None = None
 
     async def read(self) -> list[Gauge]:
         """Return all gauges that can be read.
 
-        A gauge is omitted if it needs a damaged record, or an engine that does not respond.
+        A gauge is omitted if its data is in a damaged record, or must come from a storage engine
+        that does not respond.
         """
         gauges = list(self._read_own_gauges())
         groups = (
@@ -201,9 +206,10 @@ class Gauges:
         )
 
     def _certificates(self) -> Iterator[Gauge]:
-        """Yield the time until the first certificate expires, for each kind of owner.
+        """Yield a gauge of the time until the earliest certificate expiry.
 
-        Only connected nodes count: `strongroom_nodes` reports the others as down.
+        The gauge has one value each for this manager, nodes, operators and CAs. Disconnected nodes
+        are ignored, because the metric `strongroom_nodes` already reports them as down.
         """
         view, now_s = self.store.view, self.clock.now_s()
         ends: dict[str, list[float]] = {
@@ -245,7 +251,7 @@ class Gauges:
             )
 
     def _backups(self) -> Iterator[Gauge]:
-        """Yield the gauges of scheduled backups, the same from every manager."""
+        """Yield the gauges of scheduled backups. Every manager reports the same values."""
         found = [
             manager.record.backup
             for manager in self.store.view.managers.values()

@@ -1,4 +1,7 @@
-"""Measures a manager, and serves `/metrics`: to operators, and on loopback if configured."""
+"""Collects a manager's metrics and serves them at `/metrics`.
+
+The route is available to authenticated operators and, if configured, on a loopback listener.
+"""
 
 from dataclasses import dataclass, field
 
@@ -19,7 +22,7 @@ from strongroom.cluster.protocol.api import health as api
 
 @dataclass
 class PrometheusMonitor(Monitor):
-    """The counters of the process, and the gauges of the manager while it is unlocked."""
+    """Collects a manager's Prometheus metrics. Most gauges require an unlocked manager."""
 
     counters: Metrics = field(default_factory=Metrics)
     _gauges: Gauges | None = None
@@ -46,14 +49,14 @@ class PrometheusMonitor(Monitor):
         )
 
     async def read(self, state: State = State.SERVING) -> bytes:
-        """Return the metrics of a manager in this state, as text."""
+        """Return the metrics in Prometheus' text format. `state` is the manager's state."""
         gauges = state_gauges(state, ready=self.health()[0])
         if state is State.SERVING and self._gauges is not None:
             gauges += await self._gauges.read()
         return self.counters.render(gauges)
 
     def create_routes(self, cases: UseCases) -> Router:
-        """Return the route for callers with a certificate."""
+        """Return the `/metrics` route for clients that authenticate with a certificate."""
         router = Router()
 
         @router.file(api.read_metrics)
@@ -65,7 +68,7 @@ class PrometheusMonitor(Monitor):
         return router
 
     def create_loopback_routes(self) -> Router:
-        """Return the route of the loopback listener, which needs no authentication."""
+        """Return the unauthenticated `/metrics` route for the loopback listener."""
         router = Router()
 
         @router.file(api.read_metrics, head=True)

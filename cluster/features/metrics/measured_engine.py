@@ -47,7 +47,7 @@ class _Measured:
         return result
 
     async def barrier(self) -> int:
-        """Run a barrier, and record its duration and outcome."""
+        """Call the wrapped engine's `barrier`, and record the call's duration and outcome."""
         started_s = self._clock.monotonic_s()
         outcome = "failed"
         try:

@@ -1,4 +1,4 @@
 """`strongroom secret access`: a report of who can get or change a secret.
 
-The rights themselves are in `control.policy`. It needs no other feature.
+The access rules themselves are in `control.policy`. This feature depends on no other feature.
 """

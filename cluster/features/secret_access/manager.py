@@ -1,4 +1,4 @@
-"""Attaches the route of the report to a manager."""
+"""Adds the API route behind `strongroom secret access` to a manager."""
 
 from typing import Final
 

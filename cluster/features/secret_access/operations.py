@@ -1,7 +1,8 @@
 """Lists who can get or change a secret, and by which grant.
 
-It has no rules of its own. It splits each operator's rights into their sources (role, scope, each
-grant by each membership) and asks `policy.level_on`, which authorises requests, about each source.
+An operator's rights come from several sources: their role, their own labels, and the grants of each
+team that they belong to. This module evaluates each source separately with `policy.level_on`, the
+function that also authorises requests, so it needs no access rules of its own.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -66,7 +67,10 @@ class AccessReport:
 def secret_access(
     view: View, caller: Principal, secret: SecretRecord, now_s: float
 ) -> SecretAccess:
-    """Return who has access to a secret. Services hidden from the caller are only counted."""
+    """Return the operators, groups and services that have access to a secret.
+
+    Services that `caller` may not see are reported as a number, without their names.
+    """
     holding = list(holding_services(view, SecretId(secret.id)))
     visible, others = services_in_reach(caller, holding)
     names = {service.id: service.name for service in visible}
@@ -147,7 +151,10 @@ def _obstacle(operator: OperatorRecord, now_s: float) -> str:
 
 
 def _groups(view: View) -> Iterator[_Subject]:
-    """Yield the groups of the provider: whoever is in one has access from their next login on."""
+    """Yield the single sign-on groups that have rights in the cluster.
+
+    A person who joins such a group gets the group's rights at their next login.
+    """
     teams = [stored.record for stored in view.teams.values()]
     waiting = _waiting_teams(view)
     active = view.sign_on.get(SIGN_ON_ID)
@@ -175,7 +182,11 @@ def _waiting_teams(view: View) -> list[TeamRecord]:
 def _grants(
     teams: Iterable[TeamRecord], operator: OperatorRecord, *, is_suspended: bool = False
 ) -> Iterator[_Source]:
-    """Yield an operator's team grants, once for each direct or group membership."""
+    """Yield the grants that an operator has through `teams`.
+
+    A grant is yielded once for each way in which the operator belongs to the team: directly, or
+    through a sign-on group.
+    """
     for team in teams:
         memberships = {
             name: replace(team, members={}, groups={name: team.groups[name]})

@@ -1,7 +1,8 @@
 """`strongroom service logs`: shows the recent output of a service.
 
-The command asks the manager that has the session of each node, and remembers which lines were
-shown. Output passes through `printable`, so that it cannot send control sequences to the terminal.
+The command fetches each node's output through the manager that the node is connected to, and
+remembers which lines were shown. The output is filtered by `printable`, so that a service cannot
+send control sequences to the terminal.
 """
 
 import argparse
@@ -23,7 +24,7 @@ from strongroom.cluster.protocol.printable import printable
 TAIL: Final = 100
 MAX_LINES: Final = 1_000
 POLL_S: Final = 1.0
-"""The time between two requests of `--follow`."""
+"""The polling interval of `service logs --follow`."""
 GIVE_UP_S: Final = 60.0
 
 
@@ -73,7 +74,7 @@ class _Log:
         self._complained: dict[str, str] = {}
 
     def follow(self) -> Iterator[api.LogLine]:
-        """Yield lines without end; keep trying if managers fail or are busy."""
+        """Yield new log lines indefinitely, retrying when managers are unavailable or busy."""
         lost_at: float | None = None
         while True:
             connection = connect(self._args)
@@ -131,7 +132,7 @@ class _Log:
 
 
 def _group_nodes_by_manager(response: api.Logs) -> dict[str, list[str]]:
-    """Return the nodes that are connected to other managers, by the manager's address."""
+    """Group the nodes in a response's `elsewhere` list by the address of their manager."""
     found: dict[str, list[str]] = {}
     for entry in response["elsewhere"]:
         found.setdefault(entry.get("manager") or "", []).append(cell(entry.get("node")))

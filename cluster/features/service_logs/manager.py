@@ -1,4 +1,4 @@
-"""Attaches the route of services' output to a manager."""
+"""Adds the API route behind `strongroom service logs` to a manager."""
 
 from typing import Final
 

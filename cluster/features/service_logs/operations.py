@@ -1,8 +1,10 @@
 """`service logs`: fetches the recent output of a service from its nodes.
 
-The output is never stored, neither here nor on a node's disk. Each read is audited. Only services
-with `logs` enabled have a log, on the nodes where they are placed now. A manager asks the nodes
-that are connected to it, and names the managers of the others.
+The output is never written to disk, on a manager or on a node. Each read is audited. A service has
+a log only if `logs` is enabled, and only on the nodes that currently run the service.
+
+A manager fetches output only from the nodes that are connected to it. For every other node, the
+response says which manager the client should ask.
 Source: docs/how-to/troubleshoot.md#logs.
 """
 
@@ -28,7 +30,7 @@ MAX_CONCURRENT: Final = 8
 RESERVED: Final = 2
 """How many of the `MAX_CONCURRENT` slots are reserved for admins."""
 RECORDED_S: Final = 600.0
-"""The minimum time between audit entries for a caller who follows a log."""
+"""The minimum time between audit entries for an operator who runs `service logs --follow`."""
 MAX_RECORDED: Final = 1_000
 
 
@@ -40,7 +42,7 @@ class ServiceLogs:
         self._source = source
         self._places = FairSlots(MAX_CONCURRENT, RESERVED)
         self._recorded: dict[tuple[str, str], float] = {}
-        """The time of the last audited read, by caller and service."""
+        """When a log read was last audited, keyed by operator name and service id."""
 
     async def read(
         self,
@@ -51,11 +53,11 @@ class ServiceLogs:
         after: Mapping[str, float],
         nodes: Sequence[str] = (),
     ) -> Logs:
-        """Audit the read, and return a service's last lines from the nodes connected here.
+        """Return a service's last log lines from the nodes connected to this manager.
 
-        `after`: the cursors of an earlier response, by node id; those nodes return only newer
-        lines. `nodes`: names of the nodes to ask; empty: all. Raises Conflict if the service has no
-        log.
+        The read is recorded in the audit log. `after` maps node ids to the cursors from an earlier
+        response, so that those nodes return only newer lines. `nodes` names the nodes to ask, and
+        defaults to all nodes. Raises Conflict if the service has logging disabled.
         """
         if not 0 <= tail <= LOG_LINES:
             raise InvalidRequest(f"the number of lines ranges from 0 to {LOG_LINES}")
@@ -65,7 +67,10 @@ class ServiceLogs:
             return await self._read(service, tail, after, nodes)
 
     async def _record(self, principal: Principal, name: str, *, following: bool) -> ServiceRecord:
-        """Audit the read and return the service. Raises PermissionDenied."""
+        """Authorise and audit a read of a service's log, and return the service's record.
+
+        Raises PermissionDenied if `principal` may not read the log.
+        """
         self._requests.check(
             principal, Action.SERVICE_LOGS, service_resource(self._requests.store.view, name)
         )
@@ -123,7 +128,7 @@ class ServiceLogs:
         }
 
     def _find_nodes(self, service: ServiceRecord, names: Sequence[str]) -> dict[NodeId, str]:
-        """Return the names by id of the nodes that run the service now."""
+        """Map id to name for the nodes that run the service, limited to `names` if given."""
         view = self._requests.store.view
         found: dict[NodeId, str] = {}
         for stored in view.tasks_of_service(ServiceId(service.id)):
@@ -133,7 +138,7 @@ class ServiceLogs:
         return {i: name for i, name in found.items() if not names or name in names}
 
     def _find_managers(self, node_ids: Sequence[NodeId]) -> list[NodeElsewhere]:
-        """Return the managers to which the other nodes are connected, "" where unknown."""
+        """Return each node's name and the address of its manager, which is "" if unknown."""
         view = self._requests.store.view
         found: list[NodeElsewhere] = []
         for node_id in node_ids:
@@ -146,7 +151,7 @@ class ServiceLogs:
 
 
 def _merge_lines(chunks: Mapping[str, LogChunk]) -> list[LogLine]:
-    """Return the lines of several nodes in the order of their own clocks."""
+    """Merge the log lines of several nodes, sorted by the timestamps that the nodes reported."""
     lines = [(line.time_s, node, line) for node, chunk in chunks.items() for line in chunk.lines]
     # Sorting is stable: lines of one node with equal times keep their order.
     lines.sort(key=lambda entry: entry[:2])
@@ -157,7 +162,7 @@ def _merge_lines(chunks: Mapping[str, LogChunk]) -> list[LogLine]:
 
 
 def _format_time(time_s: float) -> str | None:
-    """Return a time that a node reported, or None if it is no valid time."""
+    """Format a Unix time from a node as ISO 8601. Returns None if the time is invalid."""
     try:
         return iso_time(time_s)
     except (ValueError, OverflowError, OSError):

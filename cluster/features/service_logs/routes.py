@@ -13,7 +13,7 @@ from strongroom.cluster.protocol.ids import is_id
 
 
 def routes(edge: Edge, logs: ServiceLogs) -> Router:
-    """Return the route of services' output."""
+    """Return a router that serves `/v1/services/{name}/logs`."""
     router = Router(edge)
 
     @router.read(api.read_logs)

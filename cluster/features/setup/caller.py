@@ -1,7 +1,7 @@
-"""Gives the user who called sudo the first admin's context.
+"""Saves the context of the cluster's first admin for the user who ran `sudo strongroom setup`.
 
-Their files are read and written with their own ids. A symbolic link in their home directory
-therefore leads nowhere that they could not write themselves.
+The user's files are accessed with the user's uid and gid, not as root. A symbolic link in the home
+directory therefore cannot make setup write a file that the user has no right to write.
 """
 
 import os
@@ -22,13 +22,16 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 def save_context(user: pwd.struct_passwd, files: ContextFiles, context: Context) -> None:
-    """Write a context that belongs to the user."""
+    """Save a context in files that are owned by `user`."""
     with acting_as(user):
         files.save(context)
 
 
 def give_context(user: pwd.struct_passwd, socket_path: str, record: Record) -> None:
-    """Write the context under a free name. It is the default only if the user has no other."""
+    """Create a context for the cluster's first admin, and save it for `user`.
+
+    The context gets an unused name. It becomes the default only if the user has no other context.
+    """
     files = ContextFiles(read_settings({**os.environ, "HOME": user.pw_dir}))
     with acting_as(user):
         taken = files.names()

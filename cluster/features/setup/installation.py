@@ -1,7 +1,7 @@
 """Copies the running installation to /opt/strongroom, where only root can change it.
 
 The copy is a virtual environment with the files that pip recorded for Strongroom and its
-dependencies. It needs no network, and takes no other package of the user's environment.
+dependencies. Other packages in the user's environment are not copied. No network is needed.
 """
 
 import filecmp
@@ -23,9 +23,9 @@ COMMANDS: Final = ("strongroom", "strongroom-agent")
 _STAGED: Final = Path("/opt/.strongroom.new")
 _REPLACED: Final = Path("/opt/.strongroom.old")
 _MARKER: Final = "copied-by-setup"
-"""The file that marks a copy as made by setup, and contains its version.
+"""The name of the file that marks /opt/strongroom as created by `strongroom setup`.
 
-Setup replaces only a directory that has this file.
+The file contains the installed version. Setup replaces the directory only if this file exists.
 """
 _PYTHON: Final = f"python{sys.version_info.major}.{sys.version_info.minor}"
 _PACKAGES: Final = Path("lib", _PYTHON, "site-packages")
@@ -55,7 +55,7 @@ class Installation:
             )
 
     def read_packaged(self, name: str) -> bytes:
-        """Return a file of the checkout's `packaging` directory."""
+        """Return the content of an installed file from the project's `packaging` directory."""
         return self._files[_PACKAGING / name].read_bytes()
 
     def is_linked_from(self, path: Path) -> bool:
@@ -63,9 +63,9 @@ class Installation:
         return path.is_symlink() and path.resolve().parent == Path(sys.prefix, "bin").resolve()
 
     def needs_copy(self) -> bool:
-        """Return whether the copy in `PREFIX` is missing or differs from this installation.
+        """Return whether /opt/strongroom is missing or differs from this installation.
 
-        Raises Conflict if that copy must not be replaced.
+        Raises Conflict if /opt/strongroom must not be replaced, for example because it is newer.
         """
         machine.require_only_root_writes(PREFIX, with_content=True)
         if not PREFIX.exists():
@@ -91,7 +91,7 @@ class Installation:
         )
 
     def copy(self, python: Path) -> None:
-        """Build the copy in a staging directory, test it, and move it into place."""
+        """Copy this installation to a staging directory, test it, and move it to `PREFIX`."""
         for leftover in (_STAGED, _REPLACED):
             shutil.rmtree(leftover, ignore_errors=True)
         machine.run(python, "-I", "-m", "venv", "--without-pip", _STAGED)
@@ -115,7 +115,11 @@ class Installation:
 
 
 def find_python() -> Path:
-    """Return a Python of this version that only root can change, and that the units can see."""
+    """Return a Python interpreter for the systemd units.
+
+    The interpreter must have the same minor version as the running Python, be writable only by
+    root, and be outside the home directories, which the manager's unit cannot see.
+    """
     for python in (Path(sys.executable).resolve(), Path("/usr/bin", _PYTHON)):
         # The manager's unit has ProtectHome.
         if not python.exists() or python.parts[1] in {"root", "home"}:
@@ -130,7 +134,10 @@ def find_python() -> Path:
 
 
 def _list_files() -> dict[Path, Path]:
-    """Return the files to copy, by their path below the prefix."""
+    """Return the installed files of Strongroom and its dependencies.
+
+    The result maps each destination, relative to /opt/strongroom, to the source path.
+    """
     files: dict[Path, Path] = {}
     names = ["strongroom"]
     for name in names:  # grows by the dependencies
