@@ -32,7 +32,10 @@ def _write_exception(stream: TextIO, exc_info: structlog.typing.ExcInfo) -> None
 
 
 def _as_json(event: Mapping[str, object], default: Callable[[object], object]) -> bytes:
-    """Return an event on one line; `default` converts values that JSON cannot hold."""
+    """Encode a log event as one line of JSON.
+
+    `default` converts values that are not serializable, as in `json.dumps`.
+    """
     try:
         # Plain types only: msgspec would encode the fields of other objects, also those that their
         # `repr` hides.
@@ -48,7 +51,7 @@ def _as_json(event: Mapping[str, object], default: Callable[[object], object]) -
 
 
 def configure_logs(log_format: str) -> None:
-    """Send every event to stderr, as JSON or as text."""
+    """Configure logging to write to stderr, as JSON or as text according to `log_format`."""
     # The parent may have closed stderr (`2>&-`): the program starts all the same, without a log.
     stream = sys.stderr
     if stream is None:

@@ -1,11 +1,19 @@
 """Runs the *duties*: background work that only one manager at a time may do.
 
-The duties are placement, rotating secrets, authorities and the root key, trimming the audit,
-checking people against a directory, and marking the nodes of a dead manager as down.
+The duties are:
 
-The holder won a campaign in the engine, and each of its writes compares the campaign's key. A
-holder that was replaced while it was paused or disconnected therefore cannot write. Each manager
-also holds a liveness campaign of its own, which ends soon after the manager dies.
+- placing tasks on nodes
+- rotating secrets, certificate authorities and the root key
+- trimming the audit log
+- checking signed-on operators against an LDAP directory
+- marking the nodes that were connected to a dead manager as down
+
+An election (a campaign) in the storage engine chooses the manager that performs the duties. Each
+write of a duty is conditional on that manager still holding the election's key. A manager that was
+replaced while it was paused or disconnected therefore cannot write.
+
+To show that it is alive, each manager also holds a separate liveness key in the storage engine. The
+liveness key expires soon after the manager dies.
 """
 
 import asyncio
@@ -43,11 +51,13 @@ Duty = Callable[[DutyHolder], Awaitable[None]]
 
 
 DUTY: Final = "placement"
-"""The name of the campaign for all duties."""
+"""The name of the election whose winner performs all duties, not only task placement."""
 DUTY_TTL_S: Final = 5.0
 ORPHAN_AFTER_S: Final = 15.0
-"""How long the nodes of a dead manager have to connect to another one before they are marked
-down."""
+"""The grace period in which a node whose manager died can connect to another manager.
+
+After this period, the node is marked as down.
+"""
 POLL_S: Final = 2.0
 ABLE_POLL_S: Final = 1.0
 RETRY_S: Final = 1.0
@@ -55,7 +65,7 @@ RETRY_S: Final = 1.0
 
 @dataclass(slots=True)
 class Duties:
-    """Campaigns for the duties, and performs them while this manager holds them."""
+    """Enters this manager in the election for the duties, and runs them while it is elected."""
 
     engine: interface.Engine
     store: SealedStore
@@ -63,7 +73,7 @@ class Duties:
     clock: Clock
     manager_id: ManagerId
     trim: AuditTrim | None = None
-    """Trims the audit; None if there is no directory for exports."""
+    """Trims the audit log; None if there is no directory to export the old entries to."""
     hooks: HookDirectory = field(default_factory=HookDirectory)
     entropy: Entropy = field(default_factory=Entropy)
     root_key_shares: RootKeyShares | None = None
@@ -71,22 +81,24 @@ class Duties:
     is_able: Callable[[], bool] = lambda: True
     """Returns whether this manager should perform the duties.
 
-    It should not if it cannot write, or if it has damaged records and another manager has none.
+    The result is false if this manager cannot write to the store, or if this manager has damaged
+    records while another manager has only intact records.
     """
     feature_duties: Mapping[str, Duty] = field(default_factory=dict)
-    """The duties that features add, by task name.
+    """The duties that optional features add, keyed by the name of their asyncio task.
 
-    If none is named "directory", people who signed on through LDAP lose their access.
+    The duty named "directory" checks operators against LDAP. If that duty is missing, operators who
+    signed on through LDAP lose their access.
     """
     has_right_clock: Callable[[], bool] = lambda: True
     _alive: frozenset[ManagerId] = frozenset()
     _orphaned_since: dict[NodeId, float] = field(default_factory=dict)
 
     async def stay_alive(self) -> None:
-        """Hold this manager's liveness campaign until cancelled.
+        """Hold the storage engine key that marks this manager as alive, until cancelled.
 
-        It takes over the record of its former process. If it waited for that to expire, it would
-        count as down in between, while it serves.
+        After a restart, the key of the previous process is taken over at once. Waiting for that key
+        to expire would make the running manager briefly appear to be down.
         """
         name, value = (
             f"{upgrade.ALIVE_PREFIX}{self.manager_id}",
@@ -101,7 +113,7 @@ class Duties:
             await asyncio.sleep(RETRY_S)
 
     async def run(self) -> None:
-        """Take the duties when they are free and perform them until they are lost, repeatedly."""
+        """Loop forever: wait to win the election for the duties, then run them while elected."""
         while True:
             try:
                 await self._wait_until(able=True)
@@ -121,7 +133,10 @@ class Duties:
                 await leadership.resign()
 
     async def _perform(self, leadership: interface.Leadership) -> None:
-        """Perform the duties until they are lost; raises the first error of any of them."""
+        """Run all duties until `leadership` is lost or this manager becomes unfit to run them.
+
+        If a duty raises an exception, the other duties are cancelled and the exception propagates.
+        """
         self._orphaned_since.clear()
         self._alive = await self._fetch_live_managers()
         guard = leadership.guard
@@ -166,11 +181,14 @@ class Duties:
         return audit, self._start("root-key", root_key.run)
 
     def _start(self, name: str, run: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
-        """Start a duty as a task. A damaged record suspends only the duty that needs it."""
+        """Start the duty `run` as an asyncio task called `name`.
+
+        If the duty reads a damaged store record, it is suspended while the other duties continue.
+        """
         return asyncio.create_task(self.store.view.suspensions.repeat_if_damaged(run), name=name)
 
     async def _wait_until(self, *, able: bool) -> None:
-        """Wait until this manager can perform the duties (`able`), or until it cannot."""
+        """Wait until this manager can perform the duties or, if `able` is false, cannot."""
         while (self.is_able() and self.has_right_clock()) is not able:  # noqa: ASYNC110  # changes with time, without an event
             await asyncio.sleep(ABLE_POLL_S)
         if not able:
@@ -188,7 +206,7 @@ class Duties:
                 await self._look_for_orphans(guard)
 
     async def _look_for_orphans(self, guard: interface.Compare) -> None:
-        """Mark nodes down whose manager died and that have not connected to another one."""
+        """Mark a node as down if its manager died and it did not reconnect in time."""
         self._alive = await self._fetch_live_managers()
         now = self.clock.monotonic_s()
         orphans = {
@@ -205,6 +223,8 @@ class Duties:
                 await mark_down(self.store, status, self.clock, (guard,))
 
     async def _fetch_live_managers(self) -> frozenset[ManagerId]:
-        """Return the live managers, always including this one: it may not have won its liveness
-        campaign yet."""
+        """Return the ids of the managers that are running, according to the storage engine.
+
+        This manager is always included, because it may not have registered itself as alive yet.
+        """
         return upgrade.live_managers(await self.engine.holders()) | {self.manager_id}

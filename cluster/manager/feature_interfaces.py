@@ -33,10 +33,10 @@ class ManagerParts:
     cases: UseCases
     status: StatusSource
     local_edge: Edge
-    """The `Edge` that routes on the admin socket use instead of `cases.edge`."""
+    """Identifies callers on the admin socket, as `cases.edge` does for the main API."""
     audit_exports: Path
     get_certificate: Callable[[], ManagerCertificate]
-    """Returns the manager's certificate, or raises Locked until it has one."""
+    """Returns the manager's TLS certificate. Raises Locked if it is not available yet."""
     _created: dict[object, object] = field(default_factory=dict)
 
     def create_once(self, create: Callable[[Self], T]) -> T:
@@ -48,7 +48,7 @@ class ManagerParts:
 
 @dataclass(frozen=True, slots=True)
 class Routers:
-    """A feature's routers for port 7443, for port 7444, and for root on the admin socket."""
+    """A feature's routers for the main API, the join API and the admin socket."""
 
     api: Sequence[Router]
     join: Sequence[Router] = ()
@@ -57,18 +57,24 @@ class Routers:
 
 @dataclass(frozen=True, slots=True)
 class FeatureRoutes:
-    """A feature's routes, whose code is imported at the first request for one of their paths."""
+    """The lazily loaded HTTP routes of an optional feature.
+
+    The routes' code is imported when the first request for a matching URL path arrives.
+    """
 
     load: Callable[[ManagerParts], Routers]
     paths: str
-    """A regular expression that matches the start of each path."""
+    """A regular expression that matches the start of every URL path that the feature serves."""
     join_paths: str = ""
-    """Like `paths`, for the join listener (port 7444); empty if the feature has no routes there."""
+    """A regular expression for the feature's URL paths in the join API (port 7444).
+
+    Empty if the feature adds no routes to that API.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MonitoredParts:
-    """The parts of an unlocked manager that a monitor reads."""
+    """The components of an unlocked manager from which a `Monitor` collects metrics."""
 
     cases: UseCases
     engine: Engine
@@ -79,7 +85,10 @@ class MonitoredParts:
 
 @dataclass
 class Monitor:
-    """The base class for collecting a manager's metrics. It collects none; a feature extends it."""
+    """The base class for collecting a manager's metrics.
+
+    This class collects nothing. The optional metrics feature provides a subclass that does.
+    """
 
     clock: Clock
     get_state: Callable[[], State]
@@ -87,14 +96,17 @@ class Monitor:
     counters: RequestCounters = field(default_factory=RequestCounters)
 
     def measure(self, engine: Engine) -> Engine:
-        """Return `engine`, which a subclass may wrap to measure its calls."""
+        """Return `engine` unchanged. A subclass may return a wrapper that measures each call."""
         return engine
 
     def follow(self, parts: MonitoredParts) -> None:
-        """Observe a manager that is about to serve."""
+        """Start collecting metrics from `parts`, just before the manager serves requests.
+
+        The base class does nothing.
+        """
 
     def create_routes(self, _cases: UseCases, /) -> Router:
-        """Return the routes that give the measurements to operators."""
+        """Return the API routes that serve the metrics to operators."""
         return Router()
 
     def create_loopback_routes(self) -> Router:
@@ -104,13 +116,14 @@ class Monitor:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Features:
-    """All that the features add to a manager."""
+    """The routes, duties and other extensions that optional features add to a manager."""
 
     routes: Sequence[FeatureRoutes] = ()
     admin_routes: Sequence[Callable[[Callable[[], ManagerParts]], Router]] = ()
-    """Factories of the routes below /admin.
+    """Factories for the routers that serve URL paths under /admin.
 
-    Each gets a function that returns the `ManagerParts`, or raises while the manager is locked.
+    Each factory receives a getter for the `ManagerParts`. The getter raises an exception while the
+    manager is locked.
     """
     duties: Mapping[str, Duty] = field(default_factory=dict)
     findings: Sequence[FindingSource] = ()
@@ -120,7 +133,7 @@ class Features:
     migrate_store: MigrateStore | None = None
 
     def check_settings(self, config: Config) -> None:
-        """Raise InvalidRequest if a setting needs a missing feature."""
+        """Raise InvalidRequest if `config` requires a feature that this build does not include."""
         if self.run_backup_schedule is None and config.backup_every is not None:
             raise InvalidRequest("this build schedules no backups; remove the backup_* settings")
         if self.monitor is Monitor and config.metrics_listen is not None:

@@ -1,6 +1,7 @@
-"""The fixed list of the manager's features: the only module of its core that names one.
+"""The fixed list of the manager's optional features.
 
-To delete a feature, remove its folder and every line here that has its name.
+No other module of the manager's core refers to a specific feature. To delete a feature, remove its
+folder and every line in this module that mentions the feature.
 """
 
 from typing import Final

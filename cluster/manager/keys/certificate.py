@@ -1,15 +1,17 @@
-"""The manager's own TLS certificate: renewed before it serves and while it runs, without a restart.
+"""Renews the manager's own TLS certificate, at startup and while the manager runs.
 
-A manager holds the control authority's key, so it can issue its own certificate, even if the old
-one expired while the manager was off, or begins in the future because the clock was ahead. The new
-serial number is committed to the store before the certificate is used. An intermediate authority
-that expires is renewed first.
+A manager has the control authority's private key, so it can issue its own certificate. This works
+even if the old certificate expired while the manager was off, or is not valid yet because the clock
+was ahead. The new serial number is committed to the store before the certificate is used. An
+expiring intermediate authority is renewed before the certificate.
 
-A manager whose machine has a wrong clock uses the majority's time (`clocks.py`), but OpenSSL and
-the other programs on that machine do not. So it renews its certificate, which then covers both.
+A manager whose system clock is wrong uses the time of the majority of managers (`clocks.py`), but
+OpenSSL and other local programs still use the system clock. Such a manager therefore gets a new
+certificate that is valid according to both clocks.
 
-If the manager's configured addresses are not those on its record, both are replaced together: the
-record is what agents, operators and other managers get. It also says how the manager is unlocked.
+Agents, operators and other managers learn the manager's addresses from its record in the store. If
+the configured addresses differ from the recorded addresses, the record and the certificate are
+replaced together. This module also records where the manager gets its unlock key.
 """
 
 import asyncio
@@ -53,7 +55,7 @@ RETRY_S: Final = 10.0
 
 
 def create_client_context(contents: SealFileContents, view: View) -> ssl.SSLContext:
-    """Return a context for this manager's requests to the API of other managers."""
+    """Return the TLS client context for this manager's requests to other managers."""
     chain, key = contents.tls_certificate_chain, contents.tls_key.reveal()
     return client_context(trust_bundle(view).control, chain, key)
 
@@ -72,7 +74,7 @@ class ManagerCertificate:
     membership: EngineMembership | None = None
     """Used to update the address of this manager's etcd member; None on SQLite."""
     api_context: LiveContext = field(init=False)
-    """The API's TLS context, which requires a client certificate of a control authority."""
+    """The API's TLS context, which requires client certificates signed by a control authority."""
     join_context: LiveContext = field(init=False)
     _renew_at: datetime = field(default=datetime.min.replace(tzinfo=UTC))
     _not_before: datetime = field(default=datetime.min.replace(tzinfo=UTC))
@@ -80,10 +82,13 @@ class ManagerCertificate:
     _in_force: tuple[bytes, tuple[bytes, ...]] = (b"", ())
     _woken: asyncio.Event = field(default_factory=asyncio.Event)
     on_distrust: Callable[[Collection[str]], object] = lambda _key_ids: None
-    """Called when an authority is no longer trusted, with the key ids of the others."""
+    """Called when a certificate authority is no longer trusted.
+
+    The argument contains the key ids of the authorities that are still trusted.
+    """
     lacks_key_file: Callable[[], bool] = bool
     _skew_s: float = 0.0
-    """How far the machine's clock was ahead of the cluster's time at the last renewal."""
+    """How far the system clock was ahead of cluster time at the last certificate renewal."""
 
     @property
     def contents(self) -> SealFileContents:
@@ -95,15 +100,15 @@ class ManagerCertificate:
         return self._not_after.timestamp()
 
     def sign(self, statement: AuditStatement) -> bytes:
-        """Return an audit statement as a file, signed with the current certificate's key."""
+        """Sign `statement` with this manager's TLS key, and return the signed file's contents."""
         chain, _ = self._current()
         root = trust_bundle(self.store.view).roots[0]
         return sign(statement, self.contents.tls_key.reveal(), chain, root)
 
     async def ensure_fresh(self) -> None:
-        """Renew the certificate if it is due, and create the TLS contexts of the listeners.
+        """Renew the manager's certificate if renewal is due, and create the server TLS contexts.
 
-        Raises IntegrityError if an authority is damaged.
+        Raises IntegrityError if the stored record of a certificate authority is damaged.
         """
         self._plan_renewal()
         with suppress(ClusterError):  # `run` tries again
@@ -142,7 +147,10 @@ class ManagerCertificate:
                 await asyncio.sleep(RETRY_S)
 
     async def refresh(self) -> None:
-        """Renew the certificate if it is due, and reload the TLS contexts if anything changed."""
+        """Renew the manager's certificate if renewal is due, and update the TLS contexts.
+
+        The contexts are reloaded only if the certificate or the trusted authorities changed.
+        """
         await self._renew_authorities()
         await self._record_addresses()
         await self._record_key_source()
@@ -163,7 +171,7 @@ class ManagerCertificate:
             self._replace_contexts()
 
     def _current(self) -> tuple[bytes, tuple[bytes, ...]]:
-        """Return the inputs of the TLS contexts: the own chain and the trusted authorities."""
+        """Return this manager's certificate chain and the trusted CA certificates."""
         return self.contents.tls_certificate_chain, trust_bundle(self.store.view).control
 
     def _build_contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
@@ -207,10 +215,11 @@ class ManagerCertificate:
         await renew_authorities(self.store, self.principal, self.clock, self.entropy)
 
     async def _record_addresses(self) -> None:
-        """Record this manager's configured addresses if the record has others. Raises ClusterError.
+        """Update this manager's record in the store if its configured addresses changed.
 
-        The engine's member comes first: while its new address is refused, the record keeps the old
-        ones, and `strongroom status` says so.
+        The address of the manager's etcd member is changed first. As long as etcd rejects the new
+        address, the record keeps the old addresses, and `strongroom status` reports the mismatch.
+        Raises ClusterError on failure.
         """
         stored = self.store.view.managers.get(self.contents.manager_id)
         config = self.config
@@ -227,7 +236,10 @@ class ManagerCertificate:
         log.info("manager.moved", before=stored.record.api_address, address=now.api)
 
     async def _move_member(self, membership: EngineMembership, recorded: str) -> None:
-        """Give this manager's member its configured address. Raises Conflict while it is taken."""
+        """Change the peer address of this manager's etcd member to the configured address.
+
+        Raises Conflict if another member still uses that address.
+        """
         config = self.config
         # By name: after an interrupted move, another member may have the recorded address.
         named = [member for member in await membership.members() if member.name == config.name]

@@ -1,4 +1,7 @@
-"""Replaces the root key while managers serve.
+"""Rotates the root key while the managers continue to serve requests.
+
+The rotation has three steps. The next action follows from the store's records and the seal file
+alone, so each step can be repeated after a crash:
 
 Each step is decided from the records and the seal file, and may be repeated after a crash:
 
@@ -9,9 +12,10 @@ Each step is decided from the records and the seal file, and may be repeated aft
     reseal    deletes the old root key               seals every record again
     drop                                             waits until the old key epochs are destroyed
 
-The old root key opens an old keyring, and that opens whatever is sealed under its epochs. So the
-new key must never be readable with them: it reaches managers sealed to keys that are only in their
-memory. Source: ADR 0021.
+The keyring holds the keys that encrypt records; a key epoch is one generation of those keys. Anyone
+with the old root key can decrypt an old keyring, and thus all records of its epochs. The new root
+key must not be readable that way, so it is encrypted for each manager with a key pair whose private
+key exists only in that manager's memory. Source: ADR 0021.
 """
 
 import asyncio
@@ -101,7 +105,7 @@ class RootKeyShares:
             await self.store.commit(commit(root_key_id(root_key)))
 
     def new_root_key(self, rotation: cluster.RootKeyRotation) -> SecretBytes | None:
-        """Return the new root key if it is in the seal file."""
+        """Return the new root key of `rotation`, or None if this manager's seal file lacks it."""
         key = self.file.contents.next_root_key
         return key if key and root_key_id(key) == rotation.key_id else None
 
@@ -114,7 +118,7 @@ class RootKeyShares:
         self.store.expect_root_key(root_key)
 
     async def _receive(self) -> None:
-        """Save the new root key if another manager has sealed it to this one."""
+        """Save the new root key in the seal file, once a peer has encrypted it for this manager."""
         rotation, stored = keys.rotation_of(self.store.view), self._own(self.store.view)
         share = None if stored is None else stored.record.root_key_share
         if rotation is None or share is None or not share.sealed:
@@ -131,7 +135,10 @@ class RootKeyShares:
         await self._save(root_key)
 
     def _report(self, view: View) -> Write | None:
-        """Return the write that requests the new root key, or reports that it is saved."""
+        """Return the write with which this manager requests the new root key or confirms receipt.
+
+        Returns None if this manager's record needs no change.
+        """
         rotation, stored = keys.rotation_of(view), self._own(view)
         if stored is None:
             return None
@@ -146,7 +153,10 @@ class RootKeyShares:
         return None if share == wanted else Write((_with_share(stored, wanted),))
 
     def _decide_sharing(self, view: View) -> Write | None:
-        """Seal the new root key to the managers that ask for it."""
+        """Return a write that gives the new root key to each manager that requested it, or None.
+
+        The root key is encrypted with each recipient's public key.
+        """
         rotation = keys.rotation_of(view)
         root_key = None if rotation is None else self.new_root_key(rotation)
         if rotation is None or root_key is None:
@@ -168,7 +178,10 @@ class RootKeyShares:
 
 
 class RootKeyDuty:
-    """Advances a rotation of the root key. Create it anew whenever this manager wins the duties."""
+    """The duty that carries out the steps of a root key rotation.
+
+    Create a new instance each time this manager is elected to perform the duties.
+    """
 
     def __init__(
         self,
@@ -176,16 +189,23 @@ class RootKeyDuty:
         shares: RootKeyShares,
         drop_epochs: Callable[[], None],
     ) -> None:
-        """Create the duty. `drop_epochs` asks the audit duty to destroy the old key epochs soon."""
+        """Create the duty that rotates the root key.
+
+        `drop_epochs` is a callback that asks the audit duty to destroy the old generations (epochs)
+        of the store's encryption keys soon.
+        """
         self._holder = holder
         self._store, self._clock = holder.store, holder.clock
         self._shares = shares
         self._drop_epochs = drop_epochs
         self._dropping = ""
-        """The root key for which the old epochs are being destroyed."""
+        """The new root key's id in the last rotation for which `drop_epochs` was called."""
 
     async def run(self) -> None:
-        """Run until cancelled. Raises Conflict if the campaign was lost."""
+        """Carry out root key rotations until cancelled.
+
+        Raises Conflict if this manager is no longer elected to perform the duties.
+        """
         await reconcile_loop.ReconcileLoop(
             self._store.view, reconcile_loop.changes_of(*_CONCERNED), self._reconcile
         ).run()
@@ -203,7 +223,10 @@ class RootKeyDuty:
             return reconcile_loop.Pause(RETRY_S)
 
     async def round(self) -> float:
-        """Take the rotation's next step if possible, and return the seconds until the next try."""
+        """Perform the next step of the root key rotation, if a step is possible.
+
+        Returns the number of seconds to wait before the next call.
+        """
         view = self._store.view
         rotation = keys.rotation_of(view)
         if rotation is None:
@@ -235,7 +258,7 @@ class RootKeyDuty:
         return 0.0
 
     def _has_new_key(self, rotation: cluster.RootKeyRotation) -> bool:
-        """Return whether a manager that runs has the new root key, and can hand it on."""
+        """Return whether any running manager has the new root key of `rotation`."""
         alive = self._holder.alive()
         return any(
             keys.has_new_key(stored.record, rotation)
@@ -244,13 +267,16 @@ class RootKeyDuty:
         )
 
     def _ask_to_drop(self, rotation: cluster.RootKeyRotation) -> None:
-        """Ask only once to drop the old epochs, so that a failed export is not retried early."""
+        """Ask the audit duty to destroy the store's old encryption keys, once per rotation.
+
+        Repeating the request would make the audit duty retry a failed audit log export too early.
+        """
         if self._dropping != rotation.key_id:
             self._dropping = rotation.key_id
             self._drop_epochs()
 
     def _build_new_key_write(self, key_id: str) -> Write:
-        """Return the write that names a new root key and the manager that has it."""
+        """Return a write that records the new root key's id, and that this manager has the key."""
         own = self._store.view.managers[self._shares.manager_id]
         steps = (
             self._cluster_with(cluster.RootKeyRotation(key_id=key_id)),
@@ -259,7 +285,7 @@ class RootKeyDuty:
         return self._write(steps, f"new root key {key_id}")
 
     async def _replace(self, rotation: cluster.RootKeyRotation, root_key: SecretBytes) -> None:
-        """Store the keyring under the new root key, with a new key epoch."""
+        """Add a new generation of keys to the store's keyring, and encrypt it with `root_key`."""
         keyring = self._store.keyring.with_new_epoch(self._shares.entropy)
         old = self._store.root_key
         former = cluster.RootKeyRecord(

@@ -1,12 +1,13 @@
-"""The manager's seal file: unlocking it without a person, and keeping it in step with the cluster.
+"""Unlocks the manager automatically, and updates its seal file when the unlock keys change.
 
-A command, a file or a systemd credential has the unlock key. Source: systemd.exec(5),
-"Credentials"; docs/how-to/managers.md#unlock-without-a-person.
+For automatic unlocking, the unlock key comes from a command, a file or a systemd credential.
+Source: systemd.exec(5), "Credentials"; docs/how-to/managers.md#unlock-without-a-person.
 
-All changes of the file go through `SealFile`, one at a time. A manager that was down is unlocked
-with a key that its own file knows, then takes over the cluster's list of unlock keys. Each step may
-be repeated: the file is replaced as a whole, and the manager's record is written after it. Source:
-ADR 0019.
+The class `SealFile` serializes all changes to the seal file. A manager that was down while the
+unlock keys changed must be unlocked with a key that still opens its own seal file. The manager then
+re-encrypts the file for the cluster's current unlock keys. An interrupted update is safe to repeat,
+because the whole file is replaced first and the manager's record in the store is updated
+afterwards. Source: ADR 0019.
 """
 
 import asyncio
@@ -49,7 +50,10 @@ RETRY_S: Final = 5.0
 CREDENTIAL: Final = "unlock-key"
 """The name of the systemd credential with the unlock key."""
 SEALED_CREDENTIAL: Final = "unlock-key.cred"
-"""The name of the credential's encrypted form, whose first bytes show which key protects it."""
+"""The name of the systemd credential that holds the unlock key in encrypted form.
+
+The credential's first bytes show whether systemd encrypted it with the TPM or the host key.
+"""
 COMMAND_TIMEOUT_S: Final = 30.0
 FIRST_WAIT_S: Final = 1.0
 LONGEST_WAIT_S: Final = 60.0
@@ -75,12 +79,15 @@ class SealFile:
     async def change(
         self, change: Callable[[unlock.SealFileContents], unlock.SealFileContents]
     ) -> None:
-        """Store changed contents. Raises OSError."""
+        """Apply `change` to the seal file's contents, and rewrite the file. May raise OSError."""
         async with self._changing:
             await self._write(change(self.contents), self.seal_key)
 
     async def seal_to(self, halves: Iterable[unlock.UnlockKeyHalf]) -> None:
-        """Let only these unlock keys open the file from now on. Raises OSError."""
+        """Re-encrypt the seal file so that only the given unlock keys can open it.
+
+        `halves` contains the public half of each unlock key. Raises OSError if writing fails.
+        """
         async with self._changing:
             await self._write(self.contents, self.seal_key.for_keys(halves, self._entropy))
 
@@ -92,8 +99,10 @@ class SealFile:
 
 
 class UnlockKeyFollower:
-    """Applies the cluster's list of unlock keys to this manager's seal file, and reports the key
-    with which the manager would unlock itself."""
+    """Keeps this manager's seal file encrypted for the cluster's current unlock keys.
+
+    It also records in the store which unlock key the manager would use to unlock automatically.
+    """
 
     def __init__(
         self,
@@ -102,11 +111,11 @@ class UnlockKeyFollower:
         manager_id: ManagerId,
         config: Config | None = None,
     ) -> None:
-        """Create the follower. `config` names the source of the unlock key, if there is one."""
+        """Initialize the object. `config`, if given, says where to read the unlock key from."""
         self._config = config
         self._source_key_id = ""
         self._source_read_for: dict[str, str] | None = None
-        """The cluster's keys when the source was last read."""
+        """The names of all unlock keys by id, as of when this manager last fetched its key."""
         self._file = file
         self._store = store
         self._manager_id = manager_id
@@ -142,7 +151,11 @@ class UnlockKeyFollower:
             unsubscribe()
 
     async def _wait(self, changed: asyncio.Event) -> None:
-        """Wait for a change, or until it is time to reread a source that gave an invalid key."""
+        """Wait until `changed` is set.
+
+        If the configured source of the unlock key supplied a key that the cluster does not list,
+        the wait has a timeout, after which the source is read again.
+        """
         is_invalid = self._source_key_id and self._source_key_id not in (
             self._source_read_for or ()
         )
@@ -155,7 +168,10 @@ class UnlockKeyFollower:
             self._source_read_for = None
 
     async def _read_source(self, names: dict[str, str]) -> None:
-        """Find out which key the source gives: an operator may have replaced it since the start."""
+        """Find out which unlock key the configured command, file or credential now supplies.
+
+        An operator may have replaced that key since the manager started.
+        """
         config = self._config
         if config is None or key_source(config) is KeySource.OPERATOR:
             return
@@ -169,7 +185,10 @@ class UnlockKeyFollower:
         self._source_read_for = names
 
     async def sync_keys(self) -> None:
-        """Reseal the seal file if the cluster's unlock keys changed, and record which open it."""
+        """Re-encrypt the seal file if the cluster's unlock keys changed.
+
+        Afterwards, record in the store which unlock keys open this manager's seal file.
+        """
         if self._store.view.format < FORMAT_2:
             return
         if not self._store.cluster.unlock_keys:
@@ -193,8 +212,11 @@ class UnlockKeyFollower:
         await self._store.update(report)
 
     def _record_first(self, view: View) -> Write | None:
-        """Begin the list with the key that this manager was unlocked with; a cluster of release
-        0.1.0 has only one."""
+        """Return a write that initializes the cluster's empty list of unlock keys, or None.
+
+        The first entry is the key that unlocked this manager. A cluster created by release 0.1.0
+        has no other unlock key.
+        """
         stored = view.cluster[CLUSTER_ID]
         cluster, half = stored.record, self._file.seal_key.opener
         if cluster.unlock_keys or not is_unlock_key(cluster, half.verifier):
@@ -210,7 +232,7 @@ class KeySource(StrEnum):
     TPM = "tpm"
     """A systemd credential that only this machine's TPM opens."""
     HOST_KEY = "host-key"
-    """A systemd credential that a key on the same disk opens."""
+    """A systemd credential encrypted with systemd's host key, which is stored on the same disk."""
     CREDENTIAL = "credential"
     """A systemd credential that is unencrypted, or encrypted in an unknown way."""
     COMMAND = "command"
@@ -237,17 +259,21 @@ _BY_TPM: Final = frozenset(
         "af4950a849134eb1a73846304ff30c05",  # both, with a signed policy
     )
 )
-"""The first bytes of a sealed credential, which name its keys. Source: systemd, creds-util.h."""
+"""The identifiers with which a systemd credential starts if it was encrypted with the TPM.
+
+Source: systemd, creds-util.h.
+"""
 _BY_HOST_KEY: Final = bytes.fromhex("5a1c6a86df9d4096b1d5a65e0862f19a")
 _IDENTIFIER_BYTES: Final = 16
 _IDENTIFIER_LETTERS: Final = 24
 
 
 def key_source(config: Config, *, lacks_file: bool = False) -> KeySource:
-    """Return the source of this manager's unlock key; settings override a systemd credential.
+    """Return where this manager gets its unlock key.
 
-    `lacks_file` means that the configured key file has not existed since the manager started, so an
-    operator unlocked it.
+    A command or key file in `config` takes precedence over a systemd credential. `lacks_file` means
+    that the configured key file has been missing since startup, so an operator unlocked the
+    manager.
     """
     if config.unlock_command:
         return KeySource.COMMAND
@@ -259,13 +285,19 @@ def key_source(config: Config, *, lacks_file: bool = False) -> KeySource:
 
 
 def protection(source: str) -> Unlocking:
-    """Return which attackers can read a manager's data with this key source, for `status`."""
+    """Return which attackers can read a manager's data if its unlock key comes from `source`.
+
+    `strongroom status` shows the result.
+    """
     disk, machine, root = _AGAINST.get(source, ("unknown", "unknown", "unknown"))
     return {"by": source, "stolen_disk": disk, "stolen_machine": machine, "root": root}
 
 
 async def fetch_unlock_key(config: Config) -> unlock.UnlockKey:
-    """Return the key from its source. Raises ClusterError."""
+    """Read the unlock key from the configured command, file or systemd credential.
+
+    Raises ClusterError on failure.
+    """
     if config.unlock_command:
         check_program(Path(config.unlock_command[0]))
         printed = await read_output(
@@ -279,7 +311,10 @@ async def fetch_unlock_key(config: Config) -> unlock.UnlockKey:
 
 
 def check_program(program: Path) -> None:
-    """Raise HookFailed if other users could replace the program: it would run as the manager."""
+    """Raise HookFailed if other users could replace `program`, the unlock command.
+
+    A replaced program would run with the manager's privileges.
+    """
     check_directory(program.parent, f"the directory of {_COMMAND}")
     check_owned(program, _COMMAND)
 
