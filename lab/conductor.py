@@ -1,10 +1,10 @@
-"""Runs a scenario, cleans up before and after it, and chooses the exit code.
+"""Runs a lab scenario, cleans up before and after it, and chooses the exit code.
 
 - 0: every check had the expected result.
-- 1: a check had a different result.
-- 2: wrong usage, or the lab's directories or ports cannot be used.
-- 3: a step cannot be shown on this machine. make would report that as an error, so under make the
-  code is 0 unless `CI` is set.
+- 1: a check had an unexpected result.
+- 2: the command line is invalid, or the lab's directories or ports cannot be used.
+- 3: a step cannot be demonstrated on this machine. `make` would report this code as an error, so a
+  lab that `make` started exits with 0 instead, unless the environment variable `CI` is set.
 """
 
 import os
@@ -51,9 +51,9 @@ class StoryOptions:
     keeps: bool
     """Whether to leave the managers' and nodes' data on disk at the end."""
     shows: bool = False
-    """Whether to serve the live picture of the cluster for a browser."""
+    """Whether to serve the web page that shows a live diagram of the cluster."""
     verbose: bool = False
-    """Whether to print every command, even in a condensed scenario."""
+    """Whether to print every command, even if the scenario normally shortens its output."""
 
 
 def run(scenario: Scenario, layout: Layout, storage: Storage, options: StoryOptions) -> int:
@@ -91,7 +91,10 @@ def _advise_more_rights(scenario: Scenario) -> str:
 
 
 def explain_exit_code(narrator: Narrator, code: int, meaning: str = "") -> int:
-    """Return the exit code; under make, first explain the `Error N` that make will print."""
+    """Print the meaning of a nonzero exit code if `make` started the lab, and return `code`.
+
+    `make` itself prints only `Error N`.
+    """
     if code and is_started_by_make():
         meaning = meaning or _MEANINGS[code]
         narrator.say(f"Exit code {code} means that {meaning}; make prints it as `Error {code}`.")

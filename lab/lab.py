@@ -1,4 +1,4 @@
-"""`python lab/lab.py ...` is `strongroom lab ...` with the code of this checkout."""
+"""A script that runs `strongroom lab` from this source checkout: `python lab/lab.py ...`."""
 
 import sys
 from pathlib import Path

@@ -11,7 +11,7 @@ from strongroom.lab.terminal.narrator import Narrator, Observation, Verdict
 
 
 class Predictions:
-    """The questions of one run, and the learner's score."""
+    """Asks the learner to guess the results of a scenario's steps, and counts right guesses."""
 
     def __init__(self, narrator: Narrator) -> None:
         self._narrator = narrator
@@ -19,7 +19,10 @@ class Predictions:
         self._results: list[bool] = []
 
     def ask(self, question: Question, *, can_be_shown: bool) -> None:
-        """Print the question; read a guess if the run is interactive and the step can be shown."""
+        """Print `question`, and read the learner's guess if the lab is interactive.
+
+        If `can_be_shown` is false, this machine cannot demonstrate the result, so no guess is read.
+        """
         self._guess = ""
         self._narrator.emphasise(f"Question: {question.text}")
         if not can_be_shown:
@@ -35,7 +38,7 @@ class Predictions:
             request = f"Type one letter ({'/'.join(by_letter)}). "
 
     def answer(self, question: Question, observations: Sequence[Observation]) -> None:
-        """Print the answer, but only if the step's observations prove it."""
+        """Print the correct answer to `question`, provided that `observations` confirm it."""
         proven = {seen.check for seen in observations if seen.verdict is Verdict.OK}
         if any(seen.verdict is Verdict.DIFFERS for seen in observations):
             self._narrator.emphasise("No answer: the step did not go as it should.")

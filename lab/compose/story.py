@@ -1,8 +1,12 @@
-"""The tour for the lab in containers. It reuses the steps of `make lab` where they apply.
+"""The guided tour of the lab in containers, which reuses most steps of `make lab`.
 
-Four steps differ. The bootstrap creates the cluster. Docker drops some mount flags in the
-application's container. The attacker is root in a container. And a restarted manager unlocks
-itself, because its key stays in a volume while another manager runs.
+It differs from the tour of `make lab` in four ways:
+
+- The `bootstrap` container creates the cluster.
+- Docker drops some flags of the secrets' mount in the application's container.
+- The attacker is root in a container.
+- A restarted manager unlocks itself, because the unlock key stays in a shared tmpfs volume as long
+  as another manager runs.
 """
 
 import json
@@ -17,7 +21,7 @@ from strongroom.lab.steps import disk, failover, placing, rotation, unlocking
 from strongroom.lab.terminal.shell import Done
 
 NOT_SHOWN = {"blue was sent a signal"}
-"""Checks of the steps that containers cannot show."""
+"""The names of the tour's checks that cannot be demonstrated in containers."""
 _ATTACKER = ("python3", "-I", "/app/attacker.py")
 _FLAGS = {"nosuid", "nodev", "noexec", "noswap"}
 
@@ -36,7 +40,7 @@ def _reuse_step(step: Step) -> Part:
 
 
 def bring_up(lab: ContainerLab) -> None:
-    """Start all containers, and check the cluster that the bootstrap creates."""
+    """Start all containers, and check the cluster that the `bootstrap` container creates."""
     lab.shell.run("docker-compose", "up", "-d", "--no-build")
     wait_for_bootstrap(lab)
     unlocking.show_all_ready(lab)
@@ -57,7 +61,7 @@ def bring_up(lab: ContainerLab) -> None:
 
 
 def wait_for_bootstrap(lab: ContainerLab) -> None:
-    """Wait until the bootstrap has ended, and show what it said."""
+    """Wait until the `bootstrap` container has exited, and print the end of its log."""
 
     def ended() -> bool:
         return str(lab.engine.inspect("bootstrap")["State"]["Status"]) == "exited"
@@ -80,7 +84,7 @@ def show_nothing_leaked(lab: ContainerLab) -> None:
 
 
 def show_files(lab: ContainerLab) -> None:
-    """Show the secrets' files and their mount, in the agent's and the service's container."""
+    """Check the content, permissions and mount options of the delivered secret files."""
     for service in SERVICES:
         seen, stored = lab.digest_in_place(service), lab.digest_of(lab.value_file(service.secret))
         check = f"{service.name} reads exactly what was stored"
@@ -103,7 +107,10 @@ def _show_mount(lab: ContainerLab, enter: tuple[str, ...], place: str, wanted: s
 
 
 def attack(lab: ContainerLab) -> None:
-    """Run each attack as root in red's container, and then where it must succeed."""
+    """Check that each attack fails when root runs it in the container of the service `red`.
+
+    As a control, each attack is repeated with the necessary rights, and must then succeed.
+    """
     own, other = lab.secret_path(RED), lab.secret_path(BLUE)
     _attack_as_root(lab, "blue's file", "file", other)
     _check_control(lab, "blue reads it", _attack_as_service(lab, BLUE, "file", other).stdout)
@@ -198,7 +205,7 @@ def restart_all(lab: ContainerLab) -> None:
 
 
 def wait_for_secret(lab: ContainerLab, service: Service) -> None:
-    """Wait until a service reads a secret."""
+    """Wait until `service` can read its secret file."""
 
     def reads() -> bool:
         return bool(lab.digest_in_place(service))

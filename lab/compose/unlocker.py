@@ -1,13 +1,13 @@
-"""Unlocks the small cluster's manager after each of its starts, with the key in the user's file.
+"""Unlocks the small cluster's manager whenever it starts, using the unlock key in FILE.
 
     unlocker.py UID:GID FILE
 
-The manager runs hooks and has a network, so it must not see the directory of that file. This
+The manager runs hooks and has network access, so it must not see the directory of FILE. This
 program runs in a container of its own instead (packaging/small-cluster/unlock.yml), and sends the
 key over the admin socket, as `strongroom unlock` does. It writes the key nowhere.
 
-The file may appear late, on a USB stick or a network share. Until then the manager stays locked,
-and a person can unlock it.
+FILE may be missing at first, for example if it is on a USB stick or a network share. Until FILE
+appears, the manager stays locked unless a person unlocks it by hand.
 """
 
 import os
@@ -29,18 +29,26 @@ MANAGER_ID: Final = 64010
 """The manager's uid and gid."""
 SOCKET: Final = Path("/run/strongroom/admin.sock")
 MARKER: Final = Path("/run/unlock/key")
-"""The manager's own key file. While it exists, even empty, `status` shows the method `file`."""
+"""The path at which the manager looks for its unlock key.
+
+This program creates an empty file there, so that `strongroom status` reports the unlock method
+`file`.
+"""
 HOST: Final = "/host"
 """The directory under which the host's paths are mounted in this container."""
 PERIOD_S: Final = 0.25
 RETRY_S: Final = 10.0
-"""How long to wait before another attempt after the manager has refused the key."""
+"""How long to wait before another attempt after the manager has refused the unlock key."""
 FAILURE: Final = "cannot use the key file"
 """The log message that `small-cluster start` searches for to detect a failure."""
 
 
 def give_up_root(uid: int, gid: int) -> None:
-    """Drop root: the real ids become the key owner's, and the effective ids the manager's."""
+    """Drop root privileges, and continue with the manager's effective uid and gid.
+
+    `uid` and `gid` identify the owner of the unlock key file. They become the real ids of the
+    process.
+    """
     os.setgroups([])
     os.setresgid(gid, MANAGER_ID, MANAGER_ID)
     os.setresuid(uid, MANAGER_ID, MANAGER_ID)
@@ -48,7 +56,10 @@ def give_up_root(uid: int, gid: int) -> None:
 
 @contextmanager
 def as_owner() -> Iterator[None]:
-    """Act as the key's owner: the file has mode 0600, and a network share may refuse root."""
+    """Temporarily switch the effective uid and gid to the owner of the unlock key file.
+
+    This is necessary because the file has mode 0600, and a network share may deny access to root.
+    """
     uid, gid = os.geteuid(), os.getegid()
     os.setegid(os.getgid())
     os.seteuid(os.getuid())
@@ -75,7 +86,10 @@ def unlock(socket: Path, key_file: Path) -> bool:
 
 
 def watch(socket: Path, key_file: Path) -> Iterator[tuple[str, float]]:
-    """Unlock the manager after each start; yield each poll's result and the time to wait."""
+    """Poll the manager's admin socket forever, and unlock the manager whenever it starts.
+
+    After each poll, yield a status message and the number of seconds to wait before the next poll.
+    """
     # A manager never locks again, and each of its starts creates a new socket.
     handled_start, result = None, ""
     name = str(key_file).removeprefix(HOST)
@@ -102,7 +116,7 @@ def _identify(socket: Path) -> tuple[int, int] | None:
 
 
 def main(owner: str, key_file: str) -> None:
-    """Run until the container is stopped."""
+    """Unlock the manager whenever it starts, until this container is stopped."""
     give_up_root(*map(int, owner.split(":")))
     with suppress(OSError):  # STRONGROOM_MEMLOCK may forbid it, as for the manager
         lock_memory()

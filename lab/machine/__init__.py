@@ -1,1 +1,1 @@
-"""What the lab uses of this machine: privileges, directories, ports and processes."""
+"""Manages the local resources that the lab uses: privileges, directories, ports and processes."""

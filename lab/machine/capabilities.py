@@ -1,8 +1,8 @@
-"""Detects which parts of the lab can run on this machine, by trying them.
+"""Detects which features of the lab work on this machine, by trying each feature.
 
 `isolation` means that each service gets its own uid and namespaces. `delivery` means that secrets
-are written to a tmpfs. If the lab may not mount one, the services share a tmpfs that this user may
-write to, as in `strongroom dev`.
+are written to a tmpfs. If the lab has no permission to mount a tmpfs, the services share an
+existing tmpfs that the current user can write to, as in `strongroom dev`.
 """
 
 import subprocess
@@ -34,7 +34,7 @@ class Means(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """The features that the lab can use on this machine, and why the others are unavailable."""
+    """The lab features that work on this machine, with a reason for each missing feature."""
 
     means: Means
     delivery: str
@@ -42,7 +42,7 @@ class Capabilities:
     isolation: str
     """The reason why services cannot be isolated; empty if they can."""
     allows_swap: bool = False
-    """Whether agents must accept kernel mounts that can be swapped out."""
+    """Whether the agents must be allowed to use a tmpfs that can be swapped to disk."""
 
 
 def probe() -> Capabilities:

@@ -1,6 +1,7 @@
-"""How this lab was installed and started: from a checkout or a package, by make or directly.
+"""Detects whether the lab runs from a checkout or a package, and whether `make` started it.
 
-Texts name the lab's commands as `strongroom lab ...`; `adapt_commands` rewrites them for make.
+The lab's messages spell commands as `strongroom lab ...`. If `make` started the lab,
+`adapt_commands` rewrites these commands as `make lab ...`.
 """
 
 import os
@@ -10,7 +11,7 @@ import sysconfig
 from pathlib import Path
 
 STARTED_BY = "STRONGROOM_LAB_STARTED_BY"
-"""The Makefile sets this variable to `make`."""
+"""The environment variable that the Makefile sets to `make` when it starts the lab."""
 
 _OLDEST_MINOR = 11
 _COMMAND = re.compile(r"`strongroom lab(?: ([^`]+))?`")
@@ -39,7 +40,11 @@ def find_programs() -> Path:
 
 
 def find_lab_python() -> str:
-    """Return `python` if the lab's PATH finds this interpreter, else its full path."""
+    """Return the command that starts the current Python interpreter inside the lab.
+
+    The command is `python` if the lab's PATH resolves that name to this interpreter. Otherwise it
+    is the interpreter's full path.
+    """
     beside_programs = find_programs() / "python"
     is_ours = beside_programs.parent == Path(sys.executable).parent and (
         beside_programs.resolve() == Path(sys.executable).resolve()
@@ -48,9 +53,11 @@ def find_lab_python() -> str:
 
 
 def find_service_python() -> str:
-    """Return the system's Python if it is recent enough, otherwise the one behind this venv.
+    """Return the path of the Python interpreter that runs the lab's example applications.
 
-    The system's comes first: a service's uid may not be able to enter the other one's directory.
+    This is /usr/bin/python3 if that is recent enough, and otherwise the base interpreter of the
+    virtual environment. /usr/bin/python3 is preferred because a service's uid may have no access to
+    the base interpreter's directory.
     """
     system = Path("/usr/bin/python3")
     version = re.fullmatch(r"python3\.(\d+)", system.resolve().name)
@@ -60,7 +67,7 @@ def find_service_python() -> str:
 
 
 def find_manual_page(page: str) -> str:
-    """Return where a reader finds a page such as `docs/tutorial/lab.md#take-the-tour`."""
+    """Return the path to print for a manual page such as `docs/tutorial/lab.md#take-the-tour`."""
     installed = find_programs().parent / "share" / "doc" / "strongroom"
     return f"{installed}/{page}" if find_checkout() is None and installed.is_dir() else page
 
@@ -71,7 +78,10 @@ def is_started_by_make() -> bool:
 
 
 def format_command(arguments: str = "", *, as_root: bool = False) -> str:
-    """Return a lab command as `make lab` or `strongroom lab`, whichever the user started."""
+    """Return the command line that the user should type to run the lab with `arguments`.
+
+    The command uses `make lab` if `make` started the current lab, and `strongroom lab` otherwise.
+    """
     if is_started_by_make():
         command = f'make lab ARGS="{arguments}"' if arguments else "make lab"
     else:

@@ -1,8 +1,9 @@
 """The directories, ports and programs of one lab.
 
-Files that may be on a disk are under `state`. Sockets, mounts, the unlock key and the example
-values are under `runtime`, which is a tmpfs if the lab may mount. `runtime` is outside the home
-directory, because the services' uids must be able to enter it.
+The `state` directory holds the files that are safe to store on a disk. The `runtime` directory
+holds sockets, mounts, the unlock key and the example secret values. `runtime` is a tmpfs if the lab
+has permission to mount file systems. It is outside the home directory, because the services run
+under other uids and need access to it.
 """
 
 import os
@@ -16,14 +17,14 @@ from strongroom.lab.machine.installation import find_lab_python, find_programs, 
 MANAGERS = ("m1", "m2", "m3")
 NODES = ("node1", "node2")
 MARKER = ".strongroom-lab"
-"""The name of the file that marks a directory as the lab's, and so as safe to empty."""
+"""The name of a marker file which shows that the lab owns a directory and may empty it."""
 PORTS_PER_MANAGER = 10
 DEFAULT_PORT = 17_440
 HOST = "127.0.0.1"
 PYTHON = find_service_python()
-"""The interpreter for the services' applications and the third party."""
+"""The Python interpreter that runs the example applications and the simulated third party."""
 LAB_PYTHON = find_lab_python()
-"""The interpreter for the probes, which import Strongroom."""
+"""The Python interpreter for the programs in `lab/probes`, which must import Strongroom."""
 
 
 def default_runtime() -> Path:
@@ -37,7 +38,10 @@ def default_runtime() -> Path:
 
 
 def default_state(checkout: Path | None) -> Path:
-    """Return the state directory: the same in every terminal of a user, with and without sudo."""
+    """Return the default directory for the lab's data and logs.
+
+    A user gets the same directory in every terminal, with or without sudo.
+    """
     if checkout is not None:
         return checkout / ".lab"
     home = Path(os.environ.get("HOME", ""))
@@ -54,7 +58,7 @@ class Layout:
     """The paths and ports of one lab."""
 
     repository: Path | None
-    """The checkout; None for an installed package."""
+    """The root of the source checkout, or None if the lab runs from an installed package."""
     state: Path
     runtime: Path
     first_port: int
@@ -76,7 +80,10 @@ class Layout:
 
     @property
     def runtime_lock(self) -> Path:
-        """The runtime directory's lock file, outside it so that it survives an unmount."""
+        """The lock file that protects the lab's runtime directory.
+
+        The file is outside that directory, so it still exists after the directory is unmounted.
+        """
         return self.runtime.with_name(f"{self.runtime.name}.lock")
 
     @property
@@ -86,7 +93,7 @@ class Layout:
 
     @property
     def process_files(self) -> Path:
-        """The directory of pid files, with which the next lab cleans up after a killed one."""
+        """The directory of pid files, used to stop leftover processes after a lab was killed."""
         return self.state / "processes"
 
     @property
@@ -96,7 +103,7 @@ class Layout:
 
     @property
     def backup(self) -> Path:
-        """The backup that a scenario creates."""
+        """The path of the backup file that a lab scenario creates."""
         return self.state / "last.backup"
 
     @property
@@ -106,12 +113,15 @@ class Layout:
 
     @property
     def apps(self) -> Path:
-        """The directory with world-readable copies of the applications and probes."""
+        """The directory with world-readable copies of the example and attack programs."""
         return self.runtime / "apps"
 
     @property
     def shared_memory(self) -> Path:
-        """A symbolic link to a directory on an existing tmpfs, used if the lab may not mount."""
+        """A symbolic link to a directory on an existing tmpfs.
+
+        The lab uses this directory if it has no permission to mount its own tmpfs.
+        """
         return self.runtime / "memory"
 
     @property
@@ -141,7 +151,7 @@ class Layout:
 
     @property
     def third_party_port(self) -> int:
-        """Where the third party's API listens."""
+        """The TCP port of the simulated third party's API."""
         return self.first_port + 5
 
     def story_port(self, number: int) -> int:
@@ -157,7 +167,7 @@ class Layout:
         return self.manager_data(name) / "seal"
 
     def sqlite_file(self, name: str) -> Path:
-        """Return the store of a manager that runs on SQLite."""
+        """Return the path of the SQLite database of the manager `name`."""
         return self.manager_data(name) / "engine" / "store.db"
 
     def node_data(self, name: str) -> Path:

@@ -11,15 +11,15 @@ _LISTEN = "0A"
 
 
 def busy(ports: Iterable[int]) -> dict[int, str]:
-    """Return the ports that cannot be listened on, each with its owner."""
+    """Map each port that is already in use to a description of the process that uses it."""
     taken = [port for port in ports if not _is_free(port)]
     return {port: owner_of(port) for port in taken}
 
 
 def listening(ports: Iterable[int]) -> list[int]:
-    """Return the ports that accept connections, and not those that are only bound.
+    """Return the ports among `ports` on which a socket is listening.
 
-    A locked manager binds its ports without listening.
+    Ports that are bound but not listening, such as a locked manager's ports, are left out.
     """
     return [port for port in ports if any(_listening_inodes(port))]
 

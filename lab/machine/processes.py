@@ -24,7 +24,10 @@ _START_TIME = 19
 
 @dataclass(slots=True)
 class Process:
-    """A process of the lab. It has its own session, so Ctrl-C does not reach it."""
+    """A process that the lab started.
+
+    It runs in its own POSIX session, so Ctrl-C in the terminal does not interrupt it.
+    """
 
     name: str
     popen: "subprocess.Popen[bytes]"
@@ -56,7 +59,7 @@ class Processes:
         return name in self._running
 
     def start(self, name: str, command: Sequence[str]) -> Process:
-        """Start a process; its output goes to its log."""
+        """Start `command` in the background, and append its output to the log file for `name`."""
         log = self._layout.logs / f"{name}.log"
         with log.open("ab") as output:
             popen = subprocess.Popen(
@@ -94,7 +97,10 @@ class Processes:
         self._end(self._running.pop(name), signal.SIGKILL)
 
     def stop_all(self) -> None:
-        """Stop all processes together, so that the last manager does not wait for a quorum."""
+        """Stop all of the lab's processes at the same time.
+
+        If they were stopped one by one, the last manager would wait in vain for a quorum.
+        """
         for process in self._running.values():
             process.popen.terminate()
             # A process that a scenario has suspended must resume to handle SIGTERM.
