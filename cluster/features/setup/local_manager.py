@@ -1,4 +1,4 @@
-"""Setup's steps for this machine's manager: its settings, its cluster, and its unlock key."""
+"""The steps of `strongroom setup` that configure, start and unlock this machine's manager."""
 
 import os
 import sys
@@ -107,7 +107,10 @@ class LocalManager:
             )
 
     def check_new_key_file(self) -> None:
-        """Raise Conflict unless a new key can be saved, or an interrupted run has saved it."""
+        """Raise Conflict unless a new unlock key can be saved in the chosen key file.
+
+        The file may already exist only if an interrupted run of setup created it.
+        """
         file, record = self._choices.unlock_key_file, self._record
         is_ours = record.unfinished == self._choices.goal and record.unlock_key_file == str(file)
         flag = "--new-unlock-key-file" if self._choices.restore else "--unlock-key-file"
@@ -127,7 +130,7 @@ class LocalManager:
             self._unlock()
 
     def restart_would_lock(self) -> bool:
-        """Return whether the manager runs, and would need a person after a restart."""
+        """Return whether the manager is running and would need manual unlocking if restarted."""
         if not self._is_up():
             return False
         status = fetch_status(self._choices)
@@ -148,12 +151,12 @@ class LocalManager:
             write_public_file(NEEDRESTART_FILE, _NO_AUTOMATIC_RESTART)
 
     def start(self) -> None:
-        """Start the unit, under its own account."""
+        """Create the manager's system user if necessary, and start the manager's systemd unit."""
         machine.run("systemd-sysusers", ACCOUNT_FILE)
         units.start(units.MANAGER, self._record)
 
     def save_new_key(self) -> None:
-        """Write a new unlock key to its file, completely or not at all."""
+        """Generate an unlock key and write it atomically to the chosen key file."""
         request = admin.generate_unlock_key(engine=self._choices.engine)
         key_text = admin_socket.send(self._socket, request)["unlock_key"]
         self.check_new_key_file()
@@ -178,12 +181,12 @@ class LocalManager:
         self.wait_until_serving()
 
     def restore_cluster(self, restore: Restore) -> None:
-        """Restore the backup, with the unlock key as it is read from its file."""
+        """Restore the cluster from a backup, using the unlock key in the chosen key file."""
         restore.run(self._socket, self._choices.engine, FIRST_OPERATOR, self._key_text())
         self.wait_until_serving()
 
     def join_cluster(self, join_token: SecretBytes) -> None:
-        """Join, or continue an interrupted join."""
+        """Join this manager to an existing cluster, or resume an interrupted join."""
         if self._fetch_state() == State.LOCKED:
             with suppress(errors.Conflict):  # the join is not complete
                 self._unlock()
@@ -204,7 +207,7 @@ class LocalManager:
         self.wait_until_serving()
 
     def wait_until_serving(self) -> None:
-        """Unlock the manager, unless it does that itself, and wait until it serves."""
+        """Wait until the manager serves requests, unlocking it if it cannot unlock itself."""
         machine.wait_until(self._is_serving, self._explain_state)
         self._require_chosen_engine()
 
@@ -217,7 +220,7 @@ class LocalManager:
             )
 
     def require_cluster_of(self, join_token: SecretBytes) -> None:
-        """Raise Conflict if the token is from another cluster than the manager's."""
+        """Raise Conflict unless `join_token` was issued by the local manager's cluster."""
         try:
             ProvenCluster.prove(list_own_addresses(self._choices), pinned_root(join_token))
         except errors.PermissionDenied:
@@ -238,20 +241,20 @@ class LocalManager:
         self.wait_until_serving()
 
     def renew_credential(self) -> None:
-        """Replace the credential if its key would not unlock the manager after a reboot."""
+        """Replace systemd's stored copy of the unlock key if the manager no longer accepts it."""
         if self._is_credential_outdated():
             self.give_key_to_systemd()
 
     def stop_loading_credential(self) -> None:
-        """Remove the drop-in file that loads the unlock key's credential.
+        """Remove the drop-in file that makes systemd pass the unlock key to the manager.
 
-        A unit does not start if its credential cannot be decrypted.
+        With that file, the manager cannot start unless systemd can decrypt the stored key.
         """
         units.require_restart(self._record, units.MANAGER)
         units.remove_file(units.UNLOCK_DROP_IN, self._record)
 
     def delete_credential(self) -> None:
-        """Delete systemd's copy of the key, once the person's copy is known to be right."""
+        """Delete systemd's copy of the unlock key, after verifying the user's own copy."""
         if fetch_status(self._choices)["unlocks_by_itself"]:
             raise errors.Conflict(
                 "a setting of yours still unlocks the manager; see `systemctl cat "
@@ -289,7 +292,7 @@ class LocalManager:
             raise
 
     def _is_credential_outdated(self) -> bool:
-        """Return whether the manager relies on the credential, and refuses its key."""
+        """Return whether systemd supplies the manager with an unlock key that no longer works."""
         source = fetch_status(self._choices)["unlocking"]["by"]
         if source not in _BY_SYSTEMD or not CREDENTIAL.exists():
             return False

@@ -1,4 +1,4 @@
-"""Inspects this machine for setup, and runs its programs."""
+"""Helpers with which `strongroom setup` inspects this machine and runs system commands."""
 
 import fcntl
 import json
@@ -26,7 +26,10 @@ _SILENT_S: Final = 10.0
 _CONNECT_S: Final = 5.0
 _POLL_S: Final = 0.1
 _PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-"""systemd's default PATH. The caller's PATH could lead to files that they control."""
+"""The PATH for the programs that setup runs, equal to systemd's default.
+
+The inherited PATH is not used, because it could include directories that a non-root user controls.
+"""
 _CONTAINER_BRIDGES: Final = ("docker", "br-", "virbr", "podman", "lxc", "lxd")
 
 
@@ -51,9 +54,10 @@ def require_systemd_and_root() -> None:
 
 @contextmanager
 def only_one_setup() -> Iterator[None]:
-    """Hold a lock so that only one setup runs at a time.
+    """Hold a file lock so that only one `strongroom setup` runs at a time.
 
-    Child processes inherit the lock, so this also waits for those that a killed setup left running.
+    Child processes inherit the lock. If an earlier setup was killed, this function therefore also
+    waits for that setup's remaining child processes.
     """
     lock = os.open("/run/strongroom-setup.lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
@@ -74,7 +78,10 @@ def sudo_finds_commands() -> bool:
 
 
 def with_full_paths(advice: str) -> str:
-    """Rewrite the `sudo strongroom` commands in a text with a full path, if sudo needs it."""
+    """Return `advice` with the program's full path in each `sudo strongroom` command.
+
+    The text is returned unchanged if the program is on sudo's PATH.
+    """
     if sudo_finds_commands():
         return advice
     return advice.replace("sudo strongroom", "sudo /usr/local/bin/strongroom")
@@ -82,7 +89,7 @@ def with_full_paths(advice: str) -> str:
 
 @contextmanager
 def full_paths_in_errors() -> Iterator[None]:
-    """Apply `with_full_paths` to the error that leaves the block."""
+    """Apply `with_full_paths` to the message of any ClusterError raised in the `with` block."""
     try:
         yield
     except ClusterError as error:
@@ -92,7 +99,7 @@ def full_paths_in_errors() -> Iterator[None]:
 
 
 def find_program(name: str) -> Path | None:
-    """Return the program that a unit would find under this name."""
+    """Return the path of the program `name` on systemd's default PATH, or None."""
     found = shutil.which(name, path=_PATH)
     return Path(found) if found else None
 
@@ -117,7 +124,7 @@ def run(*words: str | Path, stdin: str = "") -> str:
 
 
 def wait_until(is_done: Callable[[], bool], explain: Callable[[], str]) -> None:
-    """Wait for a condition. Raises Unavailable with the explanation."""
+    """Poll until `is_done()` is true. On timeout, raise Unavailable with `explain()`'s text."""
     clock = Clock()
     start_s, has_explained = clock.monotonic_s(), False
     while not is_done():
@@ -131,7 +138,11 @@ def wait_until(is_done: Callable[[], bool], explain: Callable[[], str]) -> None:
 
 
 def find_writable_by_others(path: Path, *, with_content: bool = False) -> Path | None:
-    """Return a file or directory through which another user than root could change `path`."""
+    """Return a file or directory that would let a non-root user change `path`, or None.
+
+    Parent directories and the targets of symbolic links are checked too. With `with_content`, so is
+    everything below `path`.
+    """
     content = list(path.rglob("*")) if with_content else []
     for part in (*reversed(path.parents), path, *content):
         if part.is_symlink():
@@ -145,7 +156,10 @@ def find_writable_by_others(path: Path, *, with_content: bool = False) -> Path |
 
 
 def require_only_root_writes(path: Path, *, with_content: bool = False) -> None:
-    """Raise Conflict if another user could change what the units run."""
+    """Raise Conflict if a user other than root could modify or replace `path`.
+
+    Such a user could change the code that the systemd units run.
+    """
     if found := find_writable_by_others(path, with_content=with_content):
         if not (found.is_relative_to(path) or path.is_relative_to(found)):
             raise Conflict(
@@ -159,7 +173,10 @@ def require_only_root_writes(path: Path, *, with_content: bool = False) -> None:
 
 
 def require_free(address: Address, setting: str, file: Path) -> None:
-    """Raise Conflict if the manager could not listen there."""
+    """Raise Conflict if `address` cannot be bound, for example because its port is in use.
+
+    The error advises changing `setting` in `file`.
+    """
     try:
         _listen(address).close()
     except OSError:
@@ -197,7 +214,7 @@ def is_listening(path: str) -> bool:
 
 
 def _can_resolve(host: str) -> bool:
-    """Return whether this machine finds an address for a host."""
+    """Return whether `host` resolves to an IP address."""
     try:
         return bool(socket.getaddrinfo(host, None))
     except (OSError, UnicodeError):

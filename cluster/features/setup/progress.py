@@ -26,7 +26,7 @@ def set_up(args: Namespace) -> None:
 
 
 def remove(*, dry_run: bool) -> None:
-    """Remove the units."""
+    """Stop and remove Strongroom's systemd units. With `dry_run`, only print the steps."""
     steps = plan.plan_removal(Record.load())
     if dry_run:
         _show(steps)

@@ -1,7 +1,8 @@
-"""The state that setup saves for its next run, where the machine itself does not show it.
+"""The file setup.json, in which `strongroom setup` saves state for its next run.
 
-Pending work, such as a restart, is saved before the change that makes it necessary, so a killed run
-loses nothing. The file contains no secret.
+The file holds only facts that cannot be found by inspecting the machine, and no secrets. Follow-up
+work is recorded in advance, so that it is still done if setup is killed. For example, the need to
+restart the manager is recorded before the manager's settings are changed.
 """
 
 import os
@@ -24,7 +25,7 @@ It is empty if the machine already belongs to a cluster.
 
 
 class Record(msgspec.Struct):
-    """The content of setup.json."""
+    """The state that `strongroom setup` saves in setup.json between runs."""
 
     unfinished: Goal = ""
     engine: str = ""
@@ -33,15 +34,15 @@ class Record(msgspec.Struct):
     unlock_key_file: str = ""
     docker: bool = False
     context: str = ""
-    """The name of the first admin's context."""
+    """The name of the client context that setup creates for the cluster's first admin."""
     restarts: set[str] = msgspec.field(default_factory=set)
-    """Units whose running process is older than its code or settings."""
+    """The systemd units that need a restart because their code or settings have changed."""
     digests: set[str] = msgspec.field(default_factory=set)
-    """SHA-256 of every file that setup has installed. A file with another digest was edited."""
+    """The SHA-256 of every file that setup has installed, used to detect edits by the user."""
 
     @classmethod
     def load(cls) -> "Record":
-        """Return the saved record, or an empty one."""
+        """Read setup.json. Returns an empty record if the file does not exist."""
         try:
             return msgspec.json.decode(durable.read(_FILE) or b"{}", type=cls)
         except (msgspec.MsgspecError, UnicodeDecodeError):
@@ -55,7 +56,7 @@ class Record(msgspec.Struct):
 
 
 def write_public_file(path: Path, content: bytes, mode: int = 0o644, gid: int = -1) -> None:
-    """Write a file, by default for everybody to read; content and mode appear at once."""
+    """Write a file atomically, including its mode and group. The default is world-readable."""
     path.parent.mkdir(parents=True, exist_ok=True)
     staged = path.with_name(f".{path.name}.new")
     durable.replace(staged, content)

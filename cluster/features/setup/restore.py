@@ -1,4 +1,7 @@
-"""`setup --restore`: the backup and its key, which are checked before the machine is changed."""
+"""`setup --restore`: restores a cluster from a backup.
+
+The backup and its decryption key are checked before anything on the machine is changed.
+"""
 
 from argparse import Namespace
 from dataclasses import dataclass
@@ -27,7 +30,10 @@ class Restore:
 
     @classmethod
     def load(cls, args: Namespace) -> Self:
-        """Read the key that the flags name. Raises ClusterError unless it decrypts the backup."""
+        """Read the unlock key or recovery key from the file named on the command line.
+
+        Raises ClusterError if the key does not decrypt the backup.
+        """
         is_recovery_key = args.recovery_key_file is not None
         what = "recovery key" if is_recovery_key else "unlock key"
         text = read_credential(str(args.recovery_key_file or args.unlock_key_file), what)
@@ -41,7 +47,10 @@ class Restore:
         return self.is_recovery_key or self.new_authorities
 
     def run(self, socket_path: str, engine: str, operator: str, unlock_key: str) -> None:
-        """Restore into the empty manager, which `unlock_key` unlocks from then on."""
+        """Restore the backup into the manager at `socket_path`, which has no cluster yet.
+
+        `unlock_key` becomes the unlock key of the restored cluster.
+        """
         old_key = credential_text(self.opening_key, "key") if self.needs_new_key else ""
         body = admin.RestoreRequest(
             unlock_key=unlock_key,

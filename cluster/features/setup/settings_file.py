@@ -1,4 +1,4 @@
-"""Changes single settings in manager.toml. Its other lines, its group and its mode stay."""
+"""Edits individual settings in manager.toml, preserving the file's other lines, group and mode."""
 
 import re
 import stat
@@ -15,14 +15,15 @@ SETTINGS: Final = SETTINGS_DIRECTORY / "manager.toml"
 
 
 def read() -> str:
-    """Return the file's text; empty if there is no file."""
+    """Return the text of manager.toml, or an empty string if the file does not exist."""
     return read_settings_file(SETTINGS) if SETTINGS.exists() else ""
 
 
 def edit(text: str, changes: Mapping[str, str]) -> str:
-    """Return the text with these names and hosts set; an empty value removes the setting.
+    """Return the TOML `text` with the settings in `changes` applied.
 
-    Raises Conflict if that would change the meaning of any other line.
+    The values are not escaped, so they must be plain names or hosts. An empty value removes the
+    setting. Raises Conflict if the edit would change the meaning of any other line.
     """
     expected = {key: value for key, value in tomllib.loads(text).items() if key not in changes}
     for key, value in reversed([*changes.items()]):
@@ -43,7 +44,7 @@ def edit(text: str, changes: Mapping[str, str]) -> str:
 
 
 def write(changes: Mapping[str, str]) -> None:
-    """Apply `edit` to the file."""
+    """Update manager.toml with the settings in `changes`, creating the file if necessary."""
     content = edit(read(), changes).encode()
     if not SETTINGS.exists():
         write_public_file(SETTINGS, content)

@@ -1,4 +1,4 @@
-"""Advises on changes to the user's own systemd unit files, which setup never edits."""
+"""Suggests fixes for systemd unit files that the user wrote or edited. It changes no file."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -13,7 +13,7 @@ _RELOAD = "then run `sudo systemctl daemon-reload`"
 def list_advice(edited: Mapping[Path, bytes], directory: Path = units.DIRECTORY) -> Iterator[str]:
     """Yield warnings about missing or harmful settings in the user's unit files.
 
-    `edited` maps each file that the user has edited to its content in this release.
+    `edited` maps each file that the user has edited to the content that this release ships.
     """
     for path, content in edited.items():
         yield f"{path} differs from this release's, and stays as it is"
@@ -69,7 +69,10 @@ def _load(path: Path) -> list[tuple[str, str]]:
 
 
 def _parse(text: str) -> Iterator[tuple[str, str]]:
-    """Yield each setting as its section and NAME=VALUE. Source: systemd.syntax(7)."""
+    """Yield `("[Section]", "NAME=VALUE")` for each setting in a systemd unit file.
+
+    Source: systemd.syntax(7).
+    """
     section = ""
     for line in map(str.strip, text.replace("\\\n", " ").splitlines()):
         if re.fullmatch(r"\[\w+\]", line):

@@ -38,23 +38,29 @@ _RELEASED: Final = frozenset({
 
 
 def read_property(unit: str, name: str) -> str:
-    """Return one of a unit's properties."""
+    """Return a property of a systemd unit, as `systemctl show` prints it."""
     return machine.run("systemctl", "show", "--value", "--property", name, unit)
 
 
 def is_running(unit: str) -> bool:
-    """Return whether a service has a process, or a socket listens."""
+    """Return whether a systemd unit is running or, for a socket unit, listening."""
     return read_property(unit, "SubState") in {"start", "running", "listening"}
 
 
 def require_restart(record: Record, *units: str) -> None:
-    """Note that `start` must restart these units. Call it before changing what they run."""
+    """Record that these systemd units, if running, must be restarted by the next `start`.
+
+    Call this function before changing the units' code or settings.
+    """
     record.restarts |= {unit for unit in units if is_running(unit)}
     record.save()
 
 
 def find_outdated(files: Mapping[Path, bytes], record: Record) -> dict[Path, bytes]:
-    """Return the files that are missing or from another release, but no edited ones."""
+    """Return the entries of `files` that are missing on disk or date from another release.
+
+    Files that the user has edited are left out.
+    """
     outdated = {}
     for path, content in files.items():
         if durable.read(path) == content:
@@ -65,7 +71,10 @@ def find_outdated(files: Mapping[Path, bytes], record: Record) -> dict[Path, byt
 
 
 def install(files: Mapping[Path, bytes], record: Record) -> None:
-    """Write the files, or bring back the edited ones that `remove_file` has put aside."""
+    """Install `files`, a mapping of path to content.
+
+    If `remove_file` saved a user-edited copy of a file, that copy is restored instead.
+    """
     record.digests |= {hashlib.sha256(content).hexdigest() for content in files.values()}
     require_restart(record, *(FILES[path] for path in files if path in FILES))
     for path, content in files.items():
@@ -76,7 +85,7 @@ def install(files: Mapping[Path, bytes], record: Record) -> None:
 
 
 def start(unit: str, record: Record) -> None:
-    """Start a unit, now and at every boot."""
+    """Start a systemd unit and enable it at boot. Restart it if it is in `record.restarts`."""
     machine.run("systemctl", "enable", unit)  # which also reloads the unit files
     with suppress(Conflict):  # a unit that is not loaded has no count of starts to reset
         machine.run("systemctl", "reset-failed", unit)
@@ -102,7 +111,10 @@ def remove_file(path: Path, record: Record) -> None:
 
 
 def is_edited(path: Path, record: Record) -> bool:
-    """Return whether a file exists, with a content that neither setup nor a release gave it."""
+    """Return whether the user has edited the file at `path`.
+
+    A file counts as edited if its digest matches nothing that setup installed or a release shipped.
+    """
     content, known = durable.read(path), record.digests | _RELEASED
     return content is not None and hashlib.sha256(content).hexdigest() not in known
 

@@ -1,9 +1,13 @@
-"""Single sign-on: operators prove who they are by OpenID Connect or at a directory (`ldap/`).
+"""Single sign-on: operators log in through OpenID Connect or an LDAP directory (`ldap/`).
 
-`manager` attaches it to a manager. `command` is `strongroom sign-on`, and `operator_verbs` has
-`operator login` and `operator admit`. It needs no other feature.
+The module `manager` adds this feature to a manager. `command` implements `strongroom sign-on`, and
+`operator_verbs` implements `operator login` and `operator admit`. No other feature is required.
 
-Without it nobody signs on. The core still refuses to renew a person's certificate, keeps removed
-people out, suspends the settings after a restore, and ends the access of a connected directory's
-people (`cluster/control/duties/unchecked_people.py`).
+If this package is removed, nobody can sign on, but the core code still enforces these rules:
+
+- A certificate obtained by sign-on cannot be renewed.
+- A removed operator stays locked out.
+- Sign-on is suspended after a restore.
+- Operators who signed on through LDAP lose access, because their accounts are no longer checked
+  (`cluster/control/duties/unchecked_people.py`).
 """

@@ -1,8 +1,8 @@
-"""Issues a certificate to a person who signed on at an identity provider or a directory.
+"""Issues a certificate to a person who signed on at an identity provider or an LDAP directory.
 
-The certificate lasts for hours and is never renewed, so a person who is removed at the provider
-loses access when it expires. The transaction commits only if the sign-on settings have not changed
-since the person was checked. Source: ADR 0025.
+The certificate is valid for hours and is never renewed, so a person whose account is removed loses
+access when the certificate expires. The certificate is issued only if the sign-on settings have not
+changed since the person was authenticated. Source: ADR 0025.
 """
 
 import hmac
@@ -31,11 +31,12 @@ from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.view import Stored, View
 
 MACHINES: Final = 8
-"""On how many machines a person may be signed on; each has a key and a certificate."""
+"""The maximum number of certificates, one per machine, that a person can have from sign-on."""
 MOST_TAKEN: Final = 32
-"""The maximum number of used, unexpired sign-on proofs for one person.
+"""The maximum number of recent logins that are remembered for one person.
 
-Used proofs are stored to prevent replay, so this limits how often a person can sign on.
+To prevent replay, a digest of each login's proof (such as an ID token) is stored until the proof
+expires. Further logins are refused at this limit.
 """
 _NONE: Final = (
     "no identity provider is connected; an admin connects one with `strongroom sign-on set`, or "
@@ -48,7 +49,7 @@ _WAITING: Final = (
 
 
 class Admission:
-    """Turns people who signed on into operators."""
+    """Creates or updates the operator record of a person who signs on, and issues a certificate."""
 
     def __init__(self, requests: Requests, issuer: Issuer) -> None:
         self._requests = requests
@@ -57,10 +58,11 @@ class Admission:
     async def certify(
         self, sign_on: Stored[cluster.SignOnRecord], who: SignedOn, request: Request, peer_ip: str
     ) -> api.LoginEnrolment:
-        """Give a certificate to a person who was checked with the settings `sign_on`.
+        """Issue an operator certificate to the authenticated person `who`.
 
-        A repeated request gets the same reply. Raises PermissionDenied with the reason, which the
-        audit has too.
+        `sign_on` holds the settings that were used to authenticate the person. A repeated request
+        gets the same reply. If the person is refused, the reason is written to the audit log and
+        raised as PermissionDenied.
         """
 
         def decide(view: View) -> Decision[api.LoginEnrolment]:
@@ -136,7 +138,7 @@ class Admission:
 
 
 def get_sign_on(view: View) -> Stored[cluster.SignOnRecord]:
-    """Return the settings that are in force. Raises NotFound."""
+    """Return the sign-on settings. Raises NotFound if sign-on is not set up or is suspended."""
     stored = view.sign_on.get(cluster.SIGN_ON_ID)
     if stored is None:
         raise NotFound(_WAITING if cluster.WAITING_SIGN_ON_ID in view.sign_on else _NONE)
@@ -150,13 +152,16 @@ def choose_role(sign_on: cluster.SignOnRecord, groups: Collection[str]) -> membe
 
 
 def has_required_group(sign_on: cluster.SignOnRecord, groups: Collection[str]) -> bool:
-    """Return whether a person with these groups may sign on. The admin group always may."""
+    """Return whether membership of `groups` satisfies the sign-on settings' group requirement.
+
+    Members of the admin group always satisfy it.
+    """
     allowed = sign_on.required_groups
     return not allowed or any(group in groups for group in (*allowed, sign_on.admin_group))
 
 
 def check_requirements(sign_on: cluster.SignOnRecord, who: SignedOn) -> None:
-    """Refuse a person who lacks a required group or domain."""
+    """Raise PermissionDenied if `who` lacks the group or email domain required to sign on."""
     if not has_required_group(sign_on, who.groups):
         raise PermissionDenied(
             "you are in none of the groups that this cluster requires; ask to be added to "
@@ -170,9 +175,10 @@ def check_requirements(sign_on: cluster.SignOnRecord, who: SignedOn) -> None:
 
 
 def _name_for_audit(view: View, who: SignedOn) -> str:
-    """Return the operator name under which this person's login is audited.
+    """Return the operator name to write to the audit log for a login by `who`.
 
-    It prefers the person's own operator, since their claim may shorten to somebody else's name.
+    If the person already has an operator record, that record's name is used. A name derived from
+    the person's user name or email address could collide with another operator's name.
     """
     try:
         found = find_operator(view, who)
@@ -189,9 +195,10 @@ def _name_for_audit(view: View, who: SignedOn) -> str:
 def _take_proof(
     operator: members.OperatorRecord, who: SignedOn, now_s: float
 ) -> tuple[members.TakenIdToken, ...]:
-    """Return the operator's used, unexpired proofs with this sign-on's proof added.
+    """Return the operator's list of used login proofs, with the proof in `who` added.
 
-    Raises PermissionDenied if the proof was used before, or if there are too many.
+    A proof, such as an ID token, is listed until it expires, to prevent replay. Raises
+    PermissionDenied if the new proof is already listed or the list is full.
     """
     taken = tuple(proof for proof in operator.taken if now_s < proof.until)
     if any(hmac.compare_digest(proof.digest, who.digest) for proof in taken):

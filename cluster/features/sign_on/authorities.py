@@ -1,4 +1,4 @@
-"""Filters the CA certificates of a provider or directory before they are stored or shown."""
+"""Sanitises the CA file of an identity provider or LDAP server before it is stored or shown."""
 
 from typing import Final
 
@@ -6,14 +6,18 @@ from strongroom.cluster.pki.ca_files import read_authorities
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 STORED_BYTES: Final = 400 * 1024
-"""The maximum size of the stored CA certificates.
+"""The maximum total size of the CA certificates in the sign-on settings.
 
-One transaction holds them twice: in the settings, and in the response saved for a retry.
+They must fit into one transaction twice, because the transaction stores both the settings and a
+copy of the API response, for retried requests.
 """
 
 
 def select_certificates(content: bytes, what: str) -> str:
-    """Return the part of a CA file that is stored. Raises InvalidRequest, which names `what`."""
+    """Return only the certificates from the content of a CA file.
+
+    Raises InvalidRequest if the file is invalid or too large. `what` names the file in the error.
+    """
     authorities = read_authorities(content, what)
     if len(authorities) > STORED_BYTES:
         raise InvalidRequest(
@@ -24,13 +28,16 @@ def select_certificates(content: bytes, what: str) -> str:
 
 
 def check_authorities(authorities: str) -> str:
-    """Return the part of a request's `authorities` that is stored. Raises InvalidRequest."""
+    """Return only the certificates from the PEM text in a request's `authorities` field.
+
+    Raises InvalidRequest if the text is invalid or too large.
+    """
     return authorities and select_certificates(authorities.encode(), "`authorities`")
 
 
 def without_private_keys(stored: str) -> str:
-    """Return the stored CA certificates without any private key, for a response.
+    """Remove any private keys from a stored CA file, so that it is safe in an API response.
 
-    Older managers stored the uploaded file unfiltered.
+    Older releases stored the uploaded file without removing private keys.
     """
     return check_authorities(stored) if "PRIVATE KEY" in stored else stored
