@@ -1,7 +1,7 @@
-"""Faults that involve leases: those of the managers' duties, and those of a node's files.
+"""Faults that make a manager or a node lose a lease.
 
-The manager that holds the duties loses its lease or is killed during a rollout. A node is cut off
-until a file's lease expires.
+The manager that runs the duties loses its lease in etcd, or is killed during a rollout. A node is
+cut off from all managers until the lease on one of its files expires.
 """
 
 import contextlib
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 
 CONTROL_S: Final = 30.0
 BEYOND_S: Final = (1.2 * DUTY_TTL_S, 2.5 * DUTY_TTL_S)
-"""The range of fault durations that outlast the lease on the duties."""
+"""The shortest and longest duration of a fault that must let the duties' lease expire."""
 BETWEEN_S: Final = (0.3, 4.0)
 RELEASE_S: Final = 20.0
 """How long a rollout may take to release its next tasks."""
 POLL_S: Final = 0.03
 STOPPED: Final = 0.5
-"""The probability that an agent is paused while its lease expires."""
+"""The probability that a cut-off agent is also paused until a file's lease has expired."""
 WIPED_S: Final = 60.0
 """A generous timeout for wiping a file after its lease has expired."""
 
@@ -52,7 +52,10 @@ def lease_lost(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def _revoke_repeatedly(nemesis: "Nemesis") -> Iterator[str]:
-    """Revoke the duties' lease in etcd several times; a holder notices at its next renewal."""
+    """Revoke the etcd lease of the manager that runs the duties, several times.
+
+    The manager notices the loss when it next tries to renew the lease.
+    """
     holders = []
     for _ in range(nemesis.random.randrange(2, 6)):
         holder = _find_holder(nemesis, "revoke")
@@ -63,9 +66,10 @@ def _revoke_repeatedly(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def _pause_holder(nemesis: "Nemesis") -> Iterator[str]:
-    """Pause the duties' holder until its lease expires.
+    """Pause the manager that runs the duties until its lease expires.
 
-    Its etcd member keeps running, and receives the holder's pending writes when it resumes.
+    The manager's etcd member keeps running. When the manager resumes, it sends its pending writes
+    to that member.
     """
     holder = _find_holder(nemesis) or nemesis.managers(1)[0]
     pid = holder.pid
@@ -81,7 +85,10 @@ def _pause_holder(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def _isolate_holder(nemesis: "Nemesis") -> Iterator[str]:
-    """Cut the duties' holder off from the other managers, but not from clients and agents."""
+    """Cut the manager that runs the duties off from the other managers.
+
+    Clients and agents can still reach it.
+    """
     holder = _find_holder(nemesis) or nemesis.managers(1)[0]
     others = [manager.name for manager in nemesis.cluster.managers if manager is not holder]
     pairs = [pair for name in others for pair in ((holder.name, name), (name, holder.name))]
@@ -95,7 +102,7 @@ def _isolate_holder(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def kill_at_rollout(nemesis: "Nemesis") -> Iterator[str]:
-    """Kill -9 of the holder of the duties in the moment in which a rollout releases tasks."""
+    """Send SIGKILL to the manager that runs the duties, just as a rollout releases tasks."""
     struck = _find_holder(nemesis) or nemesis.managers(1)[0]
     asked = [manager for manager in nemesis.cluster.fault_managers() if manager is not struck]
     before = _fetch_released_tasks(nemesis, asked)
@@ -164,7 +171,11 @@ def _fetch_released_tasks(
 
 
 def _find_holder(nemesis: "Nemesis", what: str = "holder") -> FaultManager | None:
-    """Return the manager that holds the duties, according to the first engine that responds."""
+    """Ask etcd which manager runs the duties, and return that manager, or None if unknown.
+
+    The first etcd member that responds decides. If `what` is "revoke", the manager's lease is also
+    revoked.
+    """
     for asked in nemesis.managers(len(nemesis.cluster.managers)):
         output = _run_engine_control(asked, what)
         if output is not None:

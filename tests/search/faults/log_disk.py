@@ -1,7 +1,8 @@
-"""Disk faults: etcd's write-ahead log fails alone, or a manager's whole disk disappears.
+"""Disk faults: only etcd's write-ahead log fails, or a manager's whole disk disappears.
 
-The log is moved to a separate disk and back while its manager is paused, so the manager notices
-only that its engine exited. A disk that disappears leaves an empty directory at its mount point.
+To break only the log, it is moved to a separate disk, and later moved back. The manager is paused
+during each move, so it notices only that etcd exited. A disk that disappears leaves an empty
+directory at its mount point.
 """
 
 import contextlib
@@ -26,13 +27,13 @@ if TYPE_CHECKING:
     from tests.search.faults.nemesis import Nemesis
 
 LOG_MB: Final = 480
-"""The size of the log's disk; etcd keeps up to four preallocated segments of 64 MB."""
+"""The size of the disk for etcd's write-ahead log, which has up to four 64 MB segments."""
 STARTS_S: Final = 30.0
 ENDS_S: Final = 15.0
-"""How long an engine may take to notice its broken log, which happens at the next write."""
+"""How long to wait for etcd to notice, at its next write, that its write-ahead log is broken."""
 POLL_S: Final = 0.05
 RUNNING: Final = 0.75
-"""The probability that the log breaks after the engine serves, instead of during its start."""
+"""The probability that the write-ahead log breaks once etcd is ready, not while etcd starts."""
 
 
 @dataclass(slots=True)
@@ -40,12 +41,12 @@ class LogDisk:
     """A loop device onto which a write-ahead log can be moved temporarily."""
 
     log: Path
-    """The directory of the log; no engine may run while it moves."""
+    """The directory of the write-ahead log. etcd must not run while the log is being moved."""
     image: Path
 
     @property
     def disk(self) -> LoopDisk:
-        """The device, mounted in place of the directory."""
+        """The loop device, whose mount point is the directory of the write-ahead log."""
         return LoopDisk(self.image, self.log, LOG_MB)
 
     @property
@@ -53,14 +54,17 @@ class LogDisk:
         return self.log.with_name("log-aside")
 
     def move_out(self) -> None:
-        """Put the log on the device."""
+        """Create the loop device, and move the write-ahead log onto it."""
         self.log.rename(self._aside)
         self.disk.create()
         self._copy(self._aside, self.log)
         subprocess.run(["rm", "-r", self._aside], check=True)
 
     def move_back(self) -> None:
-        """Move the log back from the device, with only the data that would survive a reboot."""
+        """Move the write-ahead log from the loop device back to its original disk.
+
+        Data that would not survive a reboot is discarded.
+        """
         self.disk.remount()
         self._aside.mkdir(mode=0o700)
         self._copy(self.log, self._aside)
@@ -87,9 +91,10 @@ def log_of(manager: FaultManager) -> Path:
 
 @contextlib.contextmanager
 def log_eio(nemesis: "Nemesis") -> Iterator[str]:
-    """Make every write and fsync of one engine's log fail, while its other files keep working.
+    """Make every write and fsync fail on the write-ahead log of one etcd member.
 
-    Afterwards the durable part of the log is restored.
+    The member's other files keep working. When the fault ends, the member gets back the part of the
+    log that had reached the disk.
     """
     struck = nemesis.managers(1)[0]
     log = LogDisk(log_of(struck), struck.base / "log.img")
@@ -110,9 +115,10 @@ def log_eio(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def disk_gone(nemesis: "Nemesis") -> Iterator[str]:
-    """Unmount a running manager's disk and kill its engine; later restart it with the disk.
+    """Unmount a running manager's disk, and kill the manager's etcd process.
 
-    systemd unmounts the file systems of a lost device in the same way.
+    systemd unmounts the file systems of a lost device in the same way. When the fault ends, the
+    disk is mounted again and the manager is restarted.
     """
     struck = nemesis.managers(1)[0]
     with engine_stopped(struck):
@@ -163,7 +169,10 @@ def _runs(pid: int) -> bool:
 
 
 def _wait_for_open_log(nemesis: "Nemesis", manager: FaultManager) -> int:
-    """Wait until a manager's engine has its log open; return its pid, 0 if it does not start."""
+    """Wait until the etcd process of `manager` has opened its write-ahead log.
+
+    Returns the pid of that process, or 0 after a timeout.
+    """
     until = time.monotonic() + STARTS_S
     while time.monotonic() < until:
         for child in manager.children() if manager.running else []:
@@ -181,7 +190,7 @@ def _wait_for_quorum(nemesis: "Nemesis", manager: FaultManager) -> None:
 
 
 def _uses(pid: int, directory: Path) -> bool:
-    """Return whether a process has a file in a directory open."""
+    """Return whether the process `pid` has opened any file under `directory`."""
     for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
         with contextlib.suppress(OSError):
             if descriptor.readlink().is_relative_to(directory):

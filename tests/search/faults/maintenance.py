@@ -1,6 +1,7 @@
-"""An admin who creates backups and rotates keys and authorities while faults strike.
+"""Simulates an admin who creates backups and rotates keys and CAs during a fault run.
 
-Any command may fail. What one reported as done must hold, and at rest every rotation must end.
+Any command may fail, but a command that reported success must have taken effect. Every rotation
+must finish after the faults are healed.
 """
 
 import json
@@ -31,11 +32,14 @@ ROTATIONS: Final = {
 }
 MAINTENANCE: Final = (BACKUP, UNLOCK_KEY, *ROTATIONS)
 ROTATED_KEY: Final = "shift"
-"""The unlock key that is rotated. The first one stays, so that managers can always be unlocked."""
+"""The name of an additional unlock key, which the simulated admin rotates.
+
+The cluster's original unlock key never changes, so the managers can always be unlocked.
+"""
 BACKUP_PAUSE_S: Final = (4.0, 16.0)
 ROTATION_PAUSE_S: Final = (1.0, 6.0)
 INCREMENTS: Final = 0.6
-"""The share of backups that continue the previous one."""
+"""The fraction of backups that are incremental instead of full."""
 REST_S: Final = 300.0
 """How long rotations may take to finish after all faults are healed."""
 
@@ -53,14 +57,14 @@ class Maintenance:
     failed: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
     _keys: list[Path] = field(default_factory=list)
-    """Every file that was offered as the rotated unlock key."""
+    """The key files that `key unlock add` and `rotate` wrote, even if the command failed."""
     _acknowledged_key: int = 0
-    """The index in `_keys` of the last key whose command succeeded."""
+    """The index in `_keys` of the newest unlock key that was added or rotated successfully."""
     _stop: threading.Event = field(default_factory=threading.Event)
     _threads: list[threading.Thread] = field(default_factory=list)
 
     def prepare(self) -> None:
-        """Add the second unlock key, and create the first backup."""
+        """Add the unlock key that will be rotated, and create the first backup."""
         if UNLOCK_KEY in self.kinds:
             assert self._write_unlock_key("add"), self.admin.log[-1]
         if BACKUP in self.kinds:
@@ -78,7 +82,7 @@ class Maintenance:
             finish(thread, self.failures)
 
     def has_done_each(self) -> bool:
-        """Return whether each chosen task has worked at least once since the faults began."""
+        """Return whether each admin task in `kinds` has succeeded since the faults began."""
         counts = {**self.done, BACKUP: len(self.backups) - 1}
         return all(counts.get(kind, 0) > 0 for kind in self.kinds)
 
@@ -122,7 +126,10 @@ class Maintenance:
                 left.pop()
 
     def _try_rotation(self, kind: str) -> bool:
-        """Return whether the command worked; a rotation that is under way is not counted again."""
+        """Run the command for the key or CA rotation `kind`; return whether it succeeded.
+
+        A rotation that was already in progress is not counted a second time in `done`.
+        """
         if kind == UNLOCK_KEY:
             return self._count(kind, self._write_unlock_key("rotate"))
         done = self.admin.run(*ROTATIONS[kind], "--format", "json")
@@ -140,13 +147,16 @@ class Maintenance:
         return done.code == 0
 
     def come_to_rest(self, rest: Callable[[float], None]) -> list[str]:
-        """Wait for all rotations; return messages on stuck rotations or wrong unlock keys."""
+        """Wait for the key and CA rotations to finish, and check the unlock keys.
+
+        Returns a message for each problem. `rest` is called to sleep between polls.
+        """
         return await_rotations(self.admin, rest) or _await_none(self._find_wrong_keys, rest)
 
     def _find_wrong_keys(self) -> Iterator[str]:
         """Yield a message unless exactly one of the rotated unlock keys opens all seal files.
 
-        It must be the last acknowledged key, or a later key.
+        That key must come from the last rotation that reported success, or from a later rotation.
         """
         if not self._keys:
             return
@@ -162,7 +172,10 @@ class Maintenance:
 
 
 def await_rotations(admin: AdminShell, rest: Callable[[float], None]) -> list[str]:
-    """Wait until the rotations of authorities and of the root key end; return those that do not."""
+    """Wait until all CA rotations and any rotation of the root key have finished.
+
+    Returns a message for each rotation that is still in progress after a timeout.
+    """
     return _await_none(lambda: _find_open_rotations(admin), rest)
 
 

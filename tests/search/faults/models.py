@@ -1,7 +1,8 @@
-"""The sequential models against which the histories of secrets, services and nodes are checked.
+"""Sequential models of secrets, services and nodes, for the linearizability checker.
 
-A state is a hashable value, or None for a key that does not exist. A step returns the state after
-an operation, or IMPOSSIBLE if a single copy of the key could not have given that response. No I/O.
+The state of an object is a hashable value, or None if the object does not exist. A step function
+returns the state after an operation. It returns IMPOSSIBLE if an unreplicated store could not have
+given the operation's response. This module does no I/O.
 """
 
 from collections.abc import Callable
@@ -10,13 +11,20 @@ from typing import Final, Literal
 from tests.search.faults.history import Operation
 
 State = tuple[int, str, str] | None
-"""A key's version or spec number, its content, and the content that a rollback restores."""
+"""The modelled state of a secret, service or node, or None if the object does not exist.
+
+The tuple holds the version or spec number, the current content, and the content that a rollback
+would restore.
+"""
 IMPOSSIBLE: Final = "impossible"
 Step = Callable[[State, Operation], "State | Literal['impossible']"]
 
 
 def step(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """Return the state after `operation` by the model of its action."""
+    """Apply `operation` to `state`, and return the new state.
+
+    Returns IMPOSSIBLE if the operation's recorded response contradicts `state`.
+    """
     return _STEPS[operation.action](state, operation)
 
 
@@ -27,12 +35,15 @@ def _create(state: State, operation: Operation) -> "State | Literal['impossible'
 
 
 def _inherit(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """Model a restore, which sets the key to its state in the backup."""
+    """Model the restore of a backup, which resets an object to its state in the backup."""
     return None if operation.result is None else (operation.result, operation.argument, "")
 
 
 def _write(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """Model a rotation or an update, whose response must have the next number."""
+    """Model a secret's rotation or a service's update.
+
+    A successful response must contain the next version or spec number.
+    """
     if operation.outcome == "fail":
         return _check_refusal(state, operation)
     if state is None or operation.expected not in {None, state[0]}:
@@ -55,7 +66,7 @@ def _rollback(state: State, operation: Operation) -> "State | Literal['impossibl
 
 
 def _restore(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """Model a secret's rollback: the previous value becomes primary without a new number."""
+    """Model a secret's rollback: the previous value becomes primary, and no version is added."""
     if operation.outcome == "fail":
         return _check_refusal(state, operation)
     if state is None or not state[2]:
@@ -80,7 +91,7 @@ def _check_refusal(state: State, operation: Operation) -> "State | Literal['impo
 
 
 def _assign(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """Model a write to a plain register, such as a node's label."""
+    """Model a write that overwrites an unversioned value, such as a node's label."""
     return state if operation.outcome == "fail" else (0, operation.argument, "")
 
 
@@ -100,7 +111,7 @@ def _read(state: State, operation: Operation) -> "State | Literal['impossible']"
 
 
 def _issue(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """Model a delivery to a node, which must have the primary version's value."""
+    """Model the delivery of a secret to a node: the value must match the primary version."""
     if operation.outcome != "ok":
         return state
     return state if state is not None and operation.value == state[1] else IMPOSSIBLE

@@ -1,13 +1,13 @@
 """Decides whether a fault run has found a planted bug, and records the result.
 
-Each run is compared with a *control*: a run with the same options but without the bug.
+Each run is compared with a *control run*, which has the same options but no planted bug.
 
-- A broken guarantee counts if the control breaks none.
-- A cluster that does not become idle may be due to a slow machine, so it counts only if the control
-  passes.
-- A failure of the harness itself, or an undecided check, never counts.
+- If the run violates a guarantee and the control run does not, the bug counts as found.
+- If the cluster merely fails to become idle, a slow machine may be the cause. The bug then counts
+  as found only if the control run passes.
+- A failure of the harness itself, or an inconclusive check, never counts as finding the bug.
 
-The module `mutants` plants and runs the bugs.
+The module `mutants` plants the bugs and starts the runs.
 """
 
 import json
@@ -40,7 +40,7 @@ class Weight(StrEnum):
 
 
 class Control(StrEnum):
-    """How the run without a bug ended."""
+    """The outcome of a control run, which is a fault run without a planted bug."""
 
     PASSED = "passed"
     UNREST = "does not come to rest"
@@ -48,7 +48,7 @@ class Control(StrEnum):
 
 
 def weight(violation: str) -> Weight:
-    """Classify a violation by its first line."""
+    """Return how strongly the message `violation` indicates a bug in the product."""
     if any(words in violation for words in BROKEN_HARNESS):
         return Weight.NOTHING
     return Weight.UNREST if any(words in violation for words in UNREST) else Weight.PROMISE
@@ -64,7 +64,7 @@ class RunOptions:
     all_long: bool = False
 
     def argv(self) -> list[str]:
-        """Return the options as words of a command."""
+        """Return the options as command-line arguments for the fault harness."""
         return [
             *("--seed", str(self.seed)),
             *("--minutes", f"{self.minutes:g}"),
@@ -87,11 +87,11 @@ class Run:
         return cls(code, tuple(line.removeprefix(MARK) for line in lines))
 
     def first(self, wanted: Weight) -> str:
-        """Return the first violation of a weight; empty if there is none."""
+        """Return the first violation whose `Weight` is `wanted`, or "" if there is none."""
         return next((violation for violation in self.violations if weight(violation) is wanted), "")
 
     def as_control(self) -> Control:
-        """Classify this run as a control, which is a run without a planted bug."""
+        """Return the `Control` outcome of this run, assuming that no bug was planted."""
         if self.code == 0 and not self.violations:
             return Control.PASSED
         weights = {weight(violation) for violation in self.violations}
@@ -108,7 +108,10 @@ class Result:
     violation: str
     weight: Weight
     control: Control | None
-    """The control run's outcome, or None if no violation made a control run necessary."""
+    """The outcome of the same run without the planted bug.
+
+    It is None if the run with the bug found nothing, so that no comparison was needed.
+    """
     commit: str
 
     @property
@@ -136,21 +139,30 @@ class Result:
 
 @dataclass(slots=True)
 class Trials:
-    """Runs planted bugs, with one control run without a bug for each set of options."""
+    """Performs fault runs with planted bugs, and compares them with runs without a bug.
+
+    The run without a bug is performed only once for each set of options.
+    """
 
     carry_out: Callable[[str, RunOptions], Run]
-    """The function that runs the named bug, or the unchanged product if the name is empty."""
+    """The function that performs a fault run, given a bug's name and the options.
+
+    An empty name means that no bug is planted.
+    """
     commit: str
     _controls: dict[RunOptions, Control] = field(default_factory=dict)
 
     def control(self, options: RunOptions) -> Control:
-        """Return the outcome of the run without a bug, which is cached for these options."""
+        """Perform a run with `options` and no planted bug; cache and return the outcome."""
         if options not in self._controls:
             self._controls[options] = self.carry_out("", options).as_control()
         return self._controls[options]
 
     def result(self, name: str, choices: Iterable[RunOptions]) -> Result:
-        """Run a bug with each set of options until it is found; return the last result."""
+        """Test the planted bug `name` with each of `choices`, until a run finds the bug.
+
+        Returns the result of the last run.
+        """
         last: Result | None = None
         for options in choices:
             last = self._result(name, options)
@@ -176,7 +188,7 @@ class Trials:
 
 
 def load() -> dict[str, Mapping[str, Any]]:
-    """Return what is recorded, by the name of the bug."""
+    """Return the results in `mutants.json`, keyed by the name of the planted bug."""
     return dict(json.loads(RECORDED.read_text()))
 
 

@@ -34,7 +34,7 @@ SEEDS: Final = (1, 2, 3)
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """A planted bug: what it stands for, the edits, and the faults that should expose it."""
+    """A bug to plant: its description, its source edits, and the faults that should expose it."""
 
     name: str
     stands_for: str
@@ -42,7 +42,10 @@ class Mutant:
     faults: str
     minutes: float = 0.75
     all_long: bool = False
-    """Whether every fault lasts long, for a bug that needs a write with an unknown outcome."""
+    """Whether every injected fault has a long duration.
+
+    Long faults cause writes with unknown outcomes, which are needed to expose some bugs.
+    """
 
 
 MUTANTS: Final = (
@@ -426,12 +429,15 @@ MUTANTS: Final = (
 
 
 def plant(mutant: Mutant | None, source: Path, place: Path) -> Path:
-    """Copy the product in `source` to `place`, with a bug or without; return the copy's Python."""
+    """Copy the product from `source` to `place`, and plant `mutant` unless it is None.
+
+    Returns the path of the Python interpreter that runs the copy.
+    """
     return plant_tree(mutant.edits if mutant else (), place, source)
 
 
 def _run(mutant: Mutant | None, source: Path, options: RunOptions) -> Run:
-    """Run the harness on a copy, with a bug or without."""
+    """Run the fault harness on a copy of `source`, with `mutant` planted unless it is None."""
     with tempfile.TemporaryDirectory(prefix="srm-") as directory:
         python = plant(mutant, source, Path(directory))
         done = subprocess.run(
@@ -459,7 +465,10 @@ def _commit() -> str:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run every mutant, or those named, or record what was found; return the exit code."""
+    """Test the mutants named in `arguments` (by default, all), and return the exit code.
+
+    With `--record FILE ...`, merge those result files into `mutants.json` instead.
+    """
     if arguments[:1] == ["--record"]:
         for path in arguments[1:]:
             record(Path(path))

@@ -29,14 +29,15 @@ from tests.search.faults.log_disk import disk_gone, log_eio
 OWN: Final = "own"
 SHORT_S: Final = (0.5, 6.0)
 LONG_S: Final = (11.0, 18.0)
-"""The range of durations of a long fault.
+"""The shortest and longest duration of a long fault.
 
-It outlasts the engine client's retries, so some writes have unknown outcomes to resolve later.
+A long fault outlasts the etcd client's retries, so the outcome of some writes remains unknown until
+later.
 """
 LONG: Final = 0.2
-"""The share of faults that last long."""
+"""The fraction of faults whose duration is drawn from `LONG_S` instead of `SHORT_S`."""
 SPACE_S: Final = 300.0
-"""How long freeing space in a full engine may take."""
+"""The timeout for freeing space after etcd has exceeded its storage quota."""
 FREE_AGAIN_S: Final = 5.0
 Fault = Callable[["Nemesis"], AbstractContextManager[str]]
 
@@ -51,7 +52,7 @@ class Nemesis:
     done: Counter[str] = field(default_factory=Counter)
     log: list[str] = field(default_factory=list)
     overlaps: int = 0
-    """How often two faults struck at once."""
+    """The number of times that two faults were injected simultaneously."""
 
     def strike(self, kind: str, *, overlap: float = 0.0, all_long: bool = False) -> None:
         """Inject one fault, wait, and heal it.
@@ -72,14 +73,17 @@ class Nemesis:
         self.note(f"{kind} healed")
 
     def second(self, kind: str) -> str | None:
-        """Choose a fault of another category to overlap with `kind`, if it allows that."""
+        """Choose a fault from another category to inject together with the fault `kind`.
+
+        Returns None if `kind` must be injected alone.
+        """
         if kind in ALONE:
             return None
         broken = next((sort for sort in SORTS if kind in sort), ())
         return self.random.choice([other for sort in SORTS if sort is not broken for other in sort])
 
     def note(self, text: str) -> None:
-        """Remember what was done, and when."""
+        """Append `text` to the log of faults, with the seconds since the run began."""
         self.log.append(f"{time.monotonic() - self.began:7.2f} {text}")
 
     def rest(self, seconds: float) -> None:
@@ -94,7 +98,10 @@ class Nemesis:
         return self.random.sample(self.cluster.fault_managers(), count)
 
     def spare(self, kind: str) -> str | None:
-        """Return a host that nobody uses yet, of a manager ("m") or an agent ("n")."""
+        """Return the name of an unused host, or None if all are in use.
+
+        `kind` is "m" for a manager's host, or "n" for an agent's host.
+        """
         cluster = self.cluster
         used = {process.name for process in (*cluster.managers, *cluster.agents, *cluster.evicted)}
         free = [name for name in self.cluster.network.hosts if name[1:].isdigit()]
@@ -102,7 +109,7 @@ class Nemesis:
 
     @property
     def minority(self) -> int:
-        """How many managers may be lost."""
+        """The largest number of managers that can fail while a majority remains."""
         return (len(self.cluster.managers) - 1) // 2
 
     def leader(self) -> FaultManager:
@@ -141,7 +148,7 @@ def _start(manager: FaultManager) -> None:
 
 @contextlib.contextmanager
 def _kill_engine(nemesis: Nemesis) -> Iterator[str]:
-    """Kill -9 of the engine's member only; its manager starts it again."""
+    """Send SIGKILL to a random manager's etcd process, which the manager then restarts."""
     struck = nemesis.managers(1)[0]
     for pid in struck.children() if struck.running else []:
         os.kill(pid, signal.SIGKILL)
@@ -227,7 +234,7 @@ def _partition(nemesis: Nemesis) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _one_way(nemesis: Nemesis) -> Iterator[str]:
-    """One manager is not heard by the others, or does not hear them."""
+    """Block the traffic between one manager and the other managers, in one direction only."""
     struck = nemesis.leader() if nemesis.random.random() < 0.5 else nemesis.managers(1)[0]
     others = [manager.name for manager in nemesis.cluster.managers if manager is not struck]
     mute = nemesis.random.random() < 0.5
@@ -238,7 +245,7 @@ def _one_way(nemesis: Nemesis) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _flapping(nemesis: Nemesis) -> Iterator[str]:
-    """A partition that comes and goes several times a second."""
+    """Cut one manager off from the other managers and reconnect it, in rapid succession."""
     struck = nemesis.managers(1)[0]
     cut = _between([struck.name], [o.name for o in nemesis.cluster.managers], CUT)
     for _ in range(nemesis.random.randrange(5, 20)):
@@ -259,7 +266,7 @@ def _leader_alone(nemesis: Nemesis) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _agents_cut(nemesis: Nemesis) -> Iterator[str]:
-    """An agent reaches one manager only, or none."""
+    """Cut a random agent off from all managers, or from all but one manager."""
     agent = nemesis.random.choice(nemesis.cluster.agents)
     managers = [manager.name for manager in nemesis.cluster.managers]
     lost = nemesis.random.sample(
@@ -306,7 +313,10 @@ def _clock_jump(nemesis: Nemesis) -> Iterator[str]:
 
 
 def _power_loss(managers: Callable[[Nemesis], Sequence[FaultManager]]) -> Fault:
-    """Power loss: what was not flushed is gone."""
+    """Return a fault that simulates a power loss, in which unflushed data is lost.
+
+    The function `managers` selects the affected managers.
+    """
 
     @contextlib.contextmanager
     def fault(nemesis: Nemesis) -> Iterator[str]:
@@ -343,7 +353,7 @@ def _broken_disk(breaks: Callable[[FaultManager], object]) -> Fault:
 
 @contextlib.contextmanager
 def _disk_full(nemesis: Nemesis) -> Iterator[str]:
-    """The disk fills up under a manager, and is freed."""
+    """Fill a random manager's disk, and free the space when the fault ends."""
     struck = nemesis.managers(1)[0]
     struck.disk.fill()
     yield struck.name
@@ -352,7 +362,7 @@ def _disk_full(nemesis: Nemesis) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _kill_at_snapshot(nemesis: Nemesis) -> Iterator[str]:
-    """Kill -9 in the moment in which the engine writes a snapshot."""
+    """Send SIGKILL to a random manager just as its etcd member writes a snapshot."""
     struck = nemesis.managers(1)[0]
     directory = struck.base / "disk/data/engine/member/member/snap"
     before = set(directory.glob("*"))
@@ -367,7 +377,7 @@ def _kill_at_snapshot(nemesis: Nemesis) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _kill_at_compaction(nemesis: Nemesis) -> Iterator[str]:
-    """Kill -9 of a manager just as its engine compacts its history."""
+    """Send SIGKILL to a random manager just as its etcd member runs a compaction."""
     struck = nemesis.managers(1)[0]
     compacting = _engine_control(struck, "compact")
     assert compacting.stdout is not None
@@ -383,10 +393,10 @@ def _kill_at_compaction(nemesis: Nemesis) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _engine_quota(nemesis: Nemesis) -> Iterator[str]:
-    """Exhaust the engine's quota, so that writes fail until an operator frees space.
+    """Exhaust etcd's storage quota, so that writes fail until space is freed.
 
-    Space is freed on a serving manager, with pauses between attempts, because each attempt compacts
-    all history and stops the member.
+    When the fault ends, a serving manager is asked to free space. There are pauses between the
+    attempts, because each attempt compacts all history and stops the etcd member.
     """
     struck = nemesis.managers(1)[0]
     _engine_control(struck, "fill").wait(30)
@@ -490,8 +500,11 @@ SORTS: Final = (
     ("kill-agent", "pause-agent"),
     ("clock-jump",),
 )
-"""The faults that may overlap with a fault of another category: network, agents and clocks."""
+"""The faults that can be added to another fault, in three categories: network, agents, clocks."""
 ALONE: Final = frozenset(
     {"join-agent", "join-manager", "evict-agent", "engine-quota", "partition-flapping"}
 )
-"""The faults that never overlap: they wait for the cluster, or keep changing the network."""
+"""The faults that are never combined with another fault.
+
+They either wait for the cluster to respond, or keep changing the network.
+"""
