@@ -1,4 +1,7 @@
-"""The two TLS listeners of a manager: their limits, and the closing of revoked connections."""
+"""Creates a manager's two TLS listeners, for the main API and the join API.
+
+The listeners limit the rate and size of requests, and disconnect clients whose access is revoked.
+"""
 
 import asyncio
 from typing import Final
@@ -25,25 +28,35 @@ from strongroom.cluster.store.view import ViewChange
 JSON_BYTES: Final = 256 * 1024
 JOIN_BYTES: Final = 16 * 1024
 LOGIN_BYTES: Final = 256 * 1024
-"""The size limit of a login, whose two tokens may each list all of a person's groups."""
+"""The maximum size of a login request's body.
+
+The limit is large because the body has two tokens from the identity provider, and each token may
+list all of the user's groups.
+"""
 API_RATE: Final = Rate(per_s=5_000, burst=10_000)
-"""The request rate that the API allows for each identity."""
+"""The API's rate limit for the requests of each authenticated client."""
 JOIN_RATE: Final = Rate(per_s=5, burst=50)
 """The request rate that the join listener allows for each client address."""
 SESSION_RATE: Final = Rate(per_s=2, burst=50)
-"""The rate at which one identity may open sessions; it allows only short bursts of reconnects."""
+"""The rate at which one client may open agent sessions, including short bursts of reconnects."""
 API_CONCURRENCY: Final = 512
 OPERATOR_CONCURRENCY: Final = 128
-"""The part of `API_CONCURRENCY` that nodes cannot use, so that operators can always evict them."""
+"""The number of the API's concurrent request slots that nodes cannot use.
+
+Operators can therefore always evict a node that floods the API.
+"""
 JOIN_CONCURRENCY: Final = 64
 LISTENERS: Final = ("api", "join")
 """The names that metrics use for the listeners on ports 7443 and 7444."""
 CUT_AFTER_S: Final = 2.5
-"""The delay before a revoked node's connections are closed; it gets 2 s to wipe its files."""
+"""The delay before a revoked node's connections are closed.
+
+The delay gives the node 2 seconds to wipe its secret files.
+"""
 
 
 class Listeners:
-    """Creates the listeners, which share one registry of open connections."""
+    """Creates a manager's two TLS listeners, which share one registry of open connections."""
 
     def __init__(
         self,
@@ -98,7 +111,10 @@ class Listeners:
         return self._create_listener(limits, self._certificate.join_context)
 
     def on_change(self, change: ViewChange) -> None:
-        """Close the connections of revoked nodes, operators and managers; follow new CAs."""
+        """Disconnect the nodes, operators and managers whose access `change` revokes.
+
+        If a certificate authority changed, also trigger a check of this manager's TLS certificate.
+        """
         for kind, record_id, _before, after in change.changed:
             if isinstance(after, NodeRecord) and after.revoked_at is not None:
                 self._close_connections(IdentityKind.NODE, record_id, CUT_AFTER_S)

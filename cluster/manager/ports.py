@@ -10,7 +10,7 @@ from strongroom.cluster.protocol.errors import Unavailable
 
 
 class Ports:
-    """The sockets of the API and join listeners, and a placeholder for etcd's."""
+    """Reserves a manager's TCP ports: the API port, the join port and etcd's peer port."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -18,7 +18,10 @@ class Ports:
         self._peer: socket.socket | None = None
 
     def reserve_listeners(self) -> tuple[socket.socket, socket.socket]:
-        """Return the sockets of the API and of joins, bound once. Raises Unavailable."""
+        """Return the sockets for the API port and the join port, binding them on the first call.
+
+        Raises Unavailable if a port cannot be bound.
+        """
         if self._listeners is None:
             with contextlib.ExitStack() as undo:
                 api = undo.enter_context(reserve_tcp(self._config.api_listen))
@@ -27,9 +30,10 @@ class Ports:
         return self._listeners
 
     def reserve_peer(self) -> None:
-        """Hold etcd's port, if it is free, until `release_peer`: etcd binds it itself.
+        """Reserve etcd's peer port, if it is free, until `release_peer` lets etcd bind the port.
 
-        Managers that have no member may share this port's number, and never use it.
+        A manager without etcd data reserves nothing, because several such managers may be
+        configured with the same unused port.
         """
         if self._peer is None and has_member_log(self._config):
             with contextlib.suppress(Unavailable):

@@ -1,15 +1,19 @@
-"""The cluster's side of managers that join and leave: admission, learner, voter, removal.
+"""Adds managers to the cluster and removes them. This code runs on the existing managers.
 
-Every step of a join may be repeated, so a joining manager that lost a response sends its request
-again. etcd allows one learner, so joins take turns by a campaign in the engine. A joining manager
-receives the root key and the engine CA's key encrypted (HPKE) to a key that it stored before its
-request, and only while its join is pending.
+A joining manager is first admitted, then added to etcd as a non-voting member (a learner), and
+finally promoted to a voter. Every step is safe to repeat, so a joining manager can resend a request
+whose response was lost. etcd allows only one learner at a time, so membership changes are
+serialized by a lock in etcd (the membership campaign).
 
-For `strongroom manager rm`, `ManagerRemoval` (`control.operations.managers`) records the decision.
-The remaining managers watch for it, and the one that wins the membership campaign removes the
-engine member. The removal therefore continues if the manager that received the request dies or is
-itself the one to remove. etcd refuses to remove a running member until the others are connected.
-Until then the member still votes, so a removal never costs the quorum.
+A joining manager receives the root key and the private key of etcd's CA, but only while its join is
+pending. Both keys are encrypted (HPKE) with a key pair that the joining manager stored before
+sending its request.
+
+For `strongroom manager rm`, `ManagerRemoval` (`control.operations.managers`) marks the manager as
+leaving in the store. Whichever remaining manager acquires the lock then removes the etcd member.
+The removal therefore continues even if the manager that received the request dies or is itself
+being removed. etcd refuses to remove a running member until the other members are connected. Until
+then the leaving member still votes, so a removal never causes a loss of quorum.
 """
 
 import asyncio
@@ -56,18 +60,18 @@ log = structlog.get_logger(__name__)
 
 JOIN_PURPOSE = "strongroom manager join 1"
 MEMBERSHIP_DUTY = "membership"
-"""The campaign whose winner may change the engine's members: joins and removals take turns."""
+"""The name of the election that acts as a lock around adding and removing etcd members."""
 JOIN_TTL_S = 60.0
-"""How long the membership duty stays taken if its holder dies during a join."""
+"""The time after which the etcd membership lock expires if its holder dies during a join."""
 
 DUTY_TTL_S: Final = 10.0
 POLL_S: Final = 5.0
-"""The longest time between two checks for managers to remove, even without a change."""
+"""The interval between checks for managers awaiting removal, when no manager record changes."""
 RETRY_S: Final = 1.0
 
 
 class JoinSecrets(msgspec.Struct, frozen=True, array_like=True):
-    """The secrets that a joining manager receives, encrypted to its key."""
+    """The cluster keys that are sent to a joining manager, encrypted with its public key."""
 
     root_key: bytes
     engine_ca_certificate: bytes
@@ -80,7 +84,7 @@ class JoinSecrets(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class ManagerAdmission:
-    """Admits managers to a cluster on etcd."""
+    """Handles the join requests of new managers in a cluster that uses etcd."""
 
     store: SealedStore
     managers: Managers
@@ -96,10 +100,11 @@ class ManagerAdmission:
         reads: int = NEWEST_FORMAT,
         etcd: str = "",
     ) -> ManagerEnrolment:
-        """Admit a manager, and return the reply; its keys stay the same while the join is pending.
+        """Accept a new manager's join request, and return its certificate and the cluster's keys.
 
-        `reads`: the newest store format that the joining manager's release can read. `etcd`: the
-        version of its etcd, if its release sends it.
+        While the join is pending, a repeated request gets the same keys. `reads` is the newest
+        store format that the joining manager can read. `etcd` is the joining manager's etcd
+        version, or empty if the request did not include it.
         """
         if reads < self.store.view.format:
             raise errors.Conflict(
@@ -143,7 +148,11 @@ class ManagerAdmission:
         )
 
     async def _require_etcd(self, version: str) -> None:
-        """Raise Conflict for an etcd of an earlier minor version, or one that skips a version."""
+        """Raise Conflict if a joining manager's etcd `version` is incompatible with the cluster.
+
+        The minor version must be neither older than the local etcd nor more than one ahead of the
+        cluster's data.
+        """
         own = (await self.engine.status()).version
         if parse_version(version)[:2] < parse_version(own)[:2]:
             raise errors.Conflict(
@@ -162,11 +171,11 @@ class ManagerAdmission:
     async def add_learner(
         self, principal: Principal, body: api.LearnerRequest
     ) -> api.EngineMembers:
-        """Add the caller's member as a learner and return the members as `initial_cluster`.
+        """Add the calling manager to etcd as a learner (non-voting), and return all etcd members.
 
-        `fresh`: the caller has no engine data. A learner that had started before is then removed
-        and added again. A voter is refused: without its data it would have forgotten acknowledged
-        writes.
+        `body.fresh` means that the calling manager has no etcd data. In that case, a learner that
+        has run before is removed and added again. A voter without data is rejected, because it has
+        lost writes that it acknowledged.
         """
         joiner = self._get_joining_manager(principal)
         leadership = await self.engine.campaign(
@@ -203,7 +212,10 @@ class ManagerAdmission:
         }
 
     async def promote(self, principal: Principal) -> api.PromotedManager:
-        """Make the caller's member a voter and its record active; may be repeated."""
+        """Promote the calling manager to a voting etcd member, and mark the manager as active.
+
+        The call is idempotent.
+        """
         joiner = self._get_joining_manager(principal)
         for member in await self.engine.membership.members():
             if member.peer_address == joiner.peer_address:
@@ -224,7 +236,10 @@ class ManagerAdmission:
         return stored.record
 
     def _get_names_by_address(self) -> dict[str, str]:
-        """Return peer address -> name. etcd knows a member's name only after its first start."""
+        """Return the managers' names from the store, keyed by etcd peer address.
+
+        etcd itself does not know a member's name until that member has started.
+        """
         return {
             stored.record.peer_address: stored.record.name
             for stored in self.store.view.managers.values()
@@ -233,7 +248,7 @@ class ManagerAdmission:
 
 @dataclass(frozen=True, slots=True)
 class NoAdmission:
-    """Refuses to admit managers, because SQLite supports only one."""
+    """Rejects all joining managers, because a cluster on SQLite supports only one manager."""
 
     async def admit(
         self,
@@ -264,18 +279,21 @@ def _make_sqlite_error() -> errors.WrongEngine:
 
 @dataclass(frozen=True, slots=True)
 class MemberRemoval:
-    """Removes managers and their engine members; runs on every manager."""
+    """Removes managers from the cluster and from etcd. Every manager runs an instance."""
 
     store: SealedStore
     engine: Engine
     membership: EngineMembership | None
-    """The engine's members; None on SQLite, whose only manager cannot be removed."""
+    """The interface for listing and changing etcd members, or None on SQLite."""
     removal: ManagerRemoval
     own: Principal
     manager_id: ManagerId
 
     async def remove(self, context: RequestContext, name: str) -> Result[api.RemovedManager]:
-        """Record the removal of a manager; `run` does the rest. Raises NotFound, Conflict."""
+        """Mark the manager `name` as leaving, so that the background task `run` removes it.
+
+        Raises NotFound if there is no such manager, and Conflict if the manager cannot be removed.
+        """
         self.removal.check(context.principal, name)
         return await self.removal.begin(context, name, await self._fetch_live_managers())
 
@@ -295,7 +313,7 @@ class MemberRemoval:
         return Pause(POLL_S)
 
     async def _remove_all(self) -> None:
-        """Remove all leaving managers. If one fails, the others are still removed."""
+        """Remove all managers that are marked as leaving, continuing even if one removal fails."""
         if self.membership is None or not self._list_leaving():
             return
         failure: errors.ClusterError | None = None
@@ -325,9 +343,10 @@ class MemberRemoval:
         log.info("manager.removed", name=record.name)
 
     def _list_leaving(self) -> list[ManagerRecord]:
-        """Return the leaving managers; none if this manager is one of them.
+        """Return the managers marked as leaving, or an empty list if this manager is leaving.
 
-        It could not record its own removal, and leaves the work to the remaining managers.
+        A manager cannot record the completion of its own removal, so the remaining managers perform
+        the removals instead.
         """
         leaving = leaving_managers(self.store.view)
         if any(record.id == self.manager_id for record in leaving):
@@ -335,9 +354,10 @@ class MemberRemoval:
         return leaving
 
     def _has_successor(self, record: ManagerRecord) -> bool:
-        """Return whether a remaining manager has the same address, and so owns the engine member.
+        """Return whether a pending or active manager has the same peer address as `record`.
 
-        That happens if a join was abandoned and repeated from the same address.
+        That happens if a join was abandoned and repeated from the same address. The etcd member at
+        that address then belongs to the newer manager.
         """
         records = (stored.record for stored in self.store.view.managers.values())
         return any(
@@ -347,5 +367,5 @@ class MemberRemoval:
         )
 
     async def _fetch_live_managers(self) -> frozenset[ManagerId]:
-        """Return the live managers, always including this one."""
+        """Return the ids of the running managers, always including this manager's id."""
         return live_managers(await self.engine.holders()) | {self.manager_id}

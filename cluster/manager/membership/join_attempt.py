@@ -1,9 +1,12 @@
-"""Keeps a failed `strongroom join` from costing the cluster its majority.
+"""Prevents a failed `strongroom join` from leaving the cluster without a majority.
 
-A learner cannot read the store, so a manager becomes a voter before it knows that it can serve.
-From then on, a cluster of one manager needs its vote. So neither a client that disconnects nor a
-signal interrupts this stage, and after a failure the member removes itself while it still votes.
-A manager that is killed cannot do that: it votes again once it is restarted and unlocked.
+A non-voting etcd member (a learner) cannot read the store, so a joining manager must become a voter
+before it knows whether it can serve requests. From then on, a cluster that had one manager cannot
+write without the new manager's vote.
+
+The promotion is therefore not interrupted by a client disconnect or a signal. If the join fails
+after the promotion, the new manager removes itself from etcd while it can still vote. A manager
+that is killed cannot remove itself, but votes again once it is restarted and unlocked.
 """
 
 import asyncio
@@ -20,10 +23,13 @@ from strongroom.cluster.manager.storage.engine_start import StartedEngine
 from strongroom.cluster.protocol.errors import ClusterError, Unavailable
 
 STOP_TIMEOUT_S: Final = 30.0
-"""How long a shutdown waits for the join; etcd refuses removals for the first few seconds."""
+"""How long a shutdown waits for this manager's join to finish or to be undone.
+
+Undoing a join takes time, because etcd refuses to remove a member in the first few seconds.
+"""
 EXIT_TIMEOUT_S: Final = 15.0
 PROMOTION_DELAY_S: Final = 0.5
-"""How long to wait for a promotion that the leader has committed to reach this member."""
+"""The time allowed for the local etcd member to learn that it was promoted to a voter."""
 
 log = structlog.get_logger(__name__)
 
@@ -36,12 +42,15 @@ class JoinAttempt:
         self._config = config
         self.background = Background(changing)
         self.abandoned = asyncio.Event()
-        """Set when no further promotion may be requested."""
+        """Set when the join is abandoned, to stop the requests for promotion to an etcd voter."""
         self._promoting = asyncio.Lock()
 
     @contextlib.asynccontextmanager
     async def promoting(self, started: StartedEngine) -> AsyncIterator[None]:
-        """Run a block in which the member may become a voter; remove that voter after an error."""
+        """Return a context manager for the stage in which this manager becomes an etcd voter.
+
+        If the block raises an exception after the promotion, this manager removes itself from etcd.
+        """
         async with self._promoting:
             try:
                 yield
@@ -55,7 +64,11 @@ class JoinAttempt:
                 raise Unavailable(f"{cause}. {self._advise(has_left)}") from None
 
     async def stop(self) -> None:
-        """End the attempt at shutdown, after giving a voter time to finish joining or to leave."""
+        """Stop the join because the manager is shutting down.
+
+        A manager that is being promoted to an etcd voter first gets time to finish or undo its
+        join.
+        """
         self.abandoned.set()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_TIMEOUT_S), self._promoting:
@@ -70,7 +83,7 @@ class JoinAttempt:
             return False
 
     async def _leave(self, started: StartedEngine) -> bool:
-        """Remove this manager's member, and return whether that was seen to succeed."""
+        """Remove this manager from the etcd cluster, and return whether removal was confirmed."""
         if started.etcd is None or started.member is None:
             return False
         membership = started.etcd.membership

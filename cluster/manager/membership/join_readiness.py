@@ -1,7 +1,8 @@
-"""The last step of `strongroom join`: waits until the other managers list the new one as ready.
+"""The last step of `strongroom join`: waiting until the new manager is listed as ready.
 
-A manager is ready while it has a liveness record, which it writes after it has begun to serve.
-Every manager reads these records from the quorum, so one that is found here is found everywhere.
+A manager counts as ready while it has a liveness record, which it writes after it starts serving.
+Liveness records are read with quorum reads, so once the new manager sees its own record, all other
+managers see the record too.
 """
 
 import asyncio
@@ -19,7 +20,10 @@ POLL_S: Final = 0.05
 async def wait_until_listed_ready(
     engine: Engine, manager_id: str, timeout_s: float = READY_TIMEOUT_S
 ) -> None:
-    """Wait for a manager's liveness record. Raises Unavailable after `timeout_s`."""
+    """Wait until the storage engine lists the manager `manager_id` as alive.
+
+    Raises Unavailable after `timeout_s` seconds.
+    """
     try:
         async with asyncio.timeout(timeout_s):
             while True:

@@ -1,13 +1,16 @@
-"""The joining manager's side of `strongroom join`: admission, learner, voter.
+"""Implements `strongroom join` on the manager that is joining.
+
+The manager requests admission, joins etcd as a non-voting member (a learner), and is then promoted
+to a voter. Every step may be repeated after a crash.
 
 The joining manager stores its keys in a new seal file before it sends its request, so a repeated
 request has the same keys and gets the same reply. The join token contains a digest of the root
-certificate, which proves that the reply comes from the right cluster. Every step may be repeated
-after a crash.
+certificate, which proves that the reply comes from the right cluster.
 
-A member's data and its membership belong together. If the member was removed meanwhile, its data
-are wiped. If a learner's data are gone, it is removed and added again: a member that has forgotten
-acknowledged writes would break the leader's count. Source: etcd's learner design.
+Local etcd data are valid only for the membership that they were created under. If the member was
+removed between two attempts, the local data are wiped. If a learner has lost its data, the learner
+is removed and added again, because the leader would otherwise assume that the learner still has the
+writes it acknowledged. Source: etcd's learner design.
 """
 
 import asyncio
@@ -56,7 +59,7 @@ R = TypeVar("R")
 
 
 class _Pending(msgspec.Struct, frozen=True):
-    """The keys of an unfinished join."""
+    """The HPKE key pair with which a joining manager receives the cluster's keys."""
 
     hpke_private: bytes
     hpke_public: bytes
@@ -67,13 +70,13 @@ class _Pending(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """A manager that was admitted but is not a member of the engine yet."""
+    """The state of a joining manager that the cluster has accepted but not yet added to etcd."""
 
     contents: unlock.SealFileContents
     seal_key: unlock.SealKey
     bundle: TrustBundle
     managers: tuple[str, ...]
-    """host:port of the API listeners of the cluster's managers."""
+    """The API addresses (host:port) of the cluster's managers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +91,10 @@ class Joiner:
     def ask(
         self, token: JoinToken, unlock_key: unlock.UnlockKey, join_addresses: tuple[str, ...]
     ) -> Admitted:
-        """Request admission and store the keys received; safe to repeat until the join expires."""
+        """Ask to join the cluster, and save the keys from the response in the seal file.
+
+        The call is safe to repeat until the pending join expires.
+        """
         is_first_attempt = not self.config.seal_file.exists()
         contents, seal_key, pending = self._load_or_create_keys(unlock_key)
         cluster = ProvenCluster.prove(join_addresses, token.root_digest)
@@ -162,17 +168,20 @@ class Joiner:
         )
 
     def become_learner(self, admitted: Admitted, *, fresh: bool) -> tuple[dict[str, str], bool]:
-        """Have this manager's member added as a learner.
+        """Ask the cluster to add this manager to etcd as a non-voting member (a learner).
 
-        Returns all members as name -> peer address, and whether the member was added just now.
-        `fresh`: this manager has no engine data, even if the cluster knows its member.
+        `fresh` means that this manager has no etcd data, even though it may already be a member.
+        Returns the peer addresses of all members by name, and whether this call added the learner.
         """
         body = manager_api.LearnerRequest(fresh=fresh)
         members = self._send(admitted, manager_api.add_learner(body=body))
         return members["initial_cluster"], members["added"]
 
     def become_voter(self, admitted: Admitted) -> None:
-        """Have the member promoted to a voter. Raises Unavailable until it has caught up."""
+        """Ask the cluster to promote this manager to a voting etcd member.
+
+        Raises Unavailable if the local etcd has not caught up with the leader yet.
+        """
         self._send(admitted, manager_api.promote_manager())
 
     def _send(self, admitted: Admitted, request: ApiRequest[R]) -> R:
@@ -195,7 +204,7 @@ class Joiner:
         return request.typed_response(parse(checked(response)))
 
     def complete(self, admitted: Admitted) -> unlock.SealFileContents:
-        """Remove the keys of the finished join from the seal file."""
+        """Remove the join's temporary key pair from the seal file, and return the new contents."""
         contents = replace(admitted.contents, pending=SecretBytes(b""))
         unlock.rewrite_seal_file(self.config.seal_file, admitted.seal_key, contents, self.entropy)
         return contents
@@ -245,7 +254,7 @@ async def start_learner(
     entropy: Entropy,
     engines: engine_start.Engines,
 ) -> engine_start.StartedEngine:
-    """Have this manager's member added as a learner, and start it."""
+    """Register this manager as a non-voting etcd member (a learner), and start the local etcd."""
     config = joiner.config
     fresh = not engine_start.has_engine_log(config)
     members, added = await _request_learner(joiner, admitted, fresh=fresh)
@@ -270,7 +279,10 @@ async def start_learner(
 
 
 async def _require_peer(peer_addresses: list[str]) -> None:
-    """Raise Unavailable if no other member responds: etcd uses only the advertised addresses."""
+    """Raise Unavailable if no etcd member is reachable at any of `peer_addresses`.
+
+    etcd connects only to these advertised addresses, so the join could not succeed.
+    """
     for _ in range(PEER_PROBES):
         if await engine_start.find_reachable(peer_addresses):
             return
@@ -285,7 +297,10 @@ async def _require_peer(peer_addresses: list[str]) -> None:
 async def _request_learner(
     joiner: Joiner, admitted: Admitted, *, fresh: bool
 ) -> tuple[dict[str, str], bool]:
-    """Request to become a learner; retry until the other manager has seen the admission."""
+    """Call `joiner.become_learner`, retrying if this manager's new certificate is rejected.
+
+    The manager that handles the request may not have learned of the admission yet.
+    """
     for _ in range(ADMISSION_ATTEMPTS):
         try:
             return await asyncio.to_thread(joiner.become_learner, admitted, fresh=fresh)
@@ -303,10 +318,10 @@ async def wait_for_promotion(
     started: engine_start.StartedEngine,
     abandoned: asyncio.Event,
 ) -> None:
-    """Request this member's promotion until it is a voter.
+    """Ask the cluster repeatedly to make this manager an etcd voter, until the request succeeds.
 
-    Raises Unavailable if the member does not catch up in time, if etcd keeps crashing, or if
-    `abandoned` is set.
+    Raises Unavailable if the local etcd does not catch up with the leader in time, if etcd keeps
+    crashing, or if `abandoned` is set.
     """
     try:
         async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
@@ -328,9 +343,10 @@ async def wait_for_promotion(
 
 
 def require_joined(config: Config, contents: unlock.SealFileContents) -> None:
-    """Raise Conflict if the join is unfinished, and IntegrityError if the engine's data are gone.
+    """Check that this manager has joined a cluster and still has its storage engine's data.
 
-    Started without its data, etcd would create a new cluster.
+    Raises Conflict if the join is unfinished. Raises IntegrityError if the data are missing,
+    because etcd would then create a new cluster.
     """
     if contents.pending and not (contents.manager_id and engine_start.has_engine_log(config)):
         raise _make_incomplete_error()
@@ -343,12 +359,11 @@ def require_joined(config: Config, contents: unlock.SealFileContents) -> None:
 async def finish_interrupted_join(
     config: Config, contents: unlock.SealFileContents, started: engine_start.StartedEngine
 ) -> unlock.SealFileContents:
-    """Return the seal file's contents with the join marked complete, if the member is a voter.
+    """Return the seal file's `contents` with this manager's join marked as complete.
 
-    This is for a manager that crashed after its promotion, before it updated its seal file.
-
-    It must start without asking the others, because they may need its vote for a quorum. Raises
-    Conflict for a learner, whose join has to be repeated.
+    This handles a crash after the promotion to an etcd voter but before the update of the seal
+    file. The other managers are not consulted, because they may have no quorum until this manager
+    runs. Raises Conflict if this manager is not a voter, in which case the join must be repeated.
     """
     if not await _is_voter(config, started):
         await started.stop()
