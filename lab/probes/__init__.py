@@ -1,1 +1,4 @@
-"""Programs that attack or search a running lab: `python -m strongroom.lab.probes.NAME`."""
+"""Programs that attack a running lab, or search its files and traffic for secret values.
+
+Run them with `python -m strongroom.lab.probes.NAME`.
+"""

@@ -23,7 +23,7 @@ _RESPONSE_LIMIT = 1024 * 1024
 
 
 def read_file(path: str) -> str:
-    """Try to read a file, which may be another process's under /proc/PID/root."""
+    """Try to read `path`, for example a file of another process under /proc/PID/root."""
     return f"read {len(Path(path).read_bytes())} bytes"
 
 
@@ -38,7 +38,7 @@ def trace(pid: str) -> str:
 
 
 def ask_socket(path: str, name: str) -> str:
-    """Ask another service's workload socket for its secret."""
+    """Try to fetch the secret `name` from `path`, an agent's socket for another service."""
     with socket.socket(socket.AF_UNIX) as client:
         client.settimeout(10)
         client.connect(path)
@@ -59,7 +59,7 @@ def remount(path: str) -> str:
 
 
 def make_namespace() -> str:
-    """Try to create a user and a mount namespace, in which the attacker could mount."""
+    """Try to create user and mount namespaces, which would allow mounting file systems."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.unshare(_NEW_USER_AND_MOUNTS) < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), "unshare")
@@ -74,7 +74,10 @@ def connect(path: str) -> str:
 
 
 def ask_manager(host: str, port: str) -> str:
-    """Ask a manager for the list of secrets, without a certificate: an application has none."""
+    """Try to fetch the list of secrets from a manager without a client certificate.
+
+    This imitates a compromised application, which has no certificate for the managers' API.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -96,7 +99,10 @@ def try_signal(pid: str) -> str:
 
 
 def attempt(words: list[str]) -> str:
-    """Run the attack that the arguments name; raise OSError if it is blocked."""
+    """Run the attack that the command line `words` selects, and describe what it achieved.
+
+    Raises OSError if the attack is blocked.
+    """
     match words:
         case ["file", path]:
             return read_file(path)

@@ -2,8 +2,8 @@
 
     crowd.py CONTEXT COUNT [hold]
 
-Opens them with the operator's certificate and prints how many the manager keeps open; with `hold`
-it keeps them until it is ended.
+Opens COUNT connections with the operator certificate of CONTEXT, and prints how many of them the
+manager leaves open. With `hold`, this program then holds the connections until it is killed.
 """
 
 import signal
@@ -18,7 +18,10 @@ from strongroom.cluster.pki.tls import client_context
 
 _UNFINISHED = b"POST /v1/secrets?name=none HTTP/1.1\r\nHost: manager\r\nContent-Length: 9\r\n\r\nno"
 _REFUSAL_TIMEOUT_S = 2.0
-"""The total time to wait for refusals, which a busy manager does not send at once."""
+"""The total time to wait for the manager to close excess connections.
+
+A busy manager does not close them immediately.
+"""
 
 
 def open_connections(context: Context, count: int) -> list[ssl.SSLSocket]:
@@ -37,7 +40,7 @@ def open_connections(context: Context, count: int) -> list[ssl.SSLSocket]:
 
 
 def is_open(connection: ssl.SSLSocket, timeout_s: float) -> bool:
-    """Return whether the manager is still waiting for the rest of the request."""
+    """Return False if the manager closes `connection` within `timeout_s`, and True otherwise."""
     connection.settimeout(timeout_s)
     try:
         return connection.recv(1) != b""
@@ -48,7 +51,7 @@ def is_open(connection: ssl.SSLSocket, timeout_s: float) -> bool:
 
 
 def main(words: list[str]) -> int:
-    """Open the connections, and print how many the manager leaves open."""
+    """Send incomplete requests to a manager, and print how many connections stay open."""
     name, count, *holding = words
     opened = open_connections(ContextFiles(read_settings()).load(name), int(count))
     still = sum(is_open(connection, _REFUSAL_TIMEOUT_S / len(opened)) for connection in opened)

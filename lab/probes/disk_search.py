@@ -1,9 +1,10 @@
-"""Searches files for secret values: as they are, in hexadecimal and in base64 at every alignment.
+"""Searches files for secret values in plaintext, hexadecimal and base64 (at every alignment).
 
     disk_search.py --planted FILE --value FILE [--value FILE ...] DIRECTORY ...
 
-To prove that the search works, it must find a planted value in all three encodings. Exits with 0
-if it finds that value and no other. Prints names of files, never a value.
+`--planted` names a file with a control value that was deliberately written to the searched
+directories, to prove that the search works. The exit code is 0 if the control value is found in all
+three encodings and no secret value is found. The output contains file names, but never a value.
 """
 
 import argparse
@@ -17,11 +18,14 @@ from pathlib import Path
 CHUNK = 8 * 1024 * 1024
 FORMS = ("plain", "hex", "base64")
 Found = dict[tuple[Path, str], set[Path]]
-"""The files that contain a value, by (the value's source file, encoding)."""
+"""The results of a disk search for secret values.
+
+Maps (file that supplied the secret value, encoding) to the files in which the value was found.
+"""
 
 
 def needles(value: bytes) -> dict[str, list[bytes]]:
-    """Return the byte strings to search for, by encoding."""
+    """Map each encoding (plain, hex, base64) to the byte strings that represent `value` in it."""
     plain = value.strip()
     return {
         "plain": [plain],
@@ -35,12 +39,19 @@ def needles(value: bytes) -> dict[str, list[bytes]]:
 
 
 def _strip_base64_edges(text: bytes, offset: int) -> bytes:
-    """Strip the base64 characters that depend on the bytes before and after the value."""
+    """Strip the characters at both ends of base64 `text` that depend on neighbouring data.
+
+    The rest matches even if the encoded value is part of a longer base64 string. `offset` is the
+    number of filler bytes that were encoded before the value.
+    """
     return text.rstrip(b"=")[(0, 2, 3)[offset] : -1]
 
 
 def search(directories: Sequence[Path], wanted: Mapping[Path, bytes]) -> tuple[Found, int]:
-    """Return what was found, and how many bytes were searched."""
+    """Search all files under `directories` for the values in `wanted`.
+
+    Return the matches and the number of bytes searched.
+    """
     sought = [
         ((source, form), needle)
         for source, value in wanted.items()
@@ -80,7 +91,11 @@ def _chunks(file: Path, overlap: int) -> Iterator[bytes]:
 
 
 def report(found: Found, planted: Path, values: Sequence[Path], total: int) -> bool:
-    """Print what was found; return whether it is the planted value and nothing else."""
+    """Print the results of a disk search, and return whether they are as expected.
+
+    The control value from `planted` must be found in every encoding, and none of `values` may be
+    found.
+    """
     sys.stdout.write(f"{total / 1e6:.0f} MB searched\n")
     good = True
     for source in (planted, *values):
@@ -98,7 +113,7 @@ def report(found: Found, planted: Path, values: Sequence[Path], total: int) -> b
 
 
 def main() -> int:
-    """Search, and compare with what must be found."""
+    """Search the directories; return 0 if they contain the control value but no secret value."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--planted", type=Path, required=True)
     parser.add_argument("--value", type=Path, action="append", required=True)

@@ -2,9 +2,10 @@
 
     engine_keys ETCD_SOCKET|SQLITE_FILE NEEDLE_FILE ...
 
-Prints the records' sizes by key prefix, and how many keys and values contain each file's content.
-Exits with 0 if it finds only "strongroom/keyring". That is the only record with a fixed name, and
-finding it proves that the search works.
+Prints the records' sizes, grouped by key prefix. For each NEEDLE_FILE, it then prints how many keys
+and values contain that file's content. To prove that the search works, it also searches for
+"strongroom/keyring", the only record name that is fixed. The exit code is 0 if this name is found
+and no NEEDLE_FILE's content is found.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ Stored = list[tuple[bytes, bytes]]
 
 
 async def read_etcd(socket: Path) -> Stored:
-    """Return every key of the engine with its value."""
+    """Return all key-value pairs of the etcd server that listens on `socket`."""
     channel = EtcdChannel(socket)
     try:
         request = pb.RangeRequest(key=b"\0", range_end=b"\0", serializable=True)
@@ -36,7 +37,7 @@ async def read_etcd(socket: Path) -> Stored:
 
 
 def read_sqlite(file: Path) -> Stored:
-    """Return every current row of a SQLite store, under the key that etcd would give it."""
+    """Return the current rows of a SQLite store as key-value pairs, with keys as in etcd."""
     queries = {
         DATA: "SELECT key, value FROM record WHERE superseded IS NULL",
         REQUEST: "SELECT id, x'' FROM request",
@@ -51,12 +52,15 @@ def read_sqlite(file: Path) -> Stored:
 
 
 def read_engine(source: Path) -> Stored:
-    """Return everything in a SQLite file, or behind an etcd socket."""
+    """Return all key-value pairs from `source`, which is a SQLite file or an etcd socket."""
     return read_sqlite(source) if source.is_file() else asyncio.run(read_etcd(source))
 
 
 def list_records(stored: Stored) -> Stored:
-    """Return all encrypted records except the keyring, without the engine's key prefix."""
+    """Return the encrypted records in `stored`, except the keyring record.
+
+    The storage engine's common prefix is removed from each record's key.
+    """
     return [
         (key.removeprefix(DATA), value)
         for key, value in stored
@@ -86,7 +90,7 @@ def describe_matches(stored: Stored, needle: bytes) -> str:
 
 
 def main(engine: str, *files: str) -> int:
-    """Print the engine's statistics, and search it for each file's content."""
+    """Print record statistics, and search the storage engine for the contents of `files`."""
     stored = read_engine(Path(engine))
     show(stored)
     found = {file: describe_matches(stored, Path(file).read_bytes().strip()) for file in files}

@@ -1,9 +1,10 @@
-"""Opens a manager's files key by key, as the manager does when it is unlocked.
+"""Decrypts a manager's chain of encryption keys, as the manager does when it is unlocked.
 
     key_chain UNLOCK_KEY_FILE SEAL_FILE ETCD_SOCKET|SQLITE_FILE
 
-Prints the id of each key and what it opened, and never a key or a value. Exits with 0 if the last
-key opened the value of a secret.
+The unlock key decrypts the root key, the root key decrypts the record key, and the record key
+decrypts the secret values. The output contains the keys' ids, but never a key or a secret value.
+The exit code is 0 if the current record key decrypted at least one secret value.
 """
 
 import sys
@@ -20,7 +21,7 @@ from strongroom.lab.probes.engine_keys import KEYRING, list_records, read_engine
 
 
 def main(unlock_key_file: str, seal_file: str, engine: str) -> int:
-    """Decrypt each key in turn, starting with the unlock key, and print the keys' ids."""
+    """Decrypt the root key, record key and secret values in turn, and print the keys' ids."""
     unlock_key = UnlockKey.parse(SecretBytes(Path(unlock_key_file).read_bytes()))
     try:
         contents, _seal_key = open_seal_file(Path(seal_file), unlock_key)

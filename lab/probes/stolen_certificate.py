@@ -36,7 +36,11 @@ def call(identity: AgentIdentity, method: str, path: str, body: bytes = b"") -> 
 
 
 def ask_for_secret(identity: AgentIdentity, service: str, secret: str) -> tuple[int, str]:
-    """Request a secret with new envelope keys; return the status, and its size or the error."""
+    """Request a secret from a manager, using a stolen node identity.
+
+    The value is encrypted to newly generated keys. Return the HTTP status, and either the value's
+    size or the error message.
+    """
     keys = NodeKeys.generate(identity.id.subject)
     offered = [[key.suite, b64encode(key.public_key).decode()] for key in keys.public_keys()]
     wanted = {"service": service, "secret": secret, "envelope_keys": offered}
@@ -51,7 +55,7 @@ def ask_for_secret(identity: AgentIdentity, service: str, secret: str) -> tuple[
 
 
 def main(words: list[str]) -> int:
-    """Send one request, print the result, and return 0 if it was granted."""
+    """Send a request as the stolen node, print the result, and return 0 on success."""
     identity = DataDirectory(Path(words[0])).fetch_identity()
     try:
         match words[1:]:

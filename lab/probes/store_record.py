@@ -1,8 +1,9 @@
-"""Prints one record as the storage engine holds it: the start of its key, the end of its value.
+"""Prints an excerpt of one encrypted record, read directly from the storage engine.
 
     store_record ETCD_SOCKET|SQLITE_FILE
 
-Bypasses the manager, as `engine_keys` does. A value starts with a header, which is left out.
+The excerpt shows the first bytes of the record's key and the last bytes of the record's value.
+The start of the value is omitted because it is only a header.
 """
 
 import sys
@@ -14,7 +15,10 @@ _SHOWN_BYTES = 30
 
 
 def main(engine: str) -> None:
-    """Print the largest record: the smallest are markers without content."""
+    """Print an excerpt of the store's largest encrypted record, in hexadecimal.
+
+    The largest record is chosen because small records may be markers without any content.
+    """
     records = list_records(read_engine(Path(engine)))
     key, value = max(records, key=lambda record: len(record[1]))
     sys.stdout.write(f"the largest of the store's {len(records)} records, in hex:\n")

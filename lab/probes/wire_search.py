@@ -2,9 +2,13 @@
 
     wire_search.py --first-port PORT --until FILE --value FILE ... -- COMMAND ...
 
-Listens until the content of `--until` has passed in clear somewhere, ten seconds at most. Prints
-for each port of the lab the byte count and which values were found, never a value. Exits 0 when
-it could listen, whatever it found, and 3 when it may not listen here. Needs CAP_NET_RAW.
+After COMMAND has exited, the capture continues until the content of the `--until` file has been
+seen in plaintext, for at most ten seconds. For each port of the lab, the program prints the number
+of bytes captured and the names of the `--value` files whose content was seen. It never prints a
+secret value.
+
+Capturing needs CAP_NET_RAW; without this capability the exit code is 3. Otherwise the program exits
+with COMMAND's exit code, whether or not a value was found.
 """
 
 import argparse
@@ -26,7 +30,10 @@ _IPV4 = 0x0800
 _TCP = 6
 _ETHERNET, _OUTGOING, _BUFFER = 14, 4, 64 * 1024 * 1024
 Flow = tuple[int, int]
-"""One direction of a connection: (server port, client port), negated client port for replies."""
+"""Identifies one direction of a TCP connection as (server port, client port).
+
+The client port is negated for traffic from the server to the client.
+"""
 
 
 class Listener:
@@ -81,7 +88,7 @@ class Listener:
 
 
 def main() -> int:
-    """Capture traffic while the command runs, and print the report."""
+    """Capture loopback traffic while a command runs, and report secrets seen in plaintext."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--first-port", type=int, required=True)
     parser.add_argument("--until", type=Path, required=True)

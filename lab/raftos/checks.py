@@ -1,8 +1,8 @@
 """The checks that run against both a raftos cluster and an etcd cluster.
 
-Each check returns its observations by name. `timeout_s` is how long to wait for the next response
-before the remaining writes are cancelled. It is long for a cluster that is expected to respond, and
-only several election timeouts for one that is not.
+Each check returns a dictionary of named observations. A check's `timeout_s` is how long it waits
+for the next response before it cancels the remaining writes. Pass a long timeout if the cluster is
+expected to respond. Otherwise, a few Raft election timeouts are enough.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 LIMIT_S = 240.0
-"""The timeout for a whole check."""
+"""The timeout for one complete check of a raftos or etcd cluster."""
 TOGETHER = 5
 LARGE_CHARACTERS = 70_000
 SIDES = "sides that acknowledge a write"
@@ -19,9 +19,9 @@ Observed = dict[str, object]
 
 
 class Cluster(Protocol):
-    """The operations that the checks need from a raftos or etcd cluster.
+    """The common interface through which the checks use a raftos or etcd cluster.
 
-    They have no timeout, so the caller must cancel them.
+    The methods have no timeout, so the calling code must cancel a call that takes too long.
     """
 
     @property
@@ -34,7 +34,10 @@ class Cluster(Protocol):
         ...
 
     async def put(self, key: str, value: str, among: Collection[str] = ()) -> str:
-        """Write through one of the nodes in `among`; return the node that acknowledged."""
+        """Set `key` to `value`, and return the name of the node that acknowledged the write.
+
+        The write is sent to a node in `among`, or to any node if `among` is empty.
+        """
         ...
 
     async def get(self, key: str) -> str | None:
@@ -58,10 +61,11 @@ Start = Callable[[int], AbstractAsyncContextManager[Cluster]]
 
 
 async def split(start: Start, timeout_s: float, *, goes_on: bool = False) -> Observed:
-    """Partition four nodes into two and two, and try a write on each side.
+    """Partition a four-node cluster into two halves, and try a write in each half.
 
-    A majority of four is three, so neither write should be acknowledged. With `goes_on`, also write
-    after the partition has ended; use it only for a cluster that is known to recover.
+    A majority needs three nodes, so neither write should be acknowledged. If `goes_on` is true,
+    also write after the partition has ended. Set `goes_on` only for a cluster that is known to
+    recover.
     """
     async with start(4) as cluster, asyncio.timeout(LIMIT_S):
         leader = await cluster.wait_for_leader()
@@ -121,7 +125,10 @@ async def _write_concurrently(
 async def _wait_for_writes(
     puts: "set[asyncio.Task[str]]", timeout_s: float
 ) -> "list[asyncio.Task[str]]":
-    """Return the acknowledged writes; cancel the rest after `timeout_s` without a response."""
+    """Wait for the write tasks in `puts`, and return the tasks that were acknowledged.
+
+    If no task finishes for `timeout_s` seconds, the unfinished tasks are cancelled.
+    """
     ended: set[asyncio.Task[str]] = set()
     pending = puts
     while pending:

@@ -23,7 +23,7 @@ _OPTIONS = (
 
 
 def report(tally: Tally) -> str:
-    """Format the suite's results as a table, followed by the failed tests."""
+    """Format the conformance test results as a table, followed by a list of the failed tests."""
     lines = [f"{'':<16} {'raftos':<7} etcd"]
     for result in (PASSED, FAILED, NOT_EXPRESSIBLE):
         counts = [tally.count(kind, result) for kind in KINDS.values()]
@@ -39,7 +39,7 @@ def report(tally: Tally) -> str:
 
 
 def main() -> int:
-    """Run the suite against both engines, and print the results."""
+    """Run the conformance tests against raftos and etcd, and print the results."""
     parser = argparse.ArgumentParser(prog="conformance")
     for name in ("--python", "--etcd", "--directory"):
         parser.add_argument(name, type=Path, required=True)

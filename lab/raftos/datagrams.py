@@ -1,8 +1,8 @@
-"""A UDP relay between raftos nodes on loopback, which can partition them.
+"""A UDP relay that connects raftos nodes on loopback, and can simulate a network partition.
 
-raftos identifies a peer by the source address of its datagrams. So the relay has one socket for
-each ordered pair of nodes. A node sends to that socket to reach its peer, and receives the peer's
-datagrams from the same address.
+raftos identifies a peer by the source address of the peer's datagrams. The relay therefore has one
+socket for each ordered pair of nodes (A, B). A sends to this socket to reach B, and receives B's
+datagrams from the same socket.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ RECEIVE_BYTES = 1 << 20
 
 
 class _End(asyncio.DatagramProtocol):
-    """The relay's socket that receives one node's datagrams for one peer."""
+    """The relay's UDP endpoint for the datagrams that one node sends to one other node."""
 
     def __init__(self, relay: "DatagramRelay", source: str, target: str) -> None:
         self._relay = relay
@@ -63,11 +63,14 @@ class DatagramRelay:
         self.lost.clear()
 
     def heal(self) -> None:
-        """End the partition."""
+        """End the simulated network partition."""
         self._cut.clear()
 
     def forward(self, source: str, target: str, datagram: bytes) -> None:
-        """Forward a datagram from the address by which the target knows its source."""
+        """Deliver a datagram from `source` to `target`, unless a partition separates the nodes.
+
+        The datagram's sender address is the relay address that `target` uses to reach `source`.
+        """
         if frozenset((source, target)) in self._cut:
             self.lost[source, target] += 1
             return

@@ -40,7 +40,7 @@ class RaftosEngine:
         compares: Sequence[interface.Compare],
         operations: Sequence[interface.Operation],
     ) -> interface.Outcome:
-        """See `Engine.transact`."""
+        """Apply `operations` atomically if all `compares` are true; see `Engine.transact`."""
         interface.check_transaction(request_id, compares, operations)
         if any(isinstance(compare, interface.StillElected) for compare in compares):
             raise NotExpressible("duties")
@@ -59,7 +59,7 @@ class RaftosEngine:
     async def cancel(
         self, request_id: bytes
     ) -> interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
-        """See `Engine.cancel`."""
+        """Cancel a transaction unless it has already committed; see `Engine.cancel`."""
         interface.check_request_id(request_id)
 
         def change(stored: Stored) -> interface.Committed | interface.Cancelled:
@@ -69,10 +69,10 @@ class RaftosEngine:
         return await self._change_shielded(change)
 
     async def read(self, key: bytes, *, linearizable: bool = True) -> interface.Entry | None:
-        """See `Engine.read`.
+        """Return the entry for `key`, or None if the key does not exist.
 
-        The leader replies from its own state without checking that it still leads, so the value may
-        be stale.
+        The entry may be stale, because a raftos leader replies without checking that it is still
+        the leader.
         """
         interface.check_key(key)
         return _entry(await self._load(), key)
@@ -86,7 +86,7 @@ class RaftosEngine:
         limit: int = interface.PAGE_SIZE,
         linearizable: bool = True,
     ) -> interface.Page:
-        """See `Engine.list_page`."""
+        """Return one page of the entries whose keys start with `prefix`; see `Engine.list_page`."""
         stored = await self._load()
         if at_revision not in {None, stored["revision"]}:
             raise NotExpressible("history")
@@ -96,38 +96,38 @@ class RaftosEngine:
         return interface.Page(tuple(entries), stored["revision"], len(wanted) > limit)
 
     def watch(self, prefix: bytes, from_revision: int) -> AsyncIterator[interface.WatchBatch]:
-        """See `Engine.watch`."""
+        """Raise `NotExpressible`, because raftos cannot watch for changes."""
         raise NotExpressible("a watch")
 
     async def barrier(self) -> int:
-        """Return the leader's revision, which may be stale as in `read`."""
+        """Return the store's revision as the raftos leader reports it, which may be stale."""
         revision: int = (await self._load())["revision"]
         return revision
 
     async def campaign(
         self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
     ) -> interface.Leadership:
-        """See `Engine.campaign`."""
+        """Raise `NotExpressible`, because raftos cannot elect the holder of a duty."""
         raise NotExpressible("duties")
 
     async def holders(self) -> dict[str, str]:
-        """See `Engine.holders`."""
+        """Raise `NotExpressible`, because raftos cannot elect the holder of a duty."""
         raise NotExpressible("duties")
 
     async def compact(self, revision: int) -> None:
-        """See `Engine.compact`."""
+        """Raise `NotExpressible`, because raftos has no revision history to compact."""
         raise NotExpressible("history")
 
     async def recover_space(self) -> None:
-        """See `Engine.recover_space`."""
+        """Raise `NotExpressible`, because raftos has no storage quota."""
         raise NotExpressible("a quota")
 
     async def status(self) -> interface.EngineStatus:
-        """See `Engine.status`."""
+        """Raise `NotExpressible`, because raftos has no storage quota to report."""
         raise NotExpressible("a quota")
 
     async def close(self) -> None:
-        """See `Engine.close`."""
+        """Do nothing, because this adapter owns no resources."""
 
     async def _load(self) -> Stored:
         async with asyncio.timeout(TIMEOUT_S):

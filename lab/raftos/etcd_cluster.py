@@ -1,7 +1,8 @@
-"""Runs etcd members as processes behind a relay, for the comparison with raftos.
+"""Runs an etcd cluster for the comparison with the Raft library raftos.
 
-The members use the product's timing and its relevant options. They use no TLS, because all traffic
-is on loopback and their data is temporary.
+Each member is a process, and a relay between the members can simulate network partitions. The
+members use the same Raft timing and election options as Strongroom's managers. They use no TLS,
+because all traffic is on loopback and their data is temporary.
 """
 
 import asyncio
@@ -72,7 +73,7 @@ class EtcdCluster:
         self.relay.cut(side, other)
 
     def heal(self) -> None:
-        """End the partition."""
+        """End the simulated network partition."""
         self.relay.heal()
 
     async def wait_for_leader(self) -> str:
@@ -117,7 +118,10 @@ class EtcdCluster:
 async def etcd_cluster(
     program: Path, directory: Path, count: int, *, quota_bytes: int = QUOTA_BYTES
 ) -> AsyncIterator[EtcdCluster]:
-    """Run members n1, n2 ... on loopback; kill them all at the end."""
+    """Run an etcd cluster of `count` members on loopback for the duration of the context.
+
+    The members are named n1, n2 and so on.
+    """
     names = [f"n{number}" for number in range(1, count + 1)]
     _create_directory(directory)
     addresses = {name: (HOST, port) for name, port in zip(names, free_ports(count), strict=True)}

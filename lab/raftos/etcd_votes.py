@@ -1,7 +1,9 @@
-"""The check of `votes.py` for etcd: two simulated candidates ask one member for its vote.
+"""Checks whether an etcd member votes twice in one Raft term if it is restarted in between.
 
-etcd's peers send Raft messages with `POST /raft`. The member is configured with two peers that are
-HTTP servers in this process, so its replies arrive here. Source: etcd 3.4, raftpb/raft.proto.
+Two simulated candidates ask the member for its vote; `votes.py` does the same for raftos. etcd
+members send each other Raft messages with `POST /raft`. The candidates are HTTP servers in this
+process and are configured as the member's peers, so they receive the member's replies. The message
+format is from etcd 3.4, raftpb/raft.proto.
 """
 
 import asyncio
@@ -86,7 +88,7 @@ class _Voter:
             await asyncio.sleep(_PERIOD_S)
 
     async def request_vote(self, candidate: str) -> bool:
-        """Have a candidate ask for a vote in `TERM`; return whether it is granted."""
+        """Request a vote for `candidate` in Raft term `TERM`; return whether etcd grants it."""
         request = Message(type=_VOTE, to=self.ids["n1"], term=TERM, logTerm=TERM - 1, index=1_000)
         setattr(request, "from", self.ids[candidate])
         while True:
