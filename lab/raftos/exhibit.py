@@ -1,7 +1,8 @@
 """Compares raftos with etcd in one check: `python -m strongroom.lab.raftos.exhibit CHECK`.
 
-The check runs against all kinds of cluster concurrently. The output has a row for each observation
-and a column for each kind. `lab.steps.raftos` compares it with the expected results.
+The check runs concurrently against each Raft implementation. The output is a table with a row for
+each observation and a column for each implementation. `lab.steps.raftos` compares this table with
+the expected results.
 """
 
 import argparse
@@ -23,16 +24,19 @@ from strongroom.lab.raftos.votes import raftos_votes
 RAFTOS, REPAIRED, ETCD = "raftos", "repaired", "etcd"
 _RESPONSE_TIMEOUT_S = 60.0
 _SILENCE_S = 8.0
-"""How long to wait where no response is expected: several election timeouts."""
+"""How long to wait for a write that a partitioned cluster should never acknowledge.
+
+This covers several Raft election timeouts.
+"""
 _NEVER_S = 4.0
-"""How long to wait for a write that a running raftos leader is expected to lose."""
+"""How long to wait for a write that raftos is expected never to acknowledge, due to a bug."""
 _TRIES = 3
 _TRY_S = 20.0
 Run = Callable[[], Awaitable[Observed]]
 
 
 class Exhibit:
-    """Prepares the checks, given the programs for raftos and etcd and a scratch directory."""
+    """Sets up the checks that compare the Raft library raftos with etcd."""
 
     def __init__(self, python: Path, etcd: Path, directory: Path) -> None:
         self._python = python
@@ -40,7 +44,7 @@ class Exhibit:
         self._directory = directory
 
     def runs(self, check: str) -> dict[str, Run]:
-        """Return, for each kind of cluster, a function that runs the check against it."""
+        """Map the name of each Raft implementation to a function that runs `check` against it."""
         if check == "votes":
             return {
                 RAFTOS: partial(raftos_votes, self._python, self._directory / RAFTOS),
@@ -62,10 +66,11 @@ class Exhibit:
         }
 
     async def _split_of_raftos(self, tries: int) -> Observed:
-        """Run the partition check against raftos, and retry unless both sides acknowledged.
+        """Try up to `tries` times to show that both halves of a raftos partition accept writes.
 
-        On a busy machine, a raftos leader can step down and leave its writer waiting for ever. That
-        is a different bug from the one shown here. The other clusters are tried only once.
+        Retries are needed because of a second, unrelated bug: on a busy machine, a raftos leader
+        can step down and never respond to a pending write. etcd and the repaired raftos get no
+        retries.
         """
         start = self._start_raftos(f"{RAFTOS}/{tries}")
         seen = await checks.split(start, _TRY_S)
@@ -89,7 +94,7 @@ class Exhibit:
 
 
 async def observe(runs: Mapping[str, Run]) -> dict[str, Observed]:
-    """Run the checks concurrently, and return the observations by kind of cluster."""
+    """Call all `runs` concurrently, and return their observations under the same keys."""
     async with asyncio.TaskGroup() as group:
         tasks = {kind: group.create_task(_await_run(run)) for kind, run in runs.items()}
     return {kind: task.result() for kind, task in tasks.items()}
@@ -100,7 +105,7 @@ async def _await_run(run: Run) -> Observed:
 
 
 def table(observed: Mapping[str, Observed]) -> str:
-    """Format a table with a row for each observation and a column for each kind of cluster."""
+    """Format a table with a row per observation and a column per Raft implementation."""
     first = next(iter(observed.values()))
     rows = [["", *observed]]
     rows += [[row, *(str(results[row]) for results in observed.values())] for row in first]
@@ -110,7 +115,7 @@ def table(observed: Mapping[str, Observed]) -> str:
 
 
 def main() -> int:
-    """Run one check and print what was seen."""
+    """Run the check named on the command line against raftos and etcd, and print the results."""
     parser = argparse.ArgumentParser(prog="exhibit")
     parser.add_argument("check", choices=["split", "together", "large", "votes"])
     parser.add_argument("--python", type=Path, required=True, help="of raftos' own venv")

@@ -1,9 +1,11 @@
-"""Installs raftos into a separate venv, from its own lock file.
+"""Installs the raftos library into a separate venv, using a separate requirements lock file.
 
-In a checkout the venv stays in build/; elsewhere it is removed with the lab's other files. pip uses
-an offline bundle's wheels if there are any, and otherwise its configured index. raftos is a source
-archive of 2017: it is built with the setuptools of the checkout's venv, or else with one that pip
-fetches.
+In a source checkout, the venv stays in build/ for reuse. Otherwise it is removed with the lab's
+other files. pip installs from the lab's offline bundle if the bundle exists, and otherwise from the
+configured package index.
+
+raftos is a source distribution from 2017, so building it needs setuptools. In a checkout,
+setuptools comes from the checkout's venv. Otherwise pip downloads setuptools.
 """
 
 import os
@@ -29,12 +31,16 @@ class Library:
 
     @property
     def python(self) -> Path:
-        """The interpreter that has raftos."""
+        """The Python interpreter of the venv in which raftos is installed."""
         return self._venv / "bin" / "python"
 
     @property
     def is_current(self) -> bool:
-        """Whether the venv was built from the current lock, with this Python and at this path."""
+        """Whether the raftos venv exists and can be reused.
+
+        The lock file, the Python version and the venv's path must be unchanged since the venv was
+        built.
+        """
         try:
             return (self._venv / _STAMP).read_text() == self._key()
         except FileNotFoundError:

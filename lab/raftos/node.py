@@ -2,12 +2,12 @@
 
     node.py --listen HOST:PORT --peer HOST:PORT ... --directory DIR --heartbeat SECONDS [--repaired]
 
-A command is {"id": 1, "do": "set", "name": "k", "value": "v"}; others are `get` and `state`. They
-run concurrently, and each response carries its command's id. A command that raftos never finishes
-gets no response. The program runs in raftos' own venv, and exits at the end of its input.
+The commands are `set`, `get` and `state`, as in {"id": 1, "do": "set", "name": "k", "value": "v"}.
+They run concurrently, and each response carries its command's id. A command that raftos never
+finishes gets no response. The program runs in the raftos venv, and exits at the end of its input.
 
-raftos leaves the node itself out of the cluster's size when it computes a majority. `--repaired`
-fixes that, to show that this bug causes the failure during a partition.
+raftos has a bug: when it computes a majority, it omits the local node from the cluster's size.
+`--repaired` fixes the bug, to show that it is why both halves of a partition accept writes.
 """
 
 import argparse
@@ -29,13 +29,17 @@ def write_message(message: dict[str, Any]) -> None:
 
 
 def state() -> dict[str, Any]:
-    """Return the node's own view of its role, term and log length."""
+    """Return this raftos node's Raft role, term and log length."""
     own = raftos.server.Node.nodes[0].state
     return {"role": type(own.state).__name__, "term": own.storage.term, "log": len(own.log)}
 
 
 def is_majority(self: Any, count: int) -> bool:  # noqa: ANN401  # raftos' state
-    """Return whether `count` nodes are more than half of the cluster, including this node."""
+    """Return whether `count` nodes are more than half of the cluster.
+
+    Unlike the raftos method that it replaces, this function includes the local node in the
+    cluster's size.
+    """
     others: int = self.server.cluster_count
     return count > (others + 1) // 2
 
@@ -58,7 +62,7 @@ async def run_command(command: dict[str, Any]) -> None:
 
 
 async def main(arguments: argparse.Namespace) -> None:
-    """Serve until the input ends."""
+    """Run a raftos node, and execute commands from standard input until end of file."""
     loop = asyncio.get_running_loop()
     await raftos.register(arguments.listen, cluster=[arguments.listen, *arguments.peer])
     write_message({"listening": arguments.listen})

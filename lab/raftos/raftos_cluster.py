@@ -1,4 +1,4 @@
-"""Runs raftos nodes as processes behind a relay, so that `checks` can query and partition them."""
+"""Runs a cluster of raftos processes, connected by a relay that can simulate network partitions."""
 
 import asyncio
 import itertools
@@ -109,7 +109,7 @@ class RaftosCluster:
         self.relay.cut(side, other)
 
     def heal(self) -> None:
-        """End the partition."""
+        """End the simulated network partition."""
         self.relay.heal()
 
     async def wait_for_leader(self) -> str:
@@ -117,7 +117,7 @@ class RaftosCluster:
         return (await self._leader()).name
 
     async def wait_until_stable(self) -> None:
-        """Wait until there is exactly one leader, and all nodes are in its term."""
+        """Wait until there is exactly one leader, and all nodes are in the same Raft term."""
         while True:
             states = [await node.ask("state") for node in self.nodes.values()]
             leaders = [state for state in states if state["role"] == "Leader"]
@@ -134,9 +134,11 @@ class RaftosCluster:
             await asyncio.sleep(_PERIOD_S)
 
     async def put(self, key: str, value: str, among: Collection[str] = ()) -> str:
-        """Write a value through a leader; return the name of the node that acknowledged.
+        """Set `key` to `value`, and return the name of the node that acknowledged the write.
 
-        If `among` has only one node, the write goes to it without a check of its role.
+        The write is sent to a leader in `among`, or to any leader if `among` is empty. If `among`
+        names only one node, the write is sent to that node without first asking whether it is the
+        leader.
         """
         while True:
             leader = (
@@ -169,9 +171,10 @@ async def raftos_cluster(
     repaired: bool = False,
     heartbeat_s: float = HEARTBEAT_S,
 ) -> AsyncIterator[RaftosCluster]:
-    """Run nodes n1, n2 ... on loopback; kill them all at the end.
+    """Run a raftos cluster of `count` nodes on loopback for the duration of the context.
 
-    `repaired`: fix the bug in raftos's computation of a majority.
+    The nodes are named n1, n2 and so on. If `repaired` is true, they run with a fix for the bug in
+    raftos's computation of a majority.
     """
     names = [f"n{number}" for number in range(1, count + 1)]
     _create_directory(directory)

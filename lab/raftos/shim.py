@@ -1,9 +1,14 @@
-"""Lets raftos 0.2.6 (2017) run on current Pythons, without changing its logic.
+"""A compatibility shim that lets raftos 0.2.6 (2017) run on current Python versions.
 
-Apply it in raftos' own venv, before raftos is used. It restores four things that have been removed:
-the argument `loop` of `asyncio.Queue`, `with await lock`, the name
-`asyncio.futures.InvalidStateError`, and the argument `encoding` of msgpack's `unpackb`. The
-dependency `cryptography==1.5.3` is not installed, so raftos falls back to unencrypted datagrams.
+Call `apply` in the raftos venv before using raftos. The shim does not change raftos's logic. It
+restores four features that Python and msgpack have removed:
+
+- the `loop` argument of `asyncio.Queue`
+- the syntax `with await lock`
+- the name `asyncio.futures.InvalidStateError`
+- the `encoding` argument of `msgpack.unpackb`
+
+The dependency `cryptography==1.5.3` is not installed, so raftos sends unencrypted datagrams.
 """
 
 import asyncio

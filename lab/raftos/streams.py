@@ -1,8 +1,8 @@
-"""A TCP relay between etcd members on loopback, which can partition them.
+"""A TCP relay that connects etcd members on loopback, and can simulate a network partition.
 
-Each member has one address for all its peers, so the relay identifies the sender by a header of the
-connection's first request. Requests without that header, such as version queries, are blocked
-during any partition.
+All peers of a member connect to the same address, so the address does not identify the sender. The
+relay instead reads the `X-Server-From` header of a connection's first request. Requests without
+that header, such as version queries, are blocked during any partition.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ _FROM = b"x-server-from"
 
 
 class StreamRelay:
-    """Forwards connections between members, unless a partition separates them."""
+    """Forwards TCP connections between etcd members, except across a simulated partition."""
 
     def __init__(self, members: Mapping[str, Address]) -> None:
         self._members = dict(members)
@@ -46,11 +46,11 @@ class StreamRelay:
             await asyncio.wait(self._open)
 
     def address(self, target: str) -> str:
-        """Return where a member is reached: host:port."""
+        """Return the relay's `host:port` that forwards connections to the etcd member `target`."""
         return f"{HOST}:{self._servers[target].sockets[0].getsockname()[1]}"
 
     def know(self, names: Mapping[int, str]) -> None:
-        """Set the members' names by id; call this before `cut`."""
+        """Set the mapping from etcd member ids to names. This must be done before `cut`."""
         self._names = dict(names)
 
     def cut(self, side: Collection[str], other: Collection[str]) -> None:
@@ -61,7 +61,7 @@ class StreamRelay:
                 task.cancel()
 
     def heal(self) -> None:
-        """End the partition."""
+        """End the simulated network partition."""
         self._cut.clear()
 
     def _is_cut(self, source: int, target: str) -> bool:

@@ -1,7 +1,8 @@
-"""The storage engines' conformance tests for raftos and etcd; `conformance` runs them.
+"""The storage engine conformance tests, applied to raftos and etcd; `conformance.py` runs them.
 
-The tests share three raftos nodes and one etcd member. Each test starts with an empty engine: on
-raftos it gets a new named value, and on etcd all keys are deleted first.
+The tests share three raftos nodes and one etcd member, but each test starts with an empty store. On
+raftos, each test stores its records under a new name. On etcd, all keys are deleted before each
+test.
 """
 
 import asyncio

@@ -10,12 +10,15 @@ from strongroom.lab.raftos.engine import NotExpressible
 
 PASSED, FAILED, NOT_EXPRESSIBLE = "passed", "failed", "not expressible"
 KINDS = {"TestRaftos": "raftos", "TestEtcd": "etcd"}
-"""The engine that each test class of the suite covers."""
+"""Maps each conformance test class to the name of the storage engine that it tests."""
 
 
 @dataclass(frozen=True, slots=True)
 class Places:
-    """The paths of raftos's Python, of etcd, and of a scratch directory."""
+    """The paths that the conformance tests need.
+
+    These are the Python interpreter of the raftos venv, the etcd program, and a scratch directory.
+    """
 
     python: Path
     etcd: Path
@@ -44,12 +47,15 @@ class Tally:
         self.results[key] = NOT_EXPRESSIBLE if missing else FAILED
 
     def count(self, kind: str, result: str) -> int:
-        """Return how many tests of this engine had this result."""
+        """Return how many tests of the storage engine `kind` ended with `result`."""
         return sum(key[0] == kind and outcome == result for key, outcome in self.results.items())
 
 
 def _find_missing_feature(error: BaseException) -> str:
-    """Return the feature that a `NotExpressible` names, also inside an exception group."""
+    """Return the feature that raftos lacks, if `error` is or contains a `NotExpressible`.
+
+    For any other error, return an empty string.
+    """
     if isinstance(error, BaseExceptionGroup):
         return next(filter(None, map(_find_missing_feature, error.exceptions)), "")
     return str(error) if isinstance(error, NotExpressible) else ""

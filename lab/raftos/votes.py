@@ -1,7 +1,7 @@
-"""Checks whether a raftos node votes twice in one term if it is restarted in between.
+"""Checks whether a raftos node votes twice in one Raft term if it is restarted in between.
 
-A second vote can elect two leaders for that term. This module simulates two candidates by sending
-raftos's datagrams; `etcd_votes` does the same over etcd's HTTP.
+A second vote can give that term two leaders. This module simulates two candidates, which send vote
+requests in raftos's UDP protocol. `etcd_votes.py` runs the same check against etcd.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from strongroom.lab.raftos.raftos_cluster import Node, command_line, free_ports
 
 TERM = 50
 _NEVER_S = 1_000.0
-"""A heartbeat period so long that the node starts no election during the check."""
+"""A heartbeat period so long that the tested raftos node never starts an election itself."""
 
 
 class Candidate(asyncio.DatagramProtocol):
@@ -39,10 +39,11 @@ class Candidate(asyncio.DatagramProtocol):
         return f"{host}:{port}"
 
     async def request_vote(self, voter: int) -> bool:
-        """Ask for a vote in `TERM`, and return whether it is granted.
+        """Ask the node at port `voter` for its vote in `TERM`; return whether it is granted.
 
-        raftos sends no reply when it denies a vote, but it does reply to a request from an old
-        term. So such a request is sent second: if its reply comes first, the vote was denied.
+        raftos sends no reply when it denies a vote, but it always replies to a request for an old
+        term. This method therefore sends a second request, for an old term. If the first reply that
+        arrives belongs to the second request, the vote was denied.
         """
         for term in (TERM, TERM - 1):
             self._send(voter, term)
@@ -94,7 +95,7 @@ async def raftos_votes(python: Path, directory: Path) -> Observed:
 
 
 def count_votes(before: list[bool], after: list[bool]) -> Observed:
-    """Return the number of votes granted before the restart, and the total after it."""
+    """Report how many votes a Raft node granted before it was restarted, and how many in all."""
     return {
         f"candidates that have its vote of term {TERM}": sum(before),
         "after kill -9 and a restart": sum(before) + sum(after),

@@ -1,1 +1,1 @@
-"""The lab's cluster: how its parts are started, entered and cleaned up."""
+"""Starts the lab's cluster, opens shells in its services, and cleans up afterwards."""

@@ -1,7 +1,8 @@
-"""Prepares the lab's directories, and removes the processes, mounts and files that a lab left.
+"""Prepares the lab's directories, and removes a lab's leftover processes, mounts and files.
 
-It stops only processes that a lab started, and unmounts only below the lab's runtime directory. It
-empties only directories that have the lab's marker file, and raises LabError for others.
+For safety, this module stops only processes that a lab started, and unmounts only below the lab's
+runtime directory. It empties a directory only if the directory contains the lab's marker file, and
+raises LabError otherwise.
 """
 
 import fcntl
@@ -44,7 +45,10 @@ def only_lab(layout: Layout) -> Iterator[None]:
 
 
 def _create_state(state: Path) -> None:
-    """Create the state directory. Under sudo, new parents such as ~/.local go to the caller."""
+    """Create the lab's state directory and any missing parent directories.
+
+    Under sudo, the user who ran sudo becomes the owner of new parent directories, such as ~/.local.
+    """
     new_parents = [parent for parent in state.parents if not parent.exists()]
     state.mkdir(parents=True, exist_ok=True)
     _give_to_sudo_caller(new_parents)
@@ -52,7 +56,10 @@ def _create_state(state: Path) -> None:
 
 @contextmanager
 def _hold_lock(file: Path) -> Iterator[None]:
-    """Hold a lock file; raise LabError with the pid of the lab that holds it already."""
+    """Hold an exclusive lock on `file` for the duration of the context.
+
+    If another lab holds the lock, raise LabError with that lab's pid.
+    """
     descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o644)
     try:
         # The previous lab deletes the file before it unlocks, and a deleted file excludes nobody.
@@ -70,7 +77,7 @@ def _hold_lock(file: Path) -> Iterator[None]:
 
 
 def is_up(layout: Layout) -> bool:
-    """Return whether a lab is running in these directories."""
+    """Return whether a running lab is using the directories of `layout`."""
     try:
         descriptor = os.open(layout.lock, os.O_RDWR | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -125,7 +132,7 @@ def clear_away(layout: Layout) -> list[str]:
 
 
 def prepare(layout: Layout, means: Means) -> None:
-    """Create the lab's directories, with a tmpfs as runtime directory if the lab may mount."""
+    """Create the lab's directories, and mount a tmpfs on the runtime directory if permitted."""
     for part in _FRESH[:-1]:
         (layout.state / part).mkdir(mode=0o700, parents=True, exist_ok=True)
     # Another user could have planted this directory, so `mkdir` must fail if it exists.
@@ -148,7 +155,10 @@ def prepare(layout: Layout, means: Means) -> None:
 
 
 def remove_all(layout: Layout, *, keep: bool) -> None:
-    """Remove a finished lab's files except its logs; with `keep`, only its runtime directory."""
+    """Remove the mounts and files of a finished lab, except its logs.
+
+    If `keep` is true, remove only the runtime directory, and leave the managers' and nodes' data.
+    """
     unmount_below(layout.runtime)
     _remove_runtime(layout)
     if keep:
@@ -161,9 +171,10 @@ def remove_all(layout: Layout, *, keep: bool) -> None:
 
 
 def return_to_user(layout: Layout, *, everything: bool = False) -> None:
-    """Under sudo, make the calling user the owner of the files that a second terminal needs.
+    """Make the user who ran sudo the owner of the lab's `env` file and client configuration.
 
-    With `everything`, do so for the whole state directory.
+    The user needs these files to run `strongroom` in a second terminal. If `everything` is true,
+    change the owner of the whole state directory. Without sudo, do nothing.
     """
     shared = [layout.state / "env", layout.config, *layout.config.rglob("*")]
     _give_to_sudo_caller(chain([layout.state], layout.state.rglob("*") if everything else shared))
@@ -179,7 +190,7 @@ def _give_to_sudo_caller(paths: Iterable[Path]) -> None:
 
 
 def unmount_below(directory: Path) -> list[str]:
-    """Detach every mount at and below a directory, the deepest first; return their places."""
+    """Unmount everything at and below `directory`, deepest first; return the mount points."""
     places = [place for place in _mount_points() if Path(place).is_relative_to(directory)]
     for place in sorted(places, key=len, reverse=True):
         subprocess.run(["umount", "--lazy", place], capture_output=True, check=False)
@@ -187,7 +198,7 @@ def unmount_below(directory: Path) -> list[str]:
 
 
 def _refuse_foreign_directory(directory: Path) -> None:
-    """Raise LabError if a directory, which the lab would empty, is not the lab's own."""
+    """Raise LabError unless it is safe for the lab to delete the contents of `directory`."""
     if not directory.exists():
         return
     if directory.is_symlink() or directory.stat().st_uid not in {os.geteuid(), *_sudo_caller()}:

@@ -1,7 +1,7 @@
-"""Runs `strongroom ui` to show a live picture of the lab's cluster, such as on a projector.
+"""Runs `strongroom ui` to serve a web page with a live diagram of the lab's cluster.
 
-The server stops with the lab. A browser is opened only in an interactive desktop session, and is
-not closed afterwards.
+The page can be shown on a projector, for example. The web server stops when the lab stops. A
+browser is opened only in an interactive desktop session, and is not closed afterwards.
 """
 
 import os
@@ -20,14 +20,20 @@ COMMAND = ("strongroom", "ui", "--quiet", "--picture")
 
 
 def show(lab: Lab) -> None:
-    """Start the live picture, once there is a cluster."""
+    """Start the web page with the live diagram of the cluster, and print its URL.
+
+    Do nothing if the page was already started, or if the cluster has not been created yet.
+    """
     if NAME in lab.processes or not (lab.layout.config / "strongroom").is_dir():
         return
     announce(lab, start(lab, COMMAND), "The live picture of this cluster")
 
 
 def start(lab: Lab, command: Sequence[str]) -> str:
-    """Start a page and return the address that it prints; if it fails, say why."""
+    """Start a web server with `command`, and return the URL that the server prints.
+
+    If the server fails to start, print the reason and return an empty string.
+    """
     page = lab.processes.start(NAME, command)
 
     def read_last_line() -> str:
@@ -45,7 +51,10 @@ def start(lab: Lab, command: Sequence[str]) -> str:
 
 
 def announce(lab: Lab, address: str, what: str) -> None:
-    """Print the page's address, if there is one, and open it in a browser if possible."""
+    """Print the URL `address` with the caption `what`, and open a browser if possible.
+
+    Do nothing if `address` is empty.
+    """
     if not address:
         return
     lab.narrator.say(f"{what}, for one browser on this machine:")
@@ -56,7 +65,7 @@ def announce(lab: Lab, address: str, what: str) -> None:
 
 
 def open_browser(address: str) -> "subprocess.Popen[bytes]":
-    """Open an address in a browser; under sudo, run the browser as the calling user."""
+    """Open the URL `address` in a browser, which under sudo runs as the user who ran sudo."""
     command, environment = ["xdg-open", address], dict(os.environ)
     caller = _find_sudo_caller()
     if caller is not None:
@@ -83,9 +92,10 @@ def _find_sudo_caller() -> pwd.struct_passwd | None:
 
 
 def sits_at_a_desktop() -> bool:
-    """Return whether the lab runs in an interactive desktop session, and may open a browser.
+    """Return whether the lab runs in an interactive desktop session that can open a browser.
 
-    False after a login as root, because the browser would run as root too.
+    Return False if the user logged in as root instead of using sudo, because the browser would then
+    run as root.
     """
     here = os.environ
     return (

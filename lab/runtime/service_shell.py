@@ -17,7 +17,10 @@ from strongroom.lab.terminal.shell import LabError, environment_of
 
 
 def run(layout: Layout, name: str) -> int:
-    """Run the shell and return its exit code; raise LabError if it cannot be opened."""
+    """Run a shell in the sandbox of the service `name`, and return the shell's exit code.
+
+    Raises LabError if the shell cannot be started.
+    """
     service = _service_named(name)
     if not cleanup.is_up(layout):
         raise LabError("no lab is up; start one with `strongroom lab` and open the shell beside it")

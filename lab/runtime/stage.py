@@ -1,7 +1,7 @@
-"""The running lab as its steps see it, and the types that define a step.
+"""Defines `Step`, one step of a lab scenario, and `Lab`, through which steps control the lab.
 
-`Lab` builds the command lines for managers, agents, services and the third party. The scenarios
-decide what to demonstrate with them.
+`Lab` builds the command lines for managers, agents, services and the simulated third party. Each
+scenario decides which of these commands to run.
 """
 
 import json
@@ -45,7 +45,7 @@ SERVICES = (RED, BLUE, TWITTER)
 
 @dataclass(frozen=True, slots=True)
 class Lab:
-    """Everything a step of the scenario works with."""
+    """A running lab, with the paths, processes and helper methods that scenario steps use."""
 
     layout: Layout
     capabilities: Capabilities
@@ -58,12 +58,16 @@ class Lab:
     """Extra flags for `strongroom init`."""
     storage: Storage = field(default_factory=Storage)
     agent_program: tuple[str, ...] = ()
-    """A command to use instead of `strongroom-agent run`; it gets the same flags."""
+    """A command that replaces `strongroom-agent run`, and receives that command's flags."""
 
     # --- waiting --------------------------------------------------------------------------------
 
     def wait_until(self, what: str, check: Callable[[], bool], *involved: str) -> None:
-        """Poll until `check` is true; raise LabError on timeout or if a named process exits."""
+        """Poll until `check` returns true.
+
+        Raises LabError on a timeout, or if a process named in `involved` exits. `what` describes
+        the awaited condition in the error message.
+        """
         for _ in range(round(READY_TIMEOUT_S / PERIOD_S)):
             if check():
                 return
@@ -126,7 +130,7 @@ class Lab:
         return found
 
     def managers_in_state(self, state: str) -> list[str]:
-        """Return the names of the managers in a state."""
+        """Return the names of the managers whose state is `state`, such as `ready`."""
         return [
             manager["name"] for manager in self.status()["managers"] if manager["state"] == state
         ]
@@ -162,7 +166,7 @@ class Lab:
         return str(self.mount_of(service) / service.target)
 
     def mount_of(self, service: Service) -> Path:
-        """Return where a service's mount is, as its agent sees it."""
+        """Return the directory to which the agent writes the secret files of `service`."""
         return self._secrets_of(service.node) / service.name
 
     def _secrets_of(self, node: str) -> Path:
@@ -178,7 +182,7 @@ class Lab:
         return f"http://{HOST}:{self.layout.third_party_port}"
 
     def app(self, name: str) -> str:
-        """Return the copy of an application that every uid can read."""
+        """Return the path of the world-readable copy of the example program `name`."""
         return str(self.layout.apps / name)
 
     def service_command(self, service: Service) -> list[str]:
@@ -189,7 +193,7 @@ class Lab:
         return self.exec_words(service, *words)
 
     def third_party(self, verb: str, *words: str) -> list[str]:
-        """Return the command line that starts or administers the third party."""
+        """Return the command line for the subcommand `verb` of the simulated third party."""
         return [PYTHON, "-I", self.app("third_party_api.py"), verb, *words]
 
     def usage(self) -> dict[str, Any]:
@@ -199,18 +203,23 @@ class Lab:
         return found
 
     def is_accepted(self, credential: Path) -> bool:
-        """Return whether the third party accepts a credential, without counting a call."""
+        """Return whether the third party accepts the credential in the file `credential`.
+
+        This query does not affect the third party's counts of accepted and refused API calls.
+        """
         socket = str(self.layout.third_party_socket)
         return self.shell.look(*self.third_party("knows", socket, str(credential))).code == 0
 
     def value_file(self, name: str) -> Path:
-        """Return the path of the private file for an example value."""
+        """Return the path of the private file that holds the example secret value `name`."""
         return self.layout.private / name
 
     def program_pid(self, service: Service) -> int:
-        """Return the pid of a service's program: the child of pid 1 of its namespace.
+        """Return the pid of the application process of `service`.
 
-        `exec` may have another child beside that pid 1, which copies the program's output.
+        In a sandbox, the application is a grandchild of `strongroom-agent exec`: its parent is pid
+        1 of the sandbox's pid namespace. `exec` may also have a second child, which copies the
+        application's output.
         """
         started = self.processes[service.name].popen.pid
         if self.capabilities.means is Means.SHARED:
@@ -233,7 +242,11 @@ def _digest(done: Done) -> str:
 
 
 def copy_programs(layout: Layout) -> None:
-    """Put applications, probes and the agent's one-file program where every uid can read them."""
+    """Copy the programs that run inside services to a world-readable directory.
+
+    These are the example applications, `attacker.py`, and a single-file build of
+    `strongroom-agent`.
+    """
     here = Path(__file__).parents[1]
     for source in (*(here / "apps").glob("*.py"), here / "probes" / "attacker.py"):
         shutil.copyfile(source, layout.apps / source.name)
@@ -243,7 +256,7 @@ def copy_programs(layout: Layout) -> None:
 
 
 def write_environment(layout: Layout, context: str) -> None:
-    """Write the file `env`, which a second terminal sources."""
+    """Write the shell script `env`, which users source to reach the lab from another terminal."""
     lines = [
         "# Source this in a second terminal while the lab is up.",
         "unset STRONGROOM_DEV",
@@ -286,12 +299,15 @@ class Question:
     answer: str
     """The correct choice."""
     evidence: tuple[str, ...]
-    """The names of the checks that must pass before the answer is printed."""
+    """The names of the step's checks that must pass for the correct answer to be printed."""
     explanation: str
     ideas: tuple[Idea, ...] = ()
-    """The ideas that the step demonstrates. They would be a hint, so they follow the answer."""
+    """The design ideas that the step demonstrates.
+
+    They are printed only after the correct answer, because they would give the answer away.
+    """
     can_be_shown: Callable[[Lab], bool] = lambda lab: not lab.capabilities.delivery
-    """Returns whether the step can prove the answer on this machine."""
+    """A function that returns whether this machine can demonstrate the correct answer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,15 +321,18 @@ class Step:
     involved: tuple[str, ...]
     """The processes whose last log lines are shown if the step fails."""
     text_on_sqlite: str = ""
-    """Replaces `text` on SQLite, where there is only one manager."""
+    """An alternative introduction for a lab that runs on SQLite, and so has only one manager."""
     question: Question | None = None
     promises_isolation: bool = False
-    """Whether `text` is true only where services are isolated."""
+    """Whether the step's introduction is true only if services are isolated from each other."""
     sequel: "Step | None" = None
-    """A follow-up step on a second screen, whose checks count towards this step."""
+    """An optional second part of this step, which is shown after a pause.
+
+    The checks of both parts are reported as one step.
+    """
 
     def choose_text(self, capabilities: Capabilities, storage: Storage) -> str:
-        """Return the introduction that matches this machine's isolation and storage engine."""
+        """Return the step's introduction, adapted to the lab's capabilities and storage engine."""
         if self.promises_isolation and capabilities.isolation:
             return f"This step cannot be shown. {NOT_ISOLATED}"
         if self.text_on_sqlite and storage.engine == "sqlite":
@@ -322,7 +341,7 @@ class Step:
 
 
 def on_node(service: Service, node: str) -> Service:
-    """Return a copy of the service with another node."""
+    """Return a copy of `service` that is placed on `node`."""
     return replace(service, node=node)
 
 
@@ -341,5 +360,5 @@ def start_copy(lab: Lab, copy: Service, words: Sequence[str] = ()) -> str:
 
 
 def output_of(lab: Lab, process: str) -> list[str]:
-    """Return all that a process has printed so far."""
+    """Return all lines that the named lab process has printed so far."""
     return lab.processes[process].log.read_text(errors="replace").splitlines()
