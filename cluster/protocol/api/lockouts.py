@@ -4,28 +4,39 @@ from typing import NotRequired, TypedDict
 
 
 class Lockout(TypedDict):
-    """A service with a program that keeps a value after its hook has revoked it."""
+    """A warning that a service's program will keep using a password that a hook revokes."""
 
     service: str
     secret: str
     node: str
-    """One of the nodes on which the affected program runs."""
+    """The name of a node that runs the program whose logins will fail."""
     kind: str
-    """`environment` for `exec --secrets-as-env`, `wrapper` for `compose adopt`."""
+    """How the program got the secret's value: `environment` or `wrapper`.
+
+    `environment` means `exec --secrets-as-env`. `wrapper` means the wrapper that `compose adopt`
+    puts around a container's command.
+    """
     program: str
-    """The program's name; empty for a wrapper."""
+    """The name of the program whose logins will fail; empty if `kind` is `wrapper`."""
     certain: bool
-    """False if the node has not reported whether it restarts the wrapper."""
+    """Whether the program's logins are certain to fail.
+
+    False if `kind` is `wrapper` and the node has not reported whether it restarts the wrapped
+    program after a rotation.
+    """
 
 
 class LockoutWarnings(TypedDict):
-    """The warning fields that a response has if a rotation by a hook will make logins fail."""
+    """Response fields that warn that logins will fail when a hook changes the password."""
 
     lockouts: NotRequired[list[Lockout]]
     more_lockouts: NotRequired[int]
-    """The number of lockouts that are not listed.
+    """The number of warnings that were omitted from the list `lockouts`.
 
-    Only the first ten are listed, and only for services that the caller may see.
+    That list has at most ten entries, and only for services that the caller may see.
     """
     login_gap: NotRequired[bool]
-    """Whether the hook replaces the only password before any client has the new one."""
+    """Whether logins fail between the hook's password change and the delivery to clients.
+
+    This happens if the hook replaces an account's only password.
+    """

@@ -1,4 +1,4 @@
-"""Operations on versions and database credentials that a restored backup does not contain."""
+"""API operations on secret versions and database credentials that a restored backup lacks."""
 
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class HeldVersion(TypedDict):
-    """A lost version on one node, by the node's own report."""
+    """A version that a node reports having, but that the restored backup lacks."""
 
     node: str
     version: int
@@ -16,7 +16,7 @@ class HeldVersion(TypedDict):
 
 
 class LostSecret(TypedDict):
-    """A secret or config with lost versions, its state and the next step."""
+    """A secret or config that has lost versions, with its status and advice on what to do."""
 
     secret: str
     secret_id: str
@@ -29,9 +29,12 @@ class LostSecret(TypedDict):
 
 
 class NewDelivery(TypedDict):
-    """What a node that waits for admission would newly get for one service; secrets as
-    NAME:VERSION. Without `placed`, the node may get a task once it is ready. Without `reported`,
-    it is not known what the node has, and everything is listed."""
+    """The new files that a node would get for one service if admitted after a restore.
+
+    `secrets` has entries of the form NAME:VERSION. If `placed` is false, the service has no task on
+    the node yet, but may get a task there once the node is ready. If `reported` is false, the node
+    has not reported which files it has, so all of the service's files are listed.
+    """
 
     node: str
     service: str
@@ -43,11 +46,19 @@ class NewDelivery(TypedDict):
 
 
 class LostList(TypedDict):
-    """The lost versions, the nodes that have not reported or reported more than is listed, whether
-    the store was ever restored, recovered or migrated, and whether rotations are paused. `waiting`
-    has the nodes that wait for admission, `ahead` those of them that claim that the store went back
-    in time, and `new` what they would newly get. `old_passwords` has the other secrets whose hook
-    may have replaced their value after the backup."""
+    """A report on the versions that nodes have, but that the restored backup lacks.
+
+    `not_reported` lists the nodes that have not reported their versions. `incomplete` lists the
+    nodes that reported more versions than `lost` shows. `restored` says whether the store was ever
+    restored, recovered or migrated. `paused` says whether rotations are paused.
+
+    `waiting` lists the nodes that an admin has yet to admit. `ahead` lists the waiting nodes that
+    report having seen newer data than the store has. `new` lists the new files that the waiting
+    nodes would get if admitted.
+
+    `old_passwords` lists the secrets that are not in `lost`, but whose password a hook may have
+    changed after the backup was made.
+    """
 
     lost: list[LostSecret]
     not_reported: list[str]
@@ -61,8 +72,11 @@ class LostList(TypedDict):
 
 
 class Discard(Body):
-    """The lost versions to discard: secrets as NAME, NAME:VERSION or id, or all; on one node, or
-    on every node."""
+    """A request to discard lost versions.
+
+    Each entry of `secrets` is NAME, NAME:VERSION or a secret's id. `all` selects every lost version
+    instead. `node` limits the request to one node; if empty, every node is affected.
+    """
 
     secrets: Sequence[str] = ()
     all: bool = False
@@ -70,21 +84,23 @@ class Discard(Body):
 
 
 class Discarded(TypedDict):
-    """What was discarded, and what is still listed."""
+    """The lost versions that a request discarded, and the lost versions that remain."""
 
     discarded: list[LostSecret]
     lost: list[LostSecret]
 
 
 class Resumed(Written):
-    """Whether rotations were paused."""
+    """The response to a request to resume rotations: whether they had been paused."""
 
     was_paused: bool
 
 
 class LostCredential(TypedDict):
-    """A PostgreSQL role that can log in and belongs to no stored version. The role is empty if the
-    server could not be asked."""
+    """A PostgreSQL role that can log in, but belongs to no stored version of a secret.
+
+    `credential` is the role's name, or empty if the PostgreSQL server could not be queried.
+    """
 
     secret: str
     hook: str
@@ -94,45 +110,58 @@ class LostCredential(TypedDict):
 
 
 class LostCredentialList(TypedDict):
-    """Credentials of lost versions."""
+    """The PostgreSQL roles that belong to no secret version in the restored store."""
 
     credentials: list[LostCredential]
 
 
 class Revocation(Body):
-    """The role to revoke."""
+    """A request to revoke the PostgreSQL role whose name is `credential`."""
 
     credential: str
 
 
 @operation("GET", "/v1/lost-versions")
 def list_lost_versions() -> LostList:
-    """List the secrets and configs of which nodes have versions that this restored store lacks or
-    does not assign to them, by the nodes' own reports; also before they are admitted."""
+    """List the versions that nodes have, but that the restored store lacks.
+
+    The list covers secrets and configs. It also has the versions that exist in the store but are
+    not assigned to the node that has them. It is based on reports from the nodes, including nodes
+    that are not admitted yet.
+    """
 
 
 @operation("POST", "/v1/lost-versions/rotate")
 def rotate_lost_versions() -> LostList:
-    """Rotate the listed secrets that have a schedule, as far as admitted nodes report them, and
-    return the list."""
+    """Rotate the secrets that have lost versions and a rotation schedule.
+
+    Only lost versions that admitted nodes report are considered. The response is the same report as
+    from `GET /v1/lost-versions`.
+    """
 
 
 @operation("POST", "/v1/lost-versions/discard")
 def discard_lost_versions(*, body: Discard) -> Discarded:
-    """Let nodes drop lost versions, and take what the store assigns to them."""
+    """Let nodes replace their lost versions with the versions in the store."""
 
 
 @operation("POST", "/v1/lost-versions/resume")
 def resume_rotations() -> Resumed:
-    """End the pause of schedules and hooks that a restore began."""
+    """Resume the scheduled rotations and hooks that a restore paused."""
 
 
 @operation("GET", "/v1/lost-credentials")
 def list_lost_credentials() -> LostCredentialList:
-    """List the roles that this manager's PostgreSQL hooks find, and that no stored version has."""
+    """List the PostgreSQL roles that belong to no stored secret version.
+
+    The roles are found by the PostgreSQL hooks of the manager that handles the request.
+    """
 
 
 @operation("POST", "/v1/lost-credentials/revoke")
 def revoke_lost_credential(*, body: Revocation) -> LostCredential:
-    """Revoke such a role, if every task of its secret has a version that was created since the
-    restore."""
+    """Revoke a PostgreSQL role that belongs to no stored secret version.
+
+    The request is refused unless every task that uses the role's secret has a version that was
+    created after the restore.
+    """

@@ -1,4 +1,4 @@
-"""Managers: the list of them, the last steps of a join, removal, and the end of an upgrade."""
+"""API operations that list and remove managers, complete their joins, and finish an upgrade."""
 
 from typing import TypedDict
 
@@ -6,13 +6,20 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class LearnerRequest(Body):
-    """A joining manager's request; `fresh` if it has no data, even if its member is known."""
+    """A joining manager's request to be added to etcd as a learner (non-voting member).
+
+    `fresh` is true if the manager has no etcd data, even if etcd already lists it as a member.
+    """
 
     fresh: bool
 
 
 class Unlocking(TypedDict):
-    """What gives a manager its unlock key, and what its data are to thieves and to root."""
+    """Where a manager gets its unlock key, and which attackers could read its data.
+
+    `by` is the source of the key. The other fields say whether the data is protected against a
+    thief of the disk, a thief of the whole machine, and the machine's root user.
+    """
 
     by: str
     stolen_disk: str
@@ -21,14 +28,21 @@ class Unlocking(TypedDict):
 
 
 class ScheduledBackups(TypedDict):
-    """The time of a manager's last good backup, and why the last attempt failed, if it did."""
+    """The status of a manager's scheduled backups.
+
+    `good_at` is the time of the last successful backup. `error` says why the latest attempt failed,
+    and is empty after a success.
+    """
 
     good_at: str | None
     error: str
 
 
 class Manager(TypedDict):
-    """A manager; `backup` is null if it has no schedule of backups."""
+    """A manager's identity, addresses and status.
+
+    `backup` is null if the manager makes no scheduled backups.
+    """
 
     id: str
     name: str
@@ -42,26 +56,30 @@ class Manager(TypedDict):
 
 
 class ManagerList(TypedDict):
-    """Managers, by name."""
+    """The cluster's managers, sorted by name."""
 
     managers: list[Manager]
 
 
 class EngineMembers(TypedDict):
-    """The peer addresses of the engine's members by name, and whether the caller's was added."""
+    """The members of the etcd cluster, as returned to a joining manager.
+
+    `initial_cluster` maps each member's name to its peer address. `added` says whether this request
+    added the joining manager as a member.
+    """
 
     added: bool
     initial_cluster: dict[str, str]
 
 
 class PromotedManager(TypedDict):
-    """The state of a manager whose engine member votes."""
+    """The state of a joining manager after it has become a voting member of etcd."""
 
     state: str
 
 
 class RemovedManager(Written):
-    """A manager that is being removed, and the number of those that stay."""
+    """A manager that is being removed, and the number of managers that remain."""
 
     id: str
     name: str
@@ -70,7 +88,7 @@ class RemovedManager(Written):
 
 
 class StoreFormat(TypedDict):
-    """The store's format, and whether it had an older one."""
+    """The version of the store's data format, and whether this request upgraded the format."""
 
     format: int
     changed: bool
@@ -83,21 +101,26 @@ def list_managers() -> ManagerList:
 
 @operation("POST", "/v1/managers/learner")
 def add_learner(*, body: LearnerRequest) -> EngineMembers:
-    """Add the calling manager's engine member as a learner."""
+    """Add the calling manager to etcd as a learner (non-voting member)."""
 
 
 @operation("POST", "/v1/managers/promote")
 def promote_manager() -> PromotedManager:
-    """Make the calling manager's engine member a voter once it has caught up, and the manager
-    active."""
+    """Make the calling manager a voting member of etcd, and mark it as active.
+
+    The request succeeds only after the manager's etcd has caught up with the leader.
+    """
 
 
 @operation("DELETE", "/v1/managers/{name}")
 def remove_manager(name: str) -> RemovedManager:
-    """Remove a manager. Its certificate is refused at once, and its engine member is removed as
-    soon as the engine allows it. Until then the list of managers shows it."""
+    """Remove a manager.
+
+    The manager's certificate is refused at once. The manager is removed from the etcd cluster as
+    soon as etcd allows, and remains in the list of managers until then.
+    """
 
 
 @operation("POST", "/v1/upgrade/finish")
 def finish_upgrade() -> StoreFormat:
-    """Give the store the newest format, once every manager reads it."""
+    """Upgrade the store to the newest format, if all managers support it."""

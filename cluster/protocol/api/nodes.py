@@ -9,7 +9,7 @@ AvailabilityName = Literal["active", "drain"]
 
 
 class NodeChange(Body):
-    """Changes to a node."""
+    """A request to change a node's labels or availability."""
 
     add_labels: Mapping[str, str] = {}
     remove_labels: Sequence[str] = ()
@@ -17,7 +17,7 @@ class NodeChange(Body):
 
 
 class Node(TypedDict):
-    """A node, with what its agent reported last."""
+    """A node's settings, and the latest status that its agent reported."""
 
     id: str
     name: str
@@ -37,14 +37,14 @@ class Node(TypedDict):
     """The address of a second agent that uses this node's identity, or empty."""
     agent_version: str
     manager: str | None
-    """The id of the manager that it is connected to."""
+    """The id of the manager that the node is connected to, or null."""
     tasks: int
     created_at: str
     certificate_expires_at: str | None
 
 
 class NodeDetails(Node):
-    """A node, with the versions that were issued to it and are not acknowledged."""
+    """A node's status, with the number of versions sent to it but not yet acknowledged."""
 
     unacknowledged: NotRequired[int]
     unacknowledged_since: NotRequired[str | None]
@@ -57,14 +57,14 @@ class NodeList(Page):
 
 
 class NodeUpdated(Written):
-    """A node after a change."""
+    """The response to a node update: the node's resulting labels and availability."""
 
     id: str
     name: str
     labels: dict[str, str]
     availability: str
     absent_labels: NotRequired[list[str]]
-    """Labels that could not be removed, because they were not there."""
+    """The label keys that the request asked to remove, but that the node did not have."""
 
 
 class NodeRemoved(Written):
@@ -76,7 +76,10 @@ class NodeRemoved(Written):
 
 @operation("GET", "/v1/nodes")
 def list_nodes(*, limit: int | None = None, after: str = "", name: str = "") -> NodeList:
-    """List the nodes whose names contain `name`; pages as in `GET /v1/secrets`."""
+    """List the nodes whose names contain `name`.
+
+    `limit` and `after` select a page, as in `GET /v1/secrets`.
+    """
 
 
 @operation("GET", "/v1/nodes/{name}")

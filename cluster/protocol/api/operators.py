@@ -10,7 +10,10 @@ from strongroom.cluster.protocol.api.tokens import OneTimeToken
 
 
 class OperatorDraft(Body):
-    """An operator to add; `labels` are a deployer's scope."""
+    """A request to add an operator.
+
+    For the role `deployer`, `labels` selects the objects that the operator may manage.
+    """
 
     name: str
     role: Literal["admin", "deployer", "auditor", "backup", "member"]
@@ -18,13 +21,16 @@ class OperatorDraft(Body):
 
 
 class SigningRequest(Body):
-    """A certificate signing request, DER in base64."""
+    """A request body with a certificate signing request, as base64-encoded DER."""
 
     csr: bytes
 
 
 class Operator(Written):
-    """An operator; `provider` is where they sign on, if they do."""
+    """An operator's name, role and enrolment status.
+
+    `provider` is the operator's identity provider, or null if they do not use single sign-on.
+    """
 
     name: str
     role: str
@@ -37,19 +43,22 @@ class Operator(Written):
 
 
 class NewOperator(Operator, OneTimeToken):
-    """A new operator; their enrolment `token` is null in the response to a repeated request."""
+    """A newly added operator, with the one-time token that gets them a certificate.
+
+    `token` is null if the request was a retry of a request that had already succeeded.
+    """
 
     token_expires_at: str
 
 
 class OperatorList(TypedDict):
-    """Operators, by name."""
+    """The cluster's operators, sorted by name."""
 
     operators: list[Operator]
 
 
 class RemovedOperator(Written):
-    """A removed operator, and what they made that still gives access."""
+    """A removed operator, and the objects they created that still give access, such as tokens."""
 
     name: str
     tokens: list[str]

@@ -1,7 +1,7 @@
-"""Previews of changes to nodes, secrets and services.
+"""API operations that preview a change to a node, secret or service without making it.
 
-They have paths of their own, because a released manager would ignore a query parameter and make the
-change.
+Each preview has its own URL path. A query parameter would be unsafe, because a manager of an older
+release would ignore the parameter and make the change.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,7 +16,11 @@ from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 
 
 class SecretPlan(Body):
-    """Changes to a secret that take several requests. `labels` and `confine` are of a new one."""
+    """Several planned changes to one secret, to be validated together.
+
+    Making the changes takes several requests. `labels` and `confine` apply only if `is_new` is
+    true.
+    """
 
     is_new: bool = False
     labels: Mapping[str, str] = {}
@@ -25,24 +29,24 @@ class SecretPlan(Body):
     schedule: ScheduleDraft | None = None
     ends_schedule: bool = False
     abandoned_version: int | None = None
-    """The version whose revocation is abandoned."""
+    """The number of a version whose pending revocation is to be cancelled."""
 
 
 class ServicePlan(Body):
-    """The first or the next spec of a service."""
+    """A service spec to validate, for a new service (`is_new`) or for an update."""
 
     spec: ServiceDraft
     is_new: bool = False
 
 
 class ValidPlan(TypedDict):
-    """The object whose changes would be accepted now."""
+    """The response to a successful validation: the name of the secret or service."""
 
     name: str
 
 
 class NodePreview(RestrictionImpact):
-    """A node after a change, and the tasks that the change ends."""
+    """A node as it would be after a change, and the tasks that the change would stop."""
 
     name: str
     labels: dict[str, str]
@@ -51,14 +55,17 @@ class NodePreview(RestrictionImpact):
 
 @operation("POST", "/v1/nodes/{name}/preview")
 def preview_node(name: str, *, body: NodeChange) -> NodePreview:
-    """Show which tasks a change of labels or availability would end; changes nothing."""
+    """Show which tasks a change of a node's labels or availability would end.
+
+    The node is not changed.
+    """
 
 
 @operation("POST", "/v1/secrets/{name}/preview")
 def preview_secret(name: str, *, body: SecretPlan) -> ValidPlan:
-    """Validate several changes to a secret together; changes nothing."""
+    """Validate several changes to a secret together. The changes are not applied."""
 
 
 @operation("POST", "/v1/services/{name}/preview")
 def preview_service(name: str, *, body: ServicePlan) -> ValidPlan:
-    """Validate a service's spec; changes nothing."""
+    """Validate a service's spec. The spec is not stored."""

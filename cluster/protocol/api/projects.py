@@ -1,4 +1,4 @@
-"""Projects: limits for all objects that have a label."""
+"""API operations on projects, which set quotas for all objects with a given label."""
 
 from collections.abc import Mapping
 from typing import NotRequired, TypedDict
@@ -7,20 +7,24 @@ from strongroom.cluster.protocol.api.declaration import UNSET, Body, Unset, Writ
 
 
 class ProjectLimits(Body):
-    """Limits to set; null for no limit. `max_secrets` counts secrets and configs."""
+    """A request to set a project's quotas.
+
+    A quota of null means unlimited. `max_secrets` limits the total of secrets and configs.
+    """
 
     max_secrets: int | Unset | None = UNSET
     max_bytes: int | Unset | None = UNSET
     max_services: int | Unset | None = UNSET
     closed: bool | None = None
-    """Whether deployers scoped to other labels are forbidden to add the project's label.
+    """Whether the project is closed to deployers whose rights are for other labels.
 
-    Null leaves the setting unchanged.
+    If true, such deployers cannot add the project's label to an object. Null leaves the setting
+    unchanged.
     """
 
 
 class ProjectDraft(ProjectLimits):
-    """A new project, with its one label."""
+    """A request to create a project. `label` must have exactly one entry."""
 
     name: str
     label: Mapping[str, str]
@@ -33,7 +37,7 @@ class ProjectName(Written):
 
 
 class Project(Written):
-    """A project with its current usage and its limits; null is no limit."""
+    """A project with its current usage and its quotas. A quota of null means unlimited."""
 
     name: str
     label: str
@@ -48,14 +52,14 @@ class Project(Written):
 
 
 class ProjectList(TypedDict):
-    """Projects, by name."""
+    """A list of projects, sorted by name."""
 
     projects: list[Project]
 
 
 @operation("POST", "/v1/projects", status=201)
 def create_project(*, body: ProjectDraft) -> ProjectName:
-    """Create a project: limits for the objects that have a label."""
+    """Create a project: quotas for all objects with a given label."""
 
 
 @operation("GET", "/v1/projects")
@@ -65,9 +69,9 @@ def list_projects() -> ProjectList:
 
 @operation("PATCH", "/v1/projects/{name}")
 def update_project(name: str, *, body: ProjectLimits) -> Project:
-    """Change a project's limits, or close or open it."""
+    """Change a project's quotas or its `closed` setting."""
 
 
 @operation("DELETE", "/v1/projects/{name}")
 def remove_project(name: str) -> ProjectName:
-    """Remove a project; the objects that have its label stay."""
+    """Remove a project. Objects that have the project's label are not removed."""

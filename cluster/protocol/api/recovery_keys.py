@@ -1,4 +1,4 @@
-"""Recovery keys, which open backups."""
+"""API operations on recovery keys, which decrypt backups when no unlock key is left."""
 
 from typing import TypedDict
 
@@ -6,7 +6,10 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class RecoveryKeyDraft(Body):
-    """The cluster's half of a recovery key."""
+    """A request to add a recovery key, with only the key material that the cluster stores.
+
+    The private key, which decrypts backups, is never sent.
+    """
 
     public_key: bytes
     proof_key: bytes
@@ -19,7 +22,7 @@ class RecoveryKeyId(Written):
 
 
 class RecoveryKeyState(RecoveryKeyId):
-    """A recovery key that is in force."""
+    """An active recovery key: its id, and when and by whom it was created."""
 
     created_at: str
     created_by: str
@@ -33,14 +36,17 @@ class RecoveryKeyList(TypedDict):
 
 @operation("GET", "/v1/recovery-keys")
 def list_recovery_keys() -> RecoveryKeyList:
-    """List the recovery keys, which open backups."""
+    """List the recovery keys, which decrypt backups."""
 
 
 @operation("POST", "/v1/recovery-keys", status=201)
 def create_recovery_key(*, body: RecoveryKeyDraft) -> RecoveryKeyState:
-    """Add a recovery key, which opens all later backups. The offline half stays with the caller."""
+    """Add a recovery key, which can decrypt all future backups.
+
+    The client keeps the private key, and does not send it to the cluster.
+    """
 
 
 @operation("DELETE", "/v1/recovery-keys/{key_id}")
 def remove_recovery_key(key_id: str) -> RecoveryKeyId:
-    """Remove a recovery key. It still opens the backups that were made for it."""
+    """Remove a recovery key. The key can still decrypt backups made while it was active."""

@@ -1,4 +1,4 @@
-"""Reserved nodes and confined secrets."""
+"""API operations that limit a node to certain services, or a secret to certain nodes."""
 
 from collections.abc import Sequence
 from typing import TypedDict
@@ -7,48 +7,71 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class RestrictionChange(Body):
-    """Labels (`KEY=VALUE`) of a reservation, or constraints of a confinement, to add and remove."""
+    """A request to change which services a node accepts, or which nodes may get a secret.
+
+    For a node, `add` and `remove` list service labels as `KEY=VALUE`. For a secret, they list node
+    constraints.
+    """
 
     add: Sequence[str] = ()
     remove: Sequence[str] = ()
     confirmed: bool = False
-    """Whether the operator confirmed the change; required if its preview `needs_confirmation`."""
+    """Whether the operator has confirmed the change.
+
+    Must be true if the preview of the change has `needs_confirmation` set.
+    """
 
 
 class AffectedTask(TypedDict):
-    """A service whose files a node loses."""
+    """A task that a change stops, so that the node loses the service's files."""
 
     service: str
     node: str
     is_connected: bool
-    """Whether the node is connected.
+    """Whether the task's node is connected to a manager.
 
-    A disconnected node keeps the files until it reconnects or their lease ends.
+    A disconnected node keeps the task's files until it reconnects or the files' lease ends.
     """
 
 
 class RestrictionImpact(Written):
-    """The tasks that a change of restrictions ends, and the access that remains."""
+    """The effects of changing which services or secrets a node may have.
+
+    It lists the tasks that the change stops, and the services and nodes that still have access.
+    """
 
     tasks: list[AffectedTask]
     hidden_tasks: int
-    """The number of further tasks, whose services the caller may not see."""
+    """The number of tasks omitted from `tasks` because the caller may not see their services."""
     tagged_services: list[str]
-    """Services with a newly reserved label, controlled by someone with no rights to that label."""
+    """Services through which an outsider could still use the newly reserved node.
+
+    Each service has a label for which the node is being reserved, but is controlled by an operator
+    who has no rights to that label.
+    """
     retaining_nodes: list[str]
-    """Nodes that retain files which a restored backup lacks, until these are discarded."""
+    """Nodes that keep files despite the change, because a restored backup lacks the files.
+
+    The nodes keep the files until an admin discards the lost versions.
+    """
     needs_confirmation: bool
 
 
 class Reservation(RestrictionImpact):
-    """The labels that a node is reserved for after a change; a service needs one of them."""
+    """The result of changing a node's reservation.
+
+    The node accepts only services that have at least one of the labels in `reserved_for`.
+    """
 
     name: str
     reserved_for: list[str]
 
 
 class Confinement(RestrictionImpact):
-    """The constraints of a secret after a change; a node must satisfy all of them."""
+    """The result of changing which nodes may get a secret.
+
+    A node gets the secret only if the node satisfies every constraint in `confined_to`.
+    """
 
     name: str
     confined_to: list[str]
@@ -57,19 +80,19 @@ class Confinement(RestrictionImpact):
 
 @operation("POST", "/v1/nodes/{name}/reservation/preview")
 def preview_reservation(name: str, *, body: RestrictionChange) -> Reservation:
-    """Show what a change of a node's reservation would take away; changes nothing."""
+    """Show which tasks a change of a node's reservation would end. Nothing is changed."""
 
 
 @operation("PATCH", "/v1/nodes/{name}/reservation")
 def update_reservation(name: str, *, body: RestrictionChange) -> Reservation:
-    """Reserve a node for services with a label, or end that."""
+    """Reserve a node for services with a given label, or end the reservation."""
 
 
 @operation("POST", "/v1/secrets/{name}/confinement/preview")
 def preview_confinement(name: str, *, body: RestrictionChange) -> Confinement:
-    """Show what a change of a secret's confinement would take away; changes nothing."""
+    """Show which tasks a change of a secret's confinement would end. Nothing is changed."""
 
 
 @operation("PATCH", "/v1/secrets/{name}/confinement")
 def update_confinement(name: str, *, body: RestrictionChange) -> Confinement:
-    """Confine a secret to the nodes that satisfy a constraint, or end that."""
+    """Add or remove the constraints that a node must satisfy to get a secret."""

@@ -1,4 +1,7 @@
-"""Rotations to values that a manager generates, their schedules, and revocations by hooks."""
+"""API operations that rotate secrets to generated values, on request or on a schedule.
+
+They also show and cancel the revocations of old versions that hooks have yet to perform.
+"""
 
 from typing import Annotated, NotRequired, TypedDict
 
@@ -9,18 +12,21 @@ from strongroom.cluster.protocol.api.rollouts import WAIT_LIMIT_S, FailureAction
 
 
 class ScheduleDraft(Body):
-    """A new or changed schedule; fields that are null stay as they are."""
+    """A request to set or change a secret's rotation schedule. Null fields change nothing."""
 
     every_s: float | None = None
     """The time between rotations; 0 means that the secret rotates only on request."""
     generator: str | None = None
     length: int | None = None
     hook: str | None = None
-    """The name of the hook; an empty string removes the hook."""
+    """The name of the hook to call in each rotation; an empty string removes the hook."""
 
 
 class RotationDraft(Body):
-    """How the next value is made and rolled out; empty: as the secret and its services say."""
+    """Options for one rotation: how to generate the secret's new value and roll it out.
+
+    Omitted fields default to the settings of the secret and of the services that use it.
+    """
 
     generator: str = ""
     length: int = 0
@@ -43,7 +49,11 @@ class Schedule(TypedDict):
 
 
 class ScheduleChanged(Written, LockoutWarnings):
-    """A secret's schedule after a change, and what is owed to a hook that it lost."""
+    """The response to a change of a secret's rotation schedule.
+
+    If the secret's hook was replaced or removed, `revocations_owed` lists the versions that a
+    former hook must still revoke.
+    """
 
     name: str
     schedule: NotRequired[Schedule | None]
@@ -52,20 +62,23 @@ class ScheduleChanged(Written, LockoutWarnings):
 
 
 class LoginCheck(TypedDict):
-    """Whether a hook tried a login, or why not."""
+    """Whether a hook tested the new password by logging in and, if it did not, the reason."""
 
     checked: bool
     reason: str
 
 
 class Rotation(TypedDict):
-    """A rotation. One in the step `queued` has only the first four fields."""
+    """The progress of one rotation of a secret.
+
+    If `step` is `queued`, only `operation`, `step`, `done` and `settled` are present.
+    """
 
     operation: str
     step: str
     done: bool
     settled: bool
-    """Whether the rotation is done, or only waits for the end of the overlap."""
+    """True if the rotation is done, or if all that remains is for the overlap to end."""
     version: NotRequired[int | None]
     previous: NotRequired[int]
     hook: NotRequired[str]
@@ -81,18 +94,22 @@ class Rotation(TypedDict):
 
 
 class RotationStarted(Written, ReadOnceWarning, LockoutWarnings):
-    """A rotation that was requested."""
+    """The response to a request to rotate a secret: the rotation was started or queued."""
 
     name: str
     operation: str | None
-    """The rotation's id.
+    """The id of the secret's running rotation.
 
-    If the request is `queued`, this field and `step` describe the rotation that it waits for.
+    If `queued` is true, this field and `step` describe the earlier rotation that must finish before
+    the requested rotation starts.
     """
     step: str
     queued: bool
     requested_operation: NotRequired[str | None]
-    """The id of the rotation that fulfils the request; null for the next scheduled rotation."""
+    """The id of the rotation that will fulfil this request.
+
+    Null if the secret's next scheduled rotation will fulfil the request.
+    """
     requested_at: NotRequired[str]
     urgent: NotRequired[bool]
 
@@ -108,7 +125,7 @@ class RotationCancelled(Written):
 
 
 class QueuedRotation(TypedDict):
-    """A request that waits for the rotation before it."""
+    """A requested rotation that waits until the secret's running rotation has finished."""
 
     operation: str
     requested_at: str
@@ -137,7 +154,7 @@ class RevokedVersion(TypedDict):
 
 
 class RotationBacklog(TypedDict):
-    """A secret's queued rotation and its revocations."""
+    """A secret's queued rotation, and the pending and completed revocations of its versions."""
 
     queued: NotRequired[QueuedRotation | None]
     overdue: NotRequired[bool]
@@ -147,14 +164,14 @@ class RotationBacklog(TypedDict):
 
 
 class RotationStatus(RotationBacklog):
-    """A secret's schedule, one of its rotations, and its revocations."""
+    """A secret's rotation schedule, the progress of one rotation, and version revocations."""
 
     schedule: Schedule | None
     rotation: Rotation | None
 
 
 class RevocationAbandoned(Written):
-    """A version that will not be revoked."""
+    """The response to cancelling a pending revocation: the secret's name and the version."""
 
     name: str
     abandoned: int
@@ -167,29 +184,39 @@ def schedule_secret(name: str, *, body: ScheduleDraft) -> ScheduleChanged:
 
 @operation("DELETE", "/v1/secrets/{name}/schedule")
 def unschedule_secret(name: str, *, hook: bool = False) -> ScheduleChanged:
-    """End a secret's schedule. Its hook and generator stay, unless `hook=true` removes them too."""
+    """Remove a secret's rotation schedule.
+
+    The secret keeps its hook and its value generator, unless `hook` is true.
+    """
 
 
 @operation("POST", "/v1/secrets/{name}/rotation", status=202)
 def start_rotation(name: str, *, body: RotationDraft) -> RotationStarted:
-    """Start a rotation to a generated value, as the schedule or the body says. With `overlap_s` 0
-    it also ends the overlaps that are running; otherwise it may be `queued`."""
+    """Start to rotate a secret to a generated value.
+
+    Options in the body override the settings of the secret's schedule. If `overlap_s` is 0, the
+    overlaps of earlier rotations end too. Otherwise the new rotation may be queued behind a running
+    rotation.
+    """
 
 
 @operation("GET", "/v1/secrets/{name}/rotation")
 def inspect_rotation(
     name: str, *, wait: Annotated[float, Bounds(ge=0, le=WAIT_LIMIT_S)] = 0.0, operation: str = ""
 ) -> RotationStatus:
-    """Show a secret's schedule, its revocations, and its newest rotation or the one with the id
-    `operation`; with `wait`, respond when the new version is in place, when the rotation failed, or
-    after so many seconds."""
+    """Show a secret's rotation schedule, latest rotation and revocations.
+
+    `operation` is the id of a rotation to show instead of the latest. With `wait`, the response is
+    delayed until the new version is in place or the rotation has failed, for at most `wait`
+    seconds.
+    """
 
 
 @operation("DELETE", "/v1/secrets/{name}/rotation")
 def cancel_rotation(name: str) -> RotationCancelled:
-    """Cancel the rotation that is under way."""
+    """Cancel a secret's running rotation."""
 
 
 @operation("DELETE", "/v1/secrets/{name}/revocations/{version}")
 def abandon_revocation(name: str, version: int) -> RevocationAbandoned:
-    """Stop owing the revocation of a version; the hook is not called."""
+    """Cancel the pending revocation of a secret version. The hook is not called."""

@@ -1,4 +1,4 @@
-"""Search in all secrets, configs, services or nodes: by a part of the name and by labels."""
+"""The API operation that searches secrets, configs, services or nodes by name and label."""
 
 from collections.abc import Sequence
 from typing import Annotated, Final, Literal, NotRequired, TypedDict
@@ -10,9 +10,9 @@ from strongroom.cluster.protocol.api.secrets import Secret
 from strongroom.cluster.protocol.api.services import Service
 
 MAX_RESULTS: Final = 50
-"""The maximum number of objects in a response.
+"""The maximum number of objects in one search response.
 
-One secret with many versions and services can take 100 KB.
+The limit is low because a secret with many versions and services can take 100 KB.
 """
 
 SearchKind = Literal["secret", "config", "service", "node"]
@@ -20,12 +20,16 @@ SearchOrder = Literal["name", "state", "changed", "expires"]
 
 
 class SearchResult(TypedDict):
-    """A page of the objects that match. Only the list of the requested kind is present."""
+    """One page of search results.
+
+    Only one of `secrets`, `configs`, `services` and `nodes` is present, depending on the request's
+    `kind`.
+    """
 
     found: int
     """The total number of matching objects, on all pages."""
     attention: dict[str, str]
-    """The names on this page that need attention, each with a few words on why."""
+    """A short description of each problem found on this page, keyed by the object's name."""
     secrets: NotRequired[list[Secret]]
     configs: NotRequired[list[Config]]
     services: NotRequired[list[Service]]
@@ -44,7 +48,12 @@ def search_objects(
     skip: Annotated[int, Bounds(ge=0)] = 0,
     limit: Annotated[int, Bounds(ge=1, le=MAX_RESULTS)] = MAX_RESULTS,
 ) -> SearchResult:
-    """Find the objects that the caller may list, whose name has `contains` in any case and that
-    have every `label` (KEY or KEY=VALUE); with `attention`, only those with a problem. `state`
-    sorts these first, `changed` the oldest first (nodes: by their last change of state), and
-    `expires` by the expiry of secrets. Equal ones are sorted by name."""
+    """Search the secrets, configs, services or nodes that the caller may list.
+
+    An object matches if its name includes the text `contains`, ignoring case, and it has every
+    label in `label` (KEY or KEY=VALUE). With `attention`, only objects with a problem match.
+
+    `sort=state` puts objects with a problem first. `sort=changed` puts the least recently changed
+    objects first; for nodes, it uses the last change of state. `sort=expires` orders secrets by
+    expiry time. Ties are sorted by name.
+    """

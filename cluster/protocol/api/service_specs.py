@@ -1,8 +1,8 @@
-"""The spec of a service: as a request body, and as responses show it.
+"""The API types for a service's spec: `ServiceDraft` in requests, `ServiceSpec` in responses.
 
-A client changes a service by sending back the spec that it read. So each field of `ServiceSpec` is
-also a field of `ServiceDraft`, and a field that released managers refuse is shown only if it is
-set.
+A client changes a service by reading the spec, editing it and sending it back. So each field of
+`ServiceSpec` is also a field of `ServiceDraft`. Managers of older releases refuse fields that they
+do not know, so responses include such a field only if it is set.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,7 +16,7 @@ MAX_REFERENCES: Final = 64
 
 
 class ReferenceDraft(Body):
-    """A reference of a service to a secret or config."""
+    """An entry in a service's spec that delivers one secret or config as a file."""
 
     source: str
     target: str = ""
@@ -26,14 +26,20 @@ class ReferenceDraft(Body):
     mode: int | str = "0440"
     """The file mode, as a number (288) or as octal text ("0440")."""
     version: int | str = "primary"
-    """"primary", which follows rotations, or a version's number."""
+    """The version to deliver: a fixed version number, or "primary" to follow rotations."""
     on_lease_loss: Literal["keep", "wipe"] = "keep"
     lease_s: float | None = None
-    """How long the file stays without a renewed lease; null: the node's lease."""
+    """How many seconds a node keeps the file without reaching a manager.
+
+    If null, the node's own lease duration applies.
+    """
     previous: bool = False
-    """Whether `TARGET.previous` holds the previous version while that is active."""
+    """Whether the service also gets the previous version, in the file `TARGET.previous`.
+
+    The file has the previous version only as long as that version is active.
+    """
     config: bool = False
-    """Whether `source` is a config's name."""
+    """True if `source` names a config, false if it names a secret."""
 
 
 class OnChangeDraft(Body):
@@ -42,7 +48,7 @@ class OnChangeDraft(Body):
     signal: str = ""
     """The signal, such as "HUP" or "USR1", to send to the process that `exec` started."""
     command: Sequence[str] = ()
-    """The command to run, with the service's uid and gid."""
+    """The command to run when a file changes. It runs with the service's uid and gid."""
     timeout_s: float = 10.0
 
 
@@ -50,36 +56,45 @@ class UpdateDraft(Body):
     """How a rollout updates a service's tasks."""
 
     parallelism: int = 0
-    """Tasks changed at once; 0: all."""
+    """The number of tasks to update at a time; 0 updates all tasks at once."""
     delay_s: float = 0.0
-    """Pause between two groups."""
+    """The number of seconds to wait between updating one group of tasks and the next."""
     canary: int = 0
-    """Number of tasks that get the change first."""
+    """The number of tasks that are updated first, as a test, before all other tasks."""
     monitor_s: float = 0.0
-    """How long a task must stay healthy after the change."""
+    """How many seconds a task must stay healthy after its update to count as successful."""
     patience_s: float = 60.0
-    """How long a task may take to apply the change before it counts as failed."""
+    """The timeout in seconds for a task to apply an update; the task then counts as failed."""
     on_failure: FailureActionName = "pause"
 
 
 class HealthDraft(Body):
-    """The health check of a service: exactly one of `command`, `url` and `process`."""
+    """A service's health check. Exactly one of `command`, `url` and `process` must be set."""
 
     command: Sequence[str] = ()
-    """Runs on the node with the service's uid and gid; exit status 0 means healthy."""
+    """The health check command, whose exit status 0 means healthy.
+
+    It runs on the task's node with the service's uid and gid.
+    """
     url: str = ""
-    """Fetched on the node, http on loopback only; 2xx and 3xx mean healthy."""
+    """The URL that the node fetches as a health check; a 2xx or 3xx status means healthy.
+
+    It must be an http URL on a loopback address.
+    """
     process: bool = False
-    """Whether the process started by `exec` is running."""
+    """If true, the task is healthy while the process that `exec` started is running."""
     interval_s: float = 1.0
     timeout_s: float = 5.0
     retries: int = 3
     replace_after_s: float = 0.0
-    """How long a task may be unhealthy before it moves to another node; 0: no limit."""
+    """How many seconds a task may be unhealthy before it moves to another node; 0 is forever."""
 
 
 class ServiceDraft(Body):
-    """A service as an operator describes it. The spec that the API shows is one too."""
+    """A service's spec, as sent in a request to create or update the service.
+
+    A spec from a response can be sent back unchanged as a `ServiceDraft`.
+    """
 
     name: str = ""
     """The service's name, which may be omitted if it is in the request's path."""
@@ -87,15 +102,24 @@ class ServiceDraft(Body):
     constraints: Sequence[str] = ()
     placement_prefs: Sequence[str] = ()
     replicas: int | None = 1
-    """The number of tasks; null only if the service is global."""
+    """The number of tasks to run. It may be null only if `global` is true."""
     global_: bool = False
-    """One task on every node that fits; `replicas` is ignored."""
+    """Whether to run one task on every eligible node. If true, `replicas` is ignored."""
     uid: int | None = None
-    """The service's uid; if omitted, a new service gets a unique uid and an existing uid stays."""
+    """The uid that the service runs as.
+
+    If omitted, a new service gets a unique uid, and an existing service keeps its uid.
+    """
     gid: int | None = None
-    """The service's gid; if omitted, a new service uses its uid and an existing gid stays."""
+    """The gid that the service runs as.
+
+    If omitted, a new service gets a gid equal to its uid, and an existing service keeps its gid.
+    """
     account: str | None = None
-    """An existing account of the nodes to run as; only an admin may set it. Omitted: unchanged."""
+    """The Unix account that the service runs as, which must already exist on the nodes.
+
+    Only an admin may set this field. If omitted, the account is unchanged.
+    """
     labels: Mapping[str, str] = {}
     on_change: OnChangeDraft | None = None
     update: UpdateDraft = UpdateDraft()
@@ -103,11 +127,14 @@ class ServiceDraft(Body):
     certificate: bool = False
     """Whether the service gets `tls.crt`, `tls.key` and `ca.crt`."""
     logs: bool = False
-    """Whether `service logs` shows its output under `exec`."""
+    """Whether `service logs` shows the output of the service's programs that `exec` runs."""
 
 
 class Reference(TypedDict):
-    """A stored reference; the fields are those of `ReferenceDraft`."""
+    """A service's entry for one secret or config, as shown in responses.
+
+    `ReferenceDraft` documents the fields.
+    """
 
     source: str
     target: str
@@ -122,7 +149,10 @@ class Reference(TypedDict):
 
 
 class OnChange(TypedDict):
-    """A stored notification; the fields are those of `OnChangeDraft`."""
+    """The setting for how a service is notified of changed files, as shown in responses.
+
+    `OnChangeDraft` documents the fields.
+    """
 
     signal: str
     command: list[str]
@@ -130,7 +160,10 @@ class OnChange(TypedDict):
 
 
 class Health(TypedDict):
-    """A stored health check; the fields are those of `HealthDraft`."""
+    """A service's health check settings, as shown in responses.
+
+    `HealthDraft` documents the fields.
+    """
 
     command: list[str]
     url: str

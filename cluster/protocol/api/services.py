@@ -1,4 +1,8 @@
-"""Services, their tasks and logs, the range of their ids, and the names of removed ones."""
+"""API operations on services and their tasks and logs.
+
+They also manage the range of uids and gids for services, and the reserved names of removed
+services.
+"""
 
 from collections.abc import Sequence
 from typing import Annotated, Final, NotRequired, TypedDict
@@ -8,12 +12,15 @@ from strongroom.cluster.protocol.api.labels import SignedBy
 from strongroom.cluster.protocol.api.service_specs import ServiceDraft, ServiceSpec
 
 LOG_NODES: Final = 32
-"""The most nodes whose logs one request fetches."""
+"""The maximum number of nodes from which one request fetches logs."""
 
 
 class ServiceUpdate(Body):
-    """A service's new spec; with `expected_spec_number`, refused if the current spec has another
-    number."""
+    """A request to replace a service's spec.
+
+    If `expected_spec_number` is given, the request is refused unless the service's current
+    `spec_number` equals it.
+    """
 
     spec: ServiceDraft
     expected_spec_number: int | None = None
@@ -27,7 +34,7 @@ class ServiceIdsChange(Body):
 
 
 class Service(SignedBy):
-    """A service with its spec and the previous one."""
+    """A service with its current spec, its previous spec and its task counts."""
 
     id: str
     name: str
@@ -40,11 +47,14 @@ class Service(SignedBy):
     created_at: str
     updated_at: str
     waiting: NotRequired[str]
-    """Why some tasks have no node, or empty. List responses omit it."""
-    owner_labels: NotRequired[list[str]]
-    """The keys of the labels by which a team, deployer or project selects this service.
+    """Why some of the service's tasks could not be placed on a node; empty if all are placed.
 
-    List responses omit it.
+    Responses that list several services omit this field.
+    """
+    owner_labels: NotRequired[list[str]]
+    """The keys of the service's labels that assign it to a team, deployer or project.
+
+    Responses that list several services omit this field.
     """
 
 
@@ -55,7 +65,7 @@ class ServiceList(Page):
 
 
 class ServiceChanged(Written):
-    """A service with a new spec, and the rollout of that spec."""
+    """The response to creating or changing a service, with the id of the resulting rollout."""
 
     id: str
     name: str
@@ -73,7 +83,7 @@ class ServiceRemoved(Written):
 
 
 class Volume(TypedDict):
-    """A volume of a node's container engine that holds a task's files."""
+    """A container volume, such as a Docker volume, that contains a task's files."""
 
     name: str
     containers: list[str]
@@ -81,7 +91,7 @@ class Volume(TypedDict):
 
 
 class TaskFile(TypedDict):
-    """The versions of a task's file: the desired one, and the one that its node reported."""
+    """One file of a task, with the version it should have and the version the node reported."""
 
     source: str
     config: bool
@@ -95,13 +105,13 @@ class TaskHealth(TypedDict):
     """The result of a task's health check."""
 
     health: str
-    """`healthy`, `unhealthy` or `unknown`; empty without a check."""
+    """The task's health: `healthy`, `unhealthy`, `unknown`, or empty if it has no health check."""
     health_detail: str
     health_since: str | None
 
 
 class Task(TaskHealth):
-    """A service on a node."""
+    """The status of a task, which is one instance of a service on one node."""
 
     node: str
     node_id: str
@@ -110,9 +120,12 @@ class Task(TaskHealth):
     reason: str
     since: str | None
     placed_at: NotRequired[str]
-    """When the task was placed. Only an ended task has it, and `since` is then its end time."""
+    """When the task was placed on its node.
+
+    Present only for a task that has ended. The field `since` is then the time when the task ended.
+    """
     spec_number: int | None
-    """The last spec that its node applied."""
+    """The number of the latest service spec that the task's node has applied."""
     error: str
     files_error: NotRequired[str]
     volumes: NotRequired[list[Volume]]
@@ -120,7 +133,7 @@ class Task(TaskHealth):
 
 
 class HeldContainer(TypedDict):
-    """A container whose start waits for a service's files."""
+    """A container that cannot start until its volume has the service's files."""
 
     node: str
     node_id: str
@@ -135,7 +148,7 @@ class TaskList(TypedDict):
     tasks: list[Task]
     ended: list[Task]
     waiting: NotRequired[str]
-    """Why other tasks have no node, or empty."""
+    """Why some of the service's tasks could not be placed on a node; empty if all are placed."""
     held: NotRequired[list[HeldContainer]]
 
 
@@ -149,15 +162,15 @@ class LogLine(TypedDict):
 
 
 class NodeElsewhere(TypedDict):
-    """A node that is not connected to the manager that responds."""
+    """A node whose logs are missing because it is not connected to the responding manager."""
 
     node: str
     manager: str
-    """The address of its manager; empty if it has none."""
+    """The address of the manager that the node is connected to; empty if it is disconnected."""
 
 
 class SilentNode(TypedDict):
-    """A node that returned no lines, and why."""
+    """A node that returned no log lines, with the reason."""
 
     node: str
     reason: str
@@ -168,7 +181,10 @@ class Logs(TypedDict):
 
     lines: list[LogLine]
     cursors: dict[str, float]
-    """Each node's log position, by node id. Pass it as `after` to get only newer lines."""
+    """The position reached in each node's log, keyed by node id.
+
+    To get only newer lines, pass each entry in the next request as `after=NODE_ID:CURSOR`.
+    """
     elsewhere: list[NodeElsewhere]
     silent: list[SilentNode]
 
@@ -181,7 +197,7 @@ class ServiceIds(Written):
 
 
 class ReservedName(TypedDict):
-    """The name of a removed service, and the labels for which it is reserved."""
+    """The name of a removed service, reserved for operators with rights to its `labels`."""
 
     name: str
     labels: dict[str, str]
@@ -190,53 +206,63 @@ class ReservedName(TypedDict):
 
 
 class ReservedNameList(Page):
-    """Reserved names, sorted."""
+    """One page of the reserved names of removed services, sorted by name."""
 
     names: list[ReservedName]
 
 
 class NameReleased(Written):
-    """A name that is free again."""
+    """The response to releasing a removed service's name, so that any operator can reuse it."""
 
     name: str
 
 
 @operation("POST", "/v1/services", status=201)
 def create_service(*, body: ServiceDraft) -> ServiceChanged:
-    """Create a service; its tasks are placed afterwards."""
+    """Create a service. Its tasks are placed on nodes asynchronously."""
 
 
 @operation("GET", "/v1/services")
 def list_services(*, limit: int | None = None, after: str = "") -> ServiceList:
-    """List services; pages as in `GET /v1/secrets`."""
+    """List services. `limit` and `after` select a page, as in `GET /v1/secrets`."""
 
 
 @operation("GET", "/v1/services/{name}")
 def inspect_service(name: str) -> Service:
-    """Show a service's spec and its previous one."""
+    """Show a service's current spec and previous spec."""
 
 
 @operation("PUT", "/v1/services/{name}")
 def update_service(name: str, *, body: ServiceUpdate, skip_same: bool = False) -> ServiceChanged:
-    """Replace a service's spec; the previous one is retained. With `skip_same`, the same spec again
-    changes nothing: the response has `unchanged`, and no rollout."""
+    """Replace a service's spec.
+
+    The replaced spec is stored for a rollback. If `skip_same` is true and the new spec equals the
+    current spec, no rollout starts, and the response has `unchanged` set.
+    """
 
 
 @operation("POST", "/v1/services/{name}/rollback")
 def roll_back_service(name: str) -> ServiceChanged:
-    """Swap a service's spec with the previous one."""
+    """Swap a service's current spec with its previous spec."""
 
 
 @operation("DELETE", "/v1/services/{name}")
 def remove_service(name: str, *, keep_name: bool = True) -> ServiceRemoved:
-    """Remove a service and its tasks; its name stays reserved for its labels, unless `keep_name` is
-    false."""
+    """Remove a service and its tasks.
+
+    Unless `keep_name` is false, the name stays reserved for operators with rights to the service's
+    labels.
+    """
 
 
 @operation("GET", "/v1/services/{name}/tasks")
 def list_tasks(name: str) -> TaskList:
-    """Show, per task, the versions desired and mounted, and since when; recently ended tasks with
-    the reason; why other tasks have no node; and containers that wait for its files."""
+    """List a service's tasks.
+
+    For each file of a task, the response shows the desired version, the mounted version, and when
+    that version was mounted. It also shows why recent tasks ended, why tasks could not be placed on
+    a node, and which containers are waiting for the service's files.
+    """
 
 
 @operation("GET", "/v1/services/{name}/logs")
@@ -248,9 +274,12 @@ def read_logs(
     after: Annotated[Sequence[str], Bounds(max_length=16 * LOG_NODES)] = (),
     node: Annotated[Sequence[str], Bounds(max_length=LOG_NODES)] = (),
 ) -> Logs:
-    """Show the last lines that a service printed under `strongroom-agent exec`. They are from nodes
-    connected to this manager; `elsewhere` names the managers of the others. With `after`
-    (NODE_ID:CURSOR from an earlier response), show only newer lines. The output is not stored."""
+    """Show the last lines that a service printed under `strongroom-agent exec`.
+
+    The lines come only from nodes connected to the responding manager. The response's `elsewhere`
+    lists the service's other nodes and their managers. With `after` (NODE_ID:CURSOR from an earlier
+    response), only newer lines are shown. Managers do not store the lines.
+    """
 
 
 @operation("GET", "/v1/service-ids")
@@ -260,15 +289,17 @@ def show_service_ids() -> ServiceIds:
 
 @operation("PUT", "/v1/service-ids")
 def change_service_ids(*, body: ServiceIdsChange) -> ServiceIds:
-    """Change the range of uids and gids; existing services keep theirs."""
+    """Change the range of uids and gids for services. Existing services keep their ids."""
 
 
 @operation("GET", "/v1/service-names")
 def list_service_names(*, limit: int | None = None, after: str = "") -> ReservedNameList:
-    """List the reserved names of removed services and their labels; pages as in
-    `GET /v1/secrets`."""
+    """List the reserved names of removed services and their labels.
+
+    `limit` and `after` select a page, as in `GET /v1/secrets`.
+    """
 
 
 @operation("DELETE", "/v1/service-names/{name}")
 def release_service_name(name: str) -> NameReleased:
-    """Free the name of a removed service for all operators."""
+    """Let any operator reuse the name of a removed service."""

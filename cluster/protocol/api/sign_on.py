@@ -1,4 +1,4 @@
-"""Single sign-on: the identity provider, and certificates for people who sign on there."""
+"""API operations that configure single sign-on and issue certificates to users who log in."""
 
 from collections.abc import Sequence
 from typing import Annotated, Final, NotRequired, TypedDict
@@ -14,10 +14,16 @@ _PKCE: Final = Bounds(pattern="^[A-Za-z0-9._~-]{43,128}$")
 
 
 class SignOnDraft(Body):
-    """An identity provider to connect. `authorities` are PEM certificates that verify its server;
-    if empty, those of each machine's system do. `scopes` replace those that are chosen from the
-    provider's list. `client_secret` is never returned. A person needs one of `required_groups`, and
-    a verified email address in one of `required_domains`, if there are any."""
+    """A request to configure an OpenID Connect identity provider for single sign-on.
+
+    `authorities` has the CA certificates, in PEM, that verify the provider's server. If it is
+    empty, each machine uses its system's CA certificates. `scopes` overrides the OAuth scopes,
+    which are otherwise chosen from the scopes that the provider advertises. No response ever
+    contains `client_secret`.
+
+    If `required_groups` is not empty, a user must be in one of these groups. If `required_domains`
+    is not empty, a user must have a verified email address in one of these domains.
+    """
 
     issuer: str
     client_id: str
@@ -37,8 +43,12 @@ class SignOnDraft(Body):
 
 
 class Login(Body):
-    """An ID token, and the signing request (DER in base64) of the key that it belongs to. With
-    `access_token`, the manager reads claims that the ID token lacks from the userinfo endpoint."""
+    """A request to exchange an OpenID Connect ID token for an operator certificate.
+
+    `csr` is a certificate signing request, as base64-encoded DER, for the public key that the ID
+    token is bound to. If `access_token` is given, the manager fetches missing claims from the
+    provider's userinfo endpoint.
+    """
 
     id_token: str
     csr: bytes
@@ -46,15 +56,22 @@ class Login(Body):
 
 
 class DeviceLogin(Body):
-    """The signing request of the key that is to get a certificate, and a PKCE challenge (S256)."""
+    """A request to start a login with the OAuth device flow.
+
+    `csr` is the user's certificate signing request. `code_challenge` is a PKCE challenge (S256).
+    """
 
     csr: bytes
     code_challenge: Annotated[str, _PKCE]
 
 
 class CodeLogin(Body):
-    """A code of the provider with its PKCE verifier, and the signing request. `port` is that of
-    the redirect URI for an authorisation code, and null for a device code."""
+    """A request to exchange an OAuth authorisation code or device code for a certificate.
+
+    `csr` is the user's certificate signing request, and `code_verifier` is the PKCE verifier. For
+    an authorisation code, `port` is the port of the redirect URI. For a device code, `port` is
+    null.
+    """
 
     csr: bytes
     code: str
@@ -63,7 +80,10 @@ class CodeLogin(Body):
 
 
 class DirectorySettings(TypedDict):
-    """An LDAP directory. The reader's password is never shown."""
+    """The settings of the LDAP directory that is used for sign-on.
+
+    `reader` is the account with which managers search the directory. Its password is never shown.
+    """
 
     urls: list[str]
     preset: str
@@ -78,8 +98,11 @@ class DirectorySettings(TypedDict):
 
 
 class SignOnSettings(Written):
-    """The identity provider; `login` are the addresses at which people sign on. `warnings` say
-    what a change means for the people who signed on before."""
+    """The cluster's single sign-on settings.
+
+    `login` lists the addresses at which users log in. After a change of the settings, `warnings`
+    describes the effects on existing users.
+    """
 
     issuer: str
     client_id: str
@@ -101,20 +124,24 @@ class SignOnSettings(Written):
 
 
 class RemovedSignOn(Written):
-    """The provider that was disconnected."""
+    """The response to turning off single sign-on: the identity provider that was removed."""
 
     issuer: str
 
 
 class AdmittedOperator(Written):
-    """An operator who may sign on again. `handed_to` says who gets them, after a hand-over."""
+    """The response to allowing an operator to sign on again.
+
+    If the operator's account is transferred to a new identity at the identity provider, `handed_to`
+    describes the user who gets the account.
+    """
 
     name: str
     handed_to: NotRequired[str]
 
 
 class LoginOffer(TypedDict):
-    """What a machine needs to sign on."""
+    """The identity provider settings that a client needs to start a login."""
 
     issuer: str
     client_id: str
@@ -129,7 +156,11 @@ class LoginOffer(TypedDict):
 
 
 class DeviceCode(TypedDict):
-    """A code for a person to enter at `verification_uri`, and the one to redeem afterwards."""
+    """The codes for a login with the OAuth device flow.
+
+    The user enters `user_code` at `verification_uri`. The client then exchanges `device_code` for a
+    certificate.
+    """
 
     device_code: str
     user_code: str
@@ -139,8 +170,10 @@ class DeviceCode(TypedDict):
 
 
 class LoginEnrolment(OperatorEnrolment):
-    """The certificate of a person who signed on, with their groups and teams. `warning`, if
-    not empty, says why groups may be missing."""
+    """The response to a successful sign-on: the user's certificate, groups and teams.
+
+    If `groups` may be incomplete, `warning` gives the reason.
+    """
 
     groups: list[str]
     teams: list[str]
@@ -148,8 +181,11 @@ class LoginEnrolment(OperatorEnrolment):
 
 
 class LoginProgress(TypedDict):
-    """`state` is `signed_on`, or for a device code `authorization_pending`, `slow_down` or
-    `expired_token`."""
+    """The result of an attempt to exchange an OAuth code for a certificate.
+
+    `state` is `signed_on` after a success. For a device code, `state` can also be
+    `authorization_pending`, `slow_down` or `expired_token`.
+    """
 
     state: str
     enrolment: LoginEnrolment | None
@@ -162,38 +198,52 @@ def show_sign_on() -> SignOnSettings:
 
 @operation("PUT", "/v1/sign-on")
 def set_sign_on(*, body: SignOnDraft) -> SignOnSettings:
-    """Connect an identity provider, in place of the current one. The manager fetches its keys
-    first."""
+    """Set or replace the cluster's identity provider.
+
+    The manager fetches the provider's signing keys before it stores the settings.
+    """
 
 
 @operation("DELETE", "/v1/sign-on")
 def remove_sign_on() -> RemovedSignOn:
-    """Disconnect the identity provider. Certificates stay valid until they expire."""
+    """Disconnect the identity provider. Users' certificates stay valid until they expire."""
 
 
 @operation("POST", "/v1/operators/{name}/admit")
 def admit_operator(name: str, *, subject: str = "") -> AdmittedOperator:
-    """Let a removed operator sign on again, or hand over one of a former provider or client: to
-    the person with `subject`, or else to the one with the operator's claim."""
+    """Let a removed operator sign on again, or transfer an operator to a new identity.
+
+    A transfer is needed when users get new ids because the identity provider or client id has
+    changed. The operator's account passes to the user whose id is `subject`. Without `subject`, the
+    account passes to the next user who logs in with the same name claim as the operator.
+    """
 
 
 @operation("GET", "/v1/login", listener="join")
 def read_login_offer() -> LoginOffer:
-    """Return where people sign on, and as which client."""
+    """Show the identity provider and client id to use for a login."""
 
 
 @operation("POST", "/v1/login", listener="join")
 def log_in(*, body: Login) -> LoginEnrolment:
-    """Give an operator a certificate for an ID token. Its `nonce` is the SHA-256 of the public key,
-    in hex."""
+    """Exchange an ID token for an operator certificate.
+
+    The token's `nonce` claim must be the hex-encoded SHA-256 hash of the public key in `csr`.
+    """
 
 
 @operation("POST", "/v1/login/device", listener="join")
 def start_device_login(*, body: DeviceLogin) -> DeviceCode:
-    """Get a device code from the provider, if the cluster has a client secret."""
+    """Get an OAuth device code from the identity provider.
+
+    This operation is only for clusters whose sign-on settings include a client secret.
+    """
 
 
 @operation("POST", "/v1/login/code", listener="join")
 def redeem_login_code(*, body: CodeLogin) -> LoginProgress:
-    """Give an operator a certificate for a code of the provider, if the cluster has a client
-    secret. The provider's tokens stay with the manager."""
+    """Exchange an OAuth authorisation code or device code for an operator certificate.
+
+    This operation is only for clusters whose sign-on settings include a client secret. The manager
+    does not pass the identity provider's tokens on to the client.
+    """

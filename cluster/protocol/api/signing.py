@@ -1,4 +1,4 @@
-"""Signed images: signing keys, signatures, withdrawals, checks and signing policies."""
+"""API operations on signed container images: signing keys, signatures and signing policies."""
 
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
@@ -7,7 +7,11 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class SigningKeyDraft(Body):
-    """A public key: the text of `cosign.pub`, or a line of OpenSSH."""
+    """A request to register a public key for signing images.
+
+    `public_key` is the content of a `cosign.pub` file, or a public key in OpenSSH's one-line
+    format.
+    """
 
     public_key: str
 
@@ -25,13 +29,13 @@ class SigningKey(Written):
 
 
 class RemovedSigningKey(SigningKey):
-    """A removed key, and the number of its signatures that still count."""
+    """A removed image signing key, and how many signatures made with it are still valid."""
 
     signatures: int
 
 
 class SigningKeyList(TypedDict):
-    """Signing keys, by operator and age."""
+    """A list of image signing keys, sorted by operator and then by age."""
 
     keys: list[SigningKey]
 
@@ -40,27 +44,34 @@ class SigningKeyList(TypedDict):
     "POST", "/v1/signing-keys", status=201, other_statuses={200: "It was registered already."}
 )
 def add_signing_key(*, body: SigningKeyDraft) -> SigningKey:
-    """Register a public key for the caller."""
+    """Register a public key with which the caller signs images."""
 
 
 @operation("GET", "/v1/signing-keys")
 def list_signing_keys() -> SigningKeyList:
-    """List the caller's keys; admins and auditors see all."""
+    """List the caller's image signing keys. Admins and auditors see every operator's keys."""
 
 
 @operation("DELETE", "/v1/signing-keys/{key_id}")
 def remove_signing_key(key_id: str) -> RemovedSigningKey:
-    """Remove a key, as an admin or its owner."""
+    """Remove an image signing key. The caller must be an admin or the key's owner."""
 
 
 class SignatureDraft(Body):
-    """A cosign bundle, or a list of digests followed by its SSH signature."""
+    """A request to submit the signature of a container image.
+
+    `document` is either a cosign bundle, or a list of image digests followed by an SSH signature of
+    that list.
+    """
 
     document: str
 
 
 class SignatureSelection(Body):
-    """Selects the signatures that match all given fields; `key` is a fingerprint or an id."""
+    """A filter that selects the image signatures that match all given fields.
+
+    `key` is the fingerprint or id of a signing key.
+    """
 
     digests: Sequence[str] = ()
     ids: Sequence[str] = ()
@@ -69,21 +80,30 @@ class SignatureSelection(Body):
 
 
 class Withdrawal(Body):
-    """The ids of up to 50 signatures, from a preview."""
+    """A request to withdraw up to 50 image signatures.
+
+    `POST /v1/image-withdrawals/preview` returns the ids to send.
+    """
 
     ids: Sequence[str]
 
 
 class ImageCheck(Body):
-    """The digests of one image, and the service that is to admit it."""
+    """A request to check the signatures of the container image that has these `digests`.
+
+    If `service` is given, the image is also checked against that service's signing policy.
+    """
 
     digests: Sequence[str]
     service: str | None = None
 
 
 class Signature(Written):
-    """A signature of an image's digests. It counts for `teams`, although its signer is no longer
-    in `teams_left`."""
+    """An operator's signature of a container image's digests.
+
+    `teams` lists the teams on whose behalf the image was signed. `teams_left` lists the teams that
+    the signer has left since. The signature remains valid for all of `teams`.
+    """
 
     id: str
     format: str
@@ -100,13 +120,17 @@ class Signature(Written):
 
 
 class SignatureList(Written):
-    """Signatures of images."""
+    """A list of container image signatures."""
 
     signatures: list[Signature]
 
 
 class AffectedContainer(TypedDict):
-    """A running container; `loses_files` is null if its node did not report the image."""
+    """A running container that a change of signatures or of a signing policy affects.
+
+    `loses_files` says whether the container loses its secret files. It is null if the node has not
+    reported the container's image.
+    """
 
     node: str
     volume: str
@@ -115,8 +139,11 @@ class AffectedContainer(TypedDict):
 
 
 class AffectedService(TypedDict):
-    """A service whose containers are checked again. It leaves `unsupported_nodes`, whose agents
-    cannot check images."""
+    """A service whose images are checked again when signatures or signing policies change.
+
+    `unsupported_nodes` lists the nodes whose agents cannot check images. The service's tasks are
+    removed from these nodes.
+    """
 
     name: str
     nodes: list[str]
@@ -125,15 +152,22 @@ class AffectedService(TypedDict):
 
 
 class Impact(TypedDict):
-    """The services that a change affects, and the number of those that the caller may not view."""
+    """The services affected by a change of image signatures or of a signing policy.
+
+    `hidden_services` is the number of affected services that the caller may not view.
+    """
 
     services: list[AffectedService]
     hidden_services: int
 
 
 class WithdrawalPreview(Impact):
-    """The selected signatures, other signatures of the same images, and the impact. With
-    `has_unlisted` there are further signatures, which may cover these images by other digests."""
+    """The effects that withdrawing some image signatures would have.
+
+    `signatures` lists the signatures to withdraw. `remaining` lists other signatures of the same
+    images. If `has_unlisted` is true, valid signatures exist that are in neither list, and they may
+    cover the same images under other digests.
+    """
 
     signatures: list[Signature]
     remaining: list[Signature]
@@ -141,7 +175,11 @@ class WithdrawalPreview(Impact):
 
 
 class Admission(TypedDict):
-    """Whether a service admits an image: the teams that must sign, and those that have not."""
+    """Whether a container image satisfies the signing policy of the service `name`.
+
+    `required` lists the teams that must sign the image. `missing` lists the required teams that
+    have not signed.
+    """
 
     name: str
     required: list[str]
@@ -150,7 +188,11 @@ class Admission(TypedDict):
 
 
 class ImageCheckResult(TypedDict):
-    """The signatures of an image, the teams that they count for, and the service's decision."""
+    """An image's signatures, and the teams on whose behalf it was signed.
+
+    If the request named a service, `service` says whether the image satisfies that service's
+    signing policy.
+    """
 
     digests: list[str]
     signatures: list[Signature]
@@ -160,41 +202,52 @@ class ImageCheckResult(TypedDict):
 
 @operation("POST", "/v1/image-signatures", status=201, other_statuses={200: "It counted already."})
 def add_image_signature(*, body: SignatureDraft) -> Signature:
-    """Submit a signature made with one of the caller's keys; it counts for their teams."""
+    """Submit an image signature made with one of the caller's keys.
+
+    The image then counts as signed by the caller's teams.
+    """
 
 
 @operation("GET", "/v1/image-signatures")
 def list_image_signatures(
     *, digest: Sequence[str] = (), signer: str = "", withdrawn: bool = False
 ) -> SignatureList:
-    """List the signatures of the caller's teams; with `digest`, also those of the teams that must
-    sign for what the caller may view. `withdrawn` includes withdrawn ones."""
+    """List the image signatures of the caller's teams.
+
+    If `digest` is given, the list also covers the teams named in the signing policies of the
+    services and secrets that the caller may view. If `withdrawn` is true, withdrawn signatures are
+    included.
+    """
 
 
 @operation("POST", "/v1/image-withdrawals/preview")
 def preview_withdrawal(*, body: SignatureSelection) -> WithdrawalPreview:
-    """Show which services, nodes and running containers a withdrawal would affect."""
+    """Show the effect of withdrawing image signatures on services, nodes and containers."""
 
 
 @operation("POST", "/v1/image-withdrawals")
 def withdraw_signatures(*, body: Withdrawal) -> SignatureList:
-    """Withdraw signatures, as an admin or their signer."""
+    """Withdraw image signatures. The caller must be an admin or the operator who signed."""
 
 
 @operation("POST", "/v1/image-checks")
 def check_image(*, body: ImageCheck) -> ImageCheckResult:
-    """Show which teams have signed an image, and whether a service would admit it."""
+    """Show which teams have signed an image, and whether a service would accept the image."""
 
 
 class SigningPolicyUpdate(Body):
-    """Teams to add to a policy, and teams to remove from it."""
+    """A request to add teams to an image signing policy, or to remove teams from the policy."""
 
     add: Sequence[str] = ()
     remove: Sequence[str] = ()
 
 
 class SigningPolicy(Written):
-    """The teams that must sign for a `service` or `secret`, and whether that object exists."""
+    """The teams that must sign a container's image before it gets a service's files or a secret.
+
+    `kind` is `service` or `secret`. `exists` says whether the service or secret called `name`
+    currently exists.
+    """
 
     kind: str
     name: str
@@ -203,37 +256,40 @@ class SigningPolicy(Written):
 
 
 class ChangedSigningPolicy(SigningPolicy):
-    """A policy after a change, with the teams that were added and removed."""
+    """An image signing policy after a change, with the teams that were added and removed."""
 
     added: list[str]
     removed: list[str]
 
 
 class SigningPolicyPreview(ChangedSigningPolicy, Impact):
-    """A policy as it would be after a change, and the impact of the change."""
+    """An image signing policy as it would be after a change, and the services affected."""
 
 
 class SigningPolicyList(TypedDict):
-    """Signing policies, by kind and name."""
+    """A list of image signing policies, sorted by kind (service or secret) and name."""
 
     policies: list[SigningPolicy]
 
 
 @operation("GET", "/v1/signing-policies")
 def list_signing_policies() -> SigningPolicyList:
-    """List the policies of the services and secrets that the caller may view."""
+    """List the signing policies of the services and secrets that the caller may view."""
 
 
 @operation("POST", "/v1/signing-policies/{kind}/{name}/preview")
 def preview_signing_policy(
     kind: str, name: str, *, body: SigningPolicyUpdate
 ) -> SigningPolicyPreview:
-    """Show which services, nodes and running containers a change would affect."""
+    """Show the effect of a signing policy change on services, nodes and containers."""
 
 
 @operation("PATCH", "/v1/signing-policies/{kind}/{name}")
 def update_signing_policy(
     kind: str, name: str, *, body: SigningPolicyUpdate
 ) -> ChangedSigningPolicy:
-    """Change the teams that must sign for the `service` or `secret` with this name. The policy may
-    precede the object, and outlives it."""
+    """Change which teams must sign the images that use a service or secret.
+
+    `kind` is `service` or `secret`. The policy can be set before the service or secret is created,
+    and remains after the service or secret is removed.
+    """

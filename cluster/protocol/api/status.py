@@ -7,44 +7,58 @@ from strongroom.cluster.protocol.api.managers import Manager
 
 
 class FindingObject(TypedDict):
-    """An object that a finding is about."""
+    """An object, such as a secret or node, affected by a problem in the status report."""
 
     kind: str
-    """`secret`, `service`, `node`, `rollout`, `team`, `operator`, or `cluster` for managers, keys
-    and backups."""
+    """The type of the affected object.
+
+    It is `secret`, `service`, `node`, `rollout`, `team`, `operator` or `cluster`. Problems with
+    managers, encryption keys and backups use `cluster`.
+    """
     name: str
-    """The object's name, or a rollout's id; empty if several objects of this kind are meant."""
+    """The name of the affected object, or the id if the object is a rollout.
+
+    Empty if the problem affects several objects of the same `kind`.
+    """
 
 
 class Fix(TypedDict):
-    """A command that fixes a finding, and when it is the right one."""
+    """A command that fixes a reported problem. `when` describes the case in which to use it."""
 
     when: str
     command: str
 
 
 class Finding(TypedDict):
-    """Something that is unhealthy or weak, with the reason and the next step."""
+    """A fault or security weakness in the status report, with its cause and what to do."""
 
     level: Literal["weak", "unhealthy"]
     why: str
-    """`problem`, `step` and `see` in one sentence."""
+    """The complete message, which joins the fields `problem`, `step` and `see`."""
     code: NotRequired[str]
-    """What kind of finding it is; the API reference lists the codes. Later releases may add
-    some."""
+    """A machine-readable code for the type of problem.
+
+    The API reference lists the codes. Future releases may add codes.
+    """
     problem: NotRequired[str]
-    """What is wrong. Sent with every `code`."""
+    """A description of what is wrong. Present whenever `code` is present."""
     step: NotRequired[str]
-    """What to do, unless `problem` or `fixes` say it; commands stand in backquotes."""
+    """Advice on what to do about the problem, with commands enclosed in backquotes.
+
+    No advice is given here if the field `problem` or `fixes` already has it.
+    """
     see: NotRequired[str]
-    """A command that shows more."""
+    """A command that shows more details about the problem."""
     objects: NotRequired[list[FindingObject]]
     fixes: NotRequired[list[Fix]]
-    """Commands that fix the problem, other than those in `why`, if the caller may run them."""
+    """Commands that fix the problem and that the caller is allowed to run.
+
+    Commands that the message `why` already mentions are omitted.
+    """
 
 
 class EngineSpace(TypedDict):
-    """The size of an engine's data, its quota (0: none), and the alarms that it raised."""
+    """A storage engine's data size, size quota (0 if unlimited) and active alarms."""
 
     size_bytes: int
     quota_bytes: int
@@ -78,7 +92,11 @@ class ExposedSecrets(TypedDict):
 
 
 class Exposure(TypedDict):
-    """The secrets of the findings with the code `secret_exposed`, which name only the first."""
+    """The exposed secrets, grouped by why and how they must be replaced.
+
+    This list complements the status findings with the code `secret_exposed`, whose messages do not
+    name every secret.
+    """
 
     groups: list[ExposedSecrets]
     more: int
@@ -88,7 +106,10 @@ class Exposure(TypedDict):
 
 
 class ClusterSummary(TypedDict):
-    """The cluster as one manager sees it. A field that depends on a damaged record is null."""
+    """The status of the cluster as one manager sees it.
+
+    A field is null if a stored record that is needed to compute it is damaged.
+    """
 
     cluster_id: str | None
     trust_domain: str | None
@@ -109,12 +130,16 @@ class ClusterSummary(TypedDict):
 
 
 class Status(ClusterSummary):
-    """The cluster as one manager sees it, and the caller's secrets that expire. `nodes` has their
-    number by state. A field that depends on a damaged record is null."""
+    """The status of the cluster as one manager sees it, with expiring secrets and advice.
+
+    `expiring` covers only secrets that the caller may see. `nodes` maps each node state to the
+    number of nodes in that state. A field is null if a stored record that is needed to compute it
+    is damaged.
+    """
 
     expiring: list[ExpiringVersion]
     exposed: NotRequired[Exposure]
-    """The exposed secrets; absent unless the caller may see at least one."""
+    """The secrets that a thief may know. Absent if the caller may see no such secret."""
     advice: NotRequired[list[str]]
     """Optional settings that would make this cluster safer; nothing is wrong without them."""
 

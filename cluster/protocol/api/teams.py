@@ -1,4 +1,4 @@
-"""Teams: what groups of operators may do."""
+"""API operations on teams, which give groups of operators access to labelled objects."""
 
 from collections.abc import Mapping
 from typing import Literal, NotRequired, TypedDict
@@ -9,7 +9,11 @@ LevelName = Literal["none", "view", "use", "control"]
 
 
 class TeamUpdate(Body):
-    """Levels to set; `none` removes a member, group or grant. Grants are by `KEY=VALUE`."""
+    """A request to set the access levels of a team's members, sign-on groups and grants.
+
+    The level `none` removes the member, group or grant. The keys of `grants` are labels in the form
+    `KEY=VALUE`.
+    """
 
     members: Mapping[str, LevelName] = {}
     groups: Mapping[str, LevelName] = {}
@@ -18,13 +22,13 @@ class TeamUpdate(Body):
 
 
 class TeamDraft(TeamUpdate):
-    """A new team."""
+    """A request to create a team."""
 
     name: str
 
 
 class Team(Written):
-    """A team, with the level of each member, sign-on group and label."""
+    """A team, with the access level of each of its members, sign-on groups and grants."""
 
     name: str
     members: dict[str, str]
@@ -34,47 +38,47 @@ class Team(Written):
 
 
 class TeamDetails(Team):
-    """A team, and the operators who are in it by name or through a group."""
+    """A team with all its operators, both direct members and members of its sign-on groups."""
 
     people: list[str]
 
 
 class TeamList(TypedDict):
-    """Teams, by name."""
+    """A list of teams, sorted by name."""
 
     teams: list[Team]
 
 
 class ReachedObject(TypedDict):
-    """A secret, config or service that has or had the label of a lost grant."""
+    """A secret, config or service that is still accessible after a team lost a grant for it."""
 
     kind: str
     name: str
     level: str
-    """The access level that remains."""
+    """The level of access to the object that remains after the grant was removed."""
     through: dict[str, str]
-    """The labels that give this level."""
+    """The object's labels that still give the access shown in `level`."""
     operators: list[str]
-    """The operators who still have access through another team or as deployers.
+    """The team's operators who can still access the object through another team or as deployers.
 
     Empty if the team itself still has access.
     """
 
 
 class RemainingReach(TypedDict):
-    """The objects that other labels still give access to after a grant was removed."""
+    """The objects that remain accessible through other labels after a team lost a grant."""
 
     still_reached: NotRequired[list[ReachedObject]]
     still_reached_more: NotRequired[int]
-    """The number of further objects."""
+    """The number of still accessible objects that were omitted from `still_reached`."""
 
 
 class UpdatedTeam(Team, RemainingReach):
-    """A team after a change."""
+    """The response to a team update: the team, and any access that outlasts a removed grant."""
 
 
 class RemovedTeam(Written, RemainingReach):
-    """A removed team, and the number of signing policies that still require it."""
+    """A removed team, and how many signing policies still require the team's signature."""
 
     name: str
     signing_policies: NotRequired[int]
@@ -87,20 +91,27 @@ def create_team(*, body: TeamDraft) -> Team:
 
 @operation("GET", "/v1/teams")
 def list_teams() -> TeamList:
-    """List the teams; a deployer or member sees those they are in."""
+    """List the teams. Operators with the role deployer or member see only their own teams."""
 
 
 @operation("GET", "/v1/teams/{name}")
 def inspect_team(name: str) -> TeamDetails:
-    """Show a team, and the operators who are in it by name or through a group."""
+    """Show a team and its operators, including members of its sign-on groups."""
 
 
 @operation("PATCH", "/v1/teams/{name}")
 def update_team(name: str, *, body: TeamUpdate) -> UpdatedTeam:
-    """Change who is in a team and what it grants. Refused while a service would keep what its team
-    may no longer use, unless `keep_services` is set."""
+    """Change a team's members, sign-on groups and grants.
+
+    The change is refused if a service of the team would keep a secret or config that the team may
+    no longer use. Set `keep_services` to allow such a change.
+    """
 
 
 @operation("DELETE", "/v1/teams/{name}")
 def remove_team(name: str, *, keep_services: bool = False) -> RemovedTeam:
-    """Remove a team; refused for the same reason as an update."""
+    """Remove a team.
+
+    The request is refused if a service would keep a secret or config that its operators may no
+    longer use. Set `keep_services` to remove the team anyway.
+    """

@@ -1,4 +1,4 @@
-"""When each version of a secret was primary."""
+"""The API operation that shows when each version of a secret was primary."""
 
 from typing import TypedDict
 
@@ -6,7 +6,10 @@ from strongroom.cluster.protocol.api.declaration import operation
 
 
 class PrimaryPeriod(TypedDict):
-    """A time that lasts until the next period begins; the last one lasts until now."""
+    """A period during which one version of a secret was primary.
+
+    The period starts at `since` and ends when the next period starts. The last period is ongoing.
+    """
 
     since: str
     version: int | None
@@ -14,11 +17,14 @@ class PrimaryPeriod(TypedDict):
 
 
 class PrimaryHistory(TypedDict):
-    """The periods of a secret, the oldest first."""
+    """The periods during which each version of a secret was primary, oldest first."""
 
     periods: list[PrimaryPeriod]
     restored_at: str | None
-    """A restore or recovery may have lost changes that were made before this time."""
+    """The time of the last restore or quorum recovery, or null if there was none.
+
+    The secret's history before this time may be incomplete.
+    """
 
 
 @operation("GET", "/v1/timeline/{name}")

@@ -7,7 +7,11 @@ from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, o
 
 
 class TokenDraft(Body):
-    """A join token to create. With `drained`, its nodes get no tasks until they are activated."""
+    """A request to create a join token.
+
+    If `drained` is true, a node that joins with the token gets no tasks until an admin activates
+    the node.
+    """
 
     role: Literal["worker", "manager", "operator"]
     ttl_s: Annotated[float, Bounds(gt=0, le=31 * 86_400)] = 3600.0
@@ -16,24 +20,31 @@ class TokenDraft(Body):
     networks: Sequence[str] = ()
     drained: bool = False
     reserved_for: Sequence[str] = ()
-    """The labels, as `KEY=VALUE`, for which nodes that join with this token are reserved."""
+    """Service labels, as `KEY=VALUE`, for which a node is reserved when it joins.
+
+    A node that joins with this token accepts only services that have one of the labels.
+    """
 
 
 class TrustTokenDraft(Body):
-    """The limits of a new trust token."""
+    """A request to create a trust token: its lifetime and the networks it may be used from."""
 
     ttl_s: float = 3600.0
     networks: Sequence[str] = ()
 
 
 class OneTimeToken(TypedDict):
-    """The text of a new token. It is not stored, so the response to a repeated request has null."""
+    """The response field with the secret text of a newly created token.
+
+    The manager does not store the text. So `token` is null if the request was a retry of a request
+    that had already succeeded.
+    """
 
     token: str | None
 
 
 class Token(Written):
-    """A token, without its text."""
+    """The metadata of a join token or trust token, without the token's secret text."""
 
     id: str
     role: str
@@ -42,9 +53,10 @@ class Token(Written):
     drained: bool
     reserved_for: NotRequired[list[str]]
     tagged_services: NotRequired[list[str]]
-    """Services with a reserved label, controlled by someone with no rights to that label.
+    """Services through which an outsider could use the nodes that this token reserves.
 
-    Present only when the token is created.
+    Each service has a label in `reserved_for`, but is controlled by an operator who has no rights
+    to that label. Present only in the response to creating the token.
     """
     uses_left: int
     expires_at: str
@@ -53,29 +65,32 @@ class Token(Written):
 
 
 class NewToken(Token, OneTimeToken):
-    """A new token; `token` is null in the response to a repeated request."""
+    """A newly created join token or trust token, including its secret text in `token`.
+
+    `token` is null if the request was a retry of a request that had already succeeded.
+    """
 
 
 class TokenList(TypedDict):
-    """The tokens that are still valid, oldest first."""
+    """The join tokens that are still valid, oldest first."""
 
     tokens: list[Token]
 
 
 class RemovedToken(Written):
-    """A removed token."""
+    """The response to removing a join token."""
 
     id: str
 
 
 @operation("POST", "/v1/tokens", status=201)
 def create_token(*, body: TokenDraft) -> NewToken:
-    """Create a join token; only this response shows its text."""
+    """Create a join token. The token's secret text is shown only in this response."""
 
 
 @operation("GET", "/v1/tokens")
 def list_tokens() -> TokenList:
-    """List join tokens, without their text."""
+    """List join tokens, without their secret text."""
 
 
 @operation("DELETE", "/v1/tokens/{token_id}")
@@ -85,5 +100,7 @@ def remove_token(token_id: str) -> RemovedToken:
 
 @operation("POST", "/v1/nodes/{name}/trust", status=201)
 def create_trust_token(name: str, *, body: TrustTokenDraft) -> NewToken:
-    """Create a single-use token with which a node gets a new key; only this response shows its
-    text."""
+    """Create a single-use token with which a node gets a new key.
+
+    The token's secret text is shown only in this response.
+    """

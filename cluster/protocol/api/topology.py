@@ -1,4 +1,4 @@
-"""The cluster as a picture: which node is connected to which manager, and what was sent to it."""
+"""The API operation that shows each node's manager and the secrets sent to each node."""
 
 from typing import Annotated, NotRequired, TypedDict
 
@@ -6,7 +6,7 @@ from strongroom.cluster.protocol.api.declaration import Bounds, operation
 
 
 class SentVersion(TypedDict):
-    """The newest version of a secret or config that was sent for a service."""
+    """The newest version of a secret or config that was sent to a node for one service."""
 
     name: str
     config: bool
@@ -17,28 +17,38 @@ class SentVersion(TypedDict):
 
 
 class PlacedService(TypedDict):
-    """A service on a node."""
+    """A service that runs on a node, with the versions sent to the node for the service."""
 
     name: str
     secrets: list[SentVersion]
     more: int
-    """The number of further secrets and configs."""
+    """The number of the service's secrets and configs that were omitted from `secrets`."""
     error: NotRequired[str]
-    """Present if its files, health check or on-change action fail on this node."""
+    """The task's error, if its file delivery, health check or on-change action is failing."""
 
 
 class NotGiven(TypedDict):
-    """The secrets of which no delivery is recorded, not even one that was dropped since."""
+    """The secrets that, according to the delivery records, were never sent to a node.
+
+    A secret that the node received and later deleted counts as sent.
+    """
 
     names: list[str]
-    """A sample of the secrets' names: the requested `secret` first, then others in name order."""
+    """The names of some of the secrets that were never sent.
+
+    The secret named by the request's `secret` parameter comes first. The rest are sorted by name.
+    """
     found: int
     incomplete: bool
     """Whether a restore or recovery may have lost records of deliveries."""
 
 
 class TopologyNode(TypedDict):
-    """A node with some of its services: those that fail, those with `secret`, then by name."""
+    """A node in the cluster diagram, with a limited number of its services.
+
+    Failing services are chosen first, then services that use the secret named in the request, then
+    other services in name order.
+    """
 
     name: str
     state: str
@@ -46,22 +56,26 @@ class TopologyNode(TypedDict):
     manager: str | None
     services: list[PlacedService]
     more: int
-    """The number of further services."""
+    """The number of the node's services that were omitted from `services`."""
     not_given: NotRequired[NotGiven]
 
 
 class NodeGroup(TypedDict):
-    """The nodes that are connected to one manager."""
+    """The counts that summarise all nodes connected to one manager."""
 
     manager: str | None
     nodes: int
     wanted: int
-    """The number of nodes in the group that should get the newest change."""
+    """How many of the group's nodes should get the secret version in `Topology.change`."""
     reached: int
 
 
 class NewestChange(TypedDict):
-    """The secret version that was added last, or the primary of `secret`, with its nodes."""
+    """The delivery progress of the most recently added secret version.
+
+    If the request names a secret, that secret's primary version is described instead. `wanted` is
+    the number of nodes that should get the version, and `reached` the number that have it.
+    """
 
     secret: str
     version: int | None
@@ -70,7 +84,7 @@ class NewestChange(TypedDict):
 
 
 class FailingTask(TypedDict):
-    """A service whose files, health check or on-change action fail on a node."""
+    """A task whose file delivery, health check or on-change action is failing."""
 
     service: str
     node: str
@@ -78,34 +92,41 @@ class FailingTask(TypedDict):
 
 
 class SecretSpread(TypedDict):
-    """How many nodes and services have some version of a secret."""
+    """The numbers of nodes and of services that have any version of a given secret."""
 
     nodes: int
     services: int
 
 
 class Topology(TypedDict):
-    """The nodes one by one; of a large cluster, `groups` and the fields after it instead."""
+    """The data for a diagram of the cluster's nodes, their managers and their secrets.
+
+    For a small cluster, `nodes` lists every node. A large cluster is summarised instead, in fields
+    such as `groups`, `away`, `change` and `failing`.
+    """
 
     found: int
     nodes: list[TopologyNode]
     waiting: NotRequired[list[str]]
-    """Some names of the services with tasks that have no node."""
+    """The names of some of the services whose tasks could not all be placed on a node."""
     waiting_found: NotRequired[int]
     chosen: NotRequired[SecretSpread | None]
-    """How many nodes and services have the requested `secret`; null if it does not exist."""
+    """How many nodes and services have the secret named in the request.
+
+    Null if that secret does not exist.
+    """
     groups: NotRequired[list[NodeGroup]]
     away: NotRequired[list[str]]
-    """Some names of the nodes without a connection."""
+    """The names of some of the nodes that are not connected to any manager."""
     away_found: NotRequired[int]
     change: NotRequired[NewestChange | None]
     failing: NotRequired[list[FailingTask]]
-    """Some of the tasks that fail."""
+    """A sample of the failing tasks. `failing_found` is their total number."""
     failing_found: NotRequired[int]
     not_given: NotRequired[NotGiven]
     """The secrets that were not sent to any of the nodes."""
     chosen_not_given: NotRequired[int]
-    """The number of nodes that were not given `secret`."""
+    """The number of nodes that were never sent the secret named in the request."""
 
 
 @operation("GET", "/v1/topology")
@@ -115,7 +136,12 @@ def show_topology(
     secret: str = "",
     not_given: bool = False,
 ) -> Topology:
-    """Show which node is connected to which manager. Each has the newest version of every secret
-    that was sent there; of more than 12 nodes, show groups of them. `services`: the most of each
-    node, by default 4. `secret`: the name of a secret that is never left out. `not_given`: also
-    show the secrets that were not sent."""
+    """Show which node is connected to which manager.
+
+    For each node, the response shows the newest version of each secret that was sent to the node.
+    If there are more than 12 nodes, they are summarised in groups.
+
+    `services` is the maximum number of services to show per node (default 4). `secret` names a
+    secret that is never omitted when lists are shortened. If `not_given` is true, the response also
+    shows the secrets that were not sent.
+    """

@@ -1,18 +1,27 @@
-"""Which services refer to a secret or config."""
+"""Response fields that show which services refer to a secret or config."""
 
 from typing import NotRequired, TypedDict
 
 
 class Usage(TypedDict):
-    """The services that refer to a secret or config, even if only for a rollback."""
+    """Response fields that show which services refer to a secret or config.
+
+    A service is included even if it needs the secret or config only for a rollback.
+    """
 
     used_by: list[str]
     used_by_others: NotRequired[int]
-    """The number of further services, which the caller may not see."""
+    """The number of services omitted from `used_by` because the caller may not see them."""
     rollback_only: NotRequired[list[str]]
-    """The services in `used_by` that need the object only for a rollback; absent if none do."""
+    """The services in `used_by` that need the secret or config only for a rollback.
+
+    Absent if there are no such services.
+    """
     rollback_only_others: NotRequired[int]
-    """How many of `used_by_others` need it only for a rollback; absent if none does."""
+    """How many services hidden from the caller need the secret or config only for a rollback.
+
+    These services are also counted in `used_by_others`. Absent if the number is 0.
+    """
 
 
 def is_in_use(usage: Usage) -> bool:
