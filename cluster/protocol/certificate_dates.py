@@ -1,6 +1,7 @@
-"""Puts a certificate's dates beside this machine's time, for error messages.
+"""Describes a certificate's validity period and this machine's time, for error messages.
 
-A wrong clock looks like an expired certificate. Only the dates tell the reader which it is.
+A wrong clock causes the same TLS error as an expired certificate. The user needs to see the dates
+to distinguish the two causes.
 """
 
 import ssl
@@ -13,16 +14,17 @@ from strongroom.cluster.protocol.handshakes import Handshakes
 CLOCK_ADVICE: Final = "check the clocks of both machines"
 OWN_TIME: Final = ", and this machine's time is "
 _OUT_OF_TIME: Final = frozenset({9, 10})
-"""X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
+"""OpenSSL's error codes X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED."""
 _NO_CHECK_TIME: Final = 0x200000
-"""X509_V_FLAG_NO_CHECK_TIME, which `ssl` does not name."""
+"""OpenSSL's flag X509_V_FLAG_NO_CHECK_TIME, for which the `ssl` module has no constant."""
 _LIMIT_S: Final = 2.0
 
 
 def describe_dates(begins_s: float, ends_s: float, now_s: float | None) -> str:
     """Return a text with a certificate's validity period and the current time.
 
-    All arguments are Unix seconds. If `now_s` is None, the system clock is used, as by OpenSSL.
+    All arguments are Unix timestamps. If `now_s` is None, the time is read from the system clock,
+    which OpenSSL also uses.
     """
     begins, ends, now = (
         time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(at_s)) for at_s in (begins_s, ends_s, now_s)
@@ -36,11 +38,11 @@ def is_out_of_time(error: Exception) -> bool:
 
 
 def fetch_dates(endpoint: str, refusing: ssl.SSLContext) -> str:
-    """Describe the dates of a manager's certificate that was expired or not yet valid.
+    """Fetch a manager's expired or not yet valid certificate, and describe its dates.
 
-    A failed handshake does not return the certificate. So this function makes another handshake,
-    which trusts the same authorities as `refusing` but ignores dates. It sends no client
-    certificate and no request.
+    `refusing` is the TLS context that rejected the certificate. A failed handshake does not return
+    the certificate. So this function makes another handshake with `endpoint`, trusting the same CAs
+    but ignoring dates. It sends no client certificate and no request.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

@@ -1,10 +1,11 @@
-"""Keeps commands inside the temporary cluster of `strongroom dev`.
+"""Redirects default paths to the temporary cluster that `strongroom dev` runs.
 
 A developer's machine may also run a real manager or agent, which a command in a dev shell must not
-reach by default. So `strongroom dev` sets STRONGROOM_DEV to its directory, and while that variable
-is set, every default socket and directory of both programs lies below it.
+reach by default. So `strongroom dev` sets STRONGROOM_DEV to the temporary cluster's directory.
+While that variable is set, every default socket and directory of `strongroom` and
+`strongroom-agent` is inside that directory.
 
-Imports only `os` and `sys`, because every command loads it.
+This module imports only `os` and `sys`, because every command loads it.
 """
 
 import os
@@ -12,7 +13,10 @@ import sys
 
 VARIABLE = "STRONGROOM_DEV"
 SERVICE_VARIABLE = "STRONGROOM_DEV_SERVICE"
-"""The variable that names a program's service when `exec` has no mount namespace."""
+"""The environment variable with the name of the service that a program runs under.
+
+It is used in a dev cluster when `exec` cannot create a mount namespace.
+"""
 # The name of the dev cluster's context, and then paths below its directory.
 CONTEXT = "strongroom-dev"
 CONTEXTS = "var/contexts"
@@ -23,12 +27,13 @@ SECRETS = "secrets"
 # What the node can give a service, as it tells `strongroom dev`.
 FULL_ISOLATION = "full"
 PATHS_ONLY = "paths"
-"""No isolation, but `exec` shows the files in /run/secrets."""
+"""The isolation level at which `exec` provides /run/secrets, but does not isolate services."""
 NO_ISOLATION = "none"
 SWAP = "swap"
-"""A word sent after the isolation level if only swap prevents full isolation.
+"""The word by which a dev node reports that only active swap prevents isolating services.
 
-This happens on systems without the `noswap` mount option.
+The node prints the word after its isolation level. This happens on systems without the `noswap`
+mount option.
 """
 
 
@@ -39,9 +44,10 @@ def get_dev_directory() -> str:
 
 
 def find_directory_of_command() -> str:
-    """Return the dev cluster's directory if this command was started from its `bin`, else "".
+    """Return the directory of the dev cluster whose `bin` contains this program, or "".
 
-    Tools such as tox remove the variable but pass on PATH. Their commands must stay inside.
+    Tools such as tox remove STRONGROOM_DEV from the environment but pass on PATH. Commands that
+    such tools start must still use the dev cluster.
     """
     directory, separator, _ = "".join(sys.argv[:1]).rpartition(f"/{PROGRAMS}/")
     is_dev = separator and directory.startswith("/") and os.access(f"{directory}/{MARKER}", os.F_OK)
@@ -49,5 +55,5 @@ def find_directory_of_command() -> str:
 
 
 def get_default_path(path: str) -> str:
-    """Return an absolute default path, moved below the dev cluster's directory if there is one."""
+    """Return the absolute `path`, prefixed with the dev cluster's directory in a dev shell."""
     return get_dev_directory() + path

@@ -1,16 +1,17 @@
-"""The file names of the secrets that an imported entry is split into.
+"""Names the files of the secrets that `secret import --templates` splits a value into.
 
-`secret import --templates` turns an entry such as a URL into a template, and stores the text around
-its variables as secrets. Managers recognise such secrets by these names, to give suitable advice.
+That command turns a value that contains variables, such as a database URL, into a template. Each
+piece of literal text between the variables is stored as a secret, with the file name
+`TARGET.partN`. Managers recognise such secrets by their file names, to give suitable advice.
 """
 
 
 def part_target(target: str, number: int) -> str:
-    """Return the file name of a part of the template `target`."""
+    """Return `TARGET.partN`, the file name of one piece of an imported template's text."""
     return f"{target}.part{number}"
 
 
 def is_part_of(target: str, file: str) -> bool:
-    """Return whether a service's file is a part of its template `target`."""
+    """Return whether `file` is named `TARGET.partN`, as a piece of the template `target` is."""
     stem, _, number = file.rpartition(".part")
     return stem == target and number.isdigit()
