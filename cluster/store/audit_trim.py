@@ -1,17 +1,19 @@
-"""Trimming: moves audit records from the store to an export file and sets a checkpoint.
+"""Trims the audit log: moves audit records from the store to an export file.
 
-A crash may follow any of the steps:
+A trim also stores a *checkpoint*, which records where each audit chain ended, and a *summary*,
+which lists the records that existed at that point. The summary is stored in several pieces. The
+manager may crash after any step of a trim:
 
     step                       state after a crash
     1 export, unfinished       a `.part` file; the next export removes it
     2 summary in the store     pieces that no checkpoint names; removed before the next trim
     3 export durable           a complete file whose records are still in the store; it stays
-    4 checkpoint committed     trimmed records in the store; the duty's next holder deletes them
+    4 checkpoint committed     trimmed records in the store; the next trimming manager deletes them
     5 audit records deleted    nothing to do
 
-Only verified chains are trimmed: later checks trust the summary, so it must not contain a record
-that was tampered with. One manager trims at a time; every write carries the guard of its duty.
-Source: ADR 0011.
+The chains are verified before they are trimmed, because later integrity checks trust the summary,
+which therefore must not list a tampered record. Trimming is a duty, so only one manager does it at
+a time. Every write has a condition that fails if the manager has lost that duty. Source: ADR 0011.
 """
 
 import asyncio
@@ -39,14 +41,14 @@ from strongroom.cluster.store.view import Stored, View
 log = structlog.get_logger(__name__)
 
 PAIRS_PER_PIECE: Final = 4_000
-"""How many records one piece of a checkpoint's summary lists; a piece then has about 220 kB."""
+"""The maximum number of records that one `AuditSummaryRecord` lists (about 220 kB)."""
 PIECES_PER_WRITE: Final = 20
-"""How many pieces of outdated summaries are removed in one write."""
+"""The maximum number of outdated `AuditSummaryRecord`s that one write removes."""
 RECORDS_PER_DELETE: Final = 100
 
 Guards = tuple[interface.Compare, ...]
 Describe = Callable[[str], audit.AuditEntry]
-"""A function that builds the audit entry for a trim from its detail text."""
+"""A function that takes a detail text and returns the audit entry that records a trim."""
 
 
 @dataclass(slots=True)
@@ -56,7 +58,7 @@ class Growth:
     audit_record_count: int = 0
     size_bytes: int = 0
     epochs: set[int] = field(default_factory=set)
-    """The key epochs with which these audit records are sealed."""
+    """The key epochs that encrypt the audit records written since the last checkpoint."""
 
 
 class AuditTrim:
@@ -70,7 +72,7 @@ class AuditTrim:
         directory: Path,
         manager_id: ManagerId,
     ) -> None:
-        """Trim `store`; `directory` receives the export files of this manager."""
+        """Prepare to trim the audit log of `store`. Export files are written to `directory`."""
         self.store = store
         self._clock = clock
         self._entropy = entropy
@@ -78,9 +80,9 @@ class AuditTrim:
         self._manager_id = manager_id
         self._growth = Growth()
         self._counted: dict[str, bytes] = {}
-        """Stream -> key of the last counted audit record."""
+        """The engine key of the last counted audit record of each audit chain, by chain id."""
         self._counted_from = ""
-        """The summary id of the checkpoint after which `_growth` is counted."""
+        """The `summary` id of the audit checkpoint at which the counts in `_growth` start."""
         self._cleaned: str | None = None
         """The summary id of the last checkpoint for which `clean` has finished."""
 
@@ -90,7 +92,10 @@ class AuditTrim:
         return self._growth.audit_record_count
 
     async def measure(self) -> Growth:
-        """Return the audit's growth since the checkpoint, reading only what is new."""
+        """Return how much the audit log has grown since the last checkpoint.
+
+        Audit records that an earlier call has counted are not read again.
+        """
         checkpoint = checkpoint_of(self.store)
         summary = "" if checkpoint is None else checkpoint.summary
         if summary != self._counted_from:
@@ -116,10 +121,11 @@ class AuditTrim:
                 return
 
     async def trim(self, guards: Guards, describe: Describe) -> audit.AuditCheckpointRecord:
-        """Export all audit records, store a checkpoint, delete them, and return the checkpoint.
+        """Move all audit records to an export file, and return the newly stored checkpoint.
 
-        Raises AuditChainBroken, after reporting a fault, if the store contradicts its chains;
-        Conflict if the duty is lost; Unavailable, also for a full disk: retry later.
+        If the stored records contradict the audit chains, reports an integrity fault and raises
+        AuditChainBroken. Raises Conflict if this manager has lost the trimming duty. Raises
+        Unavailable for temporary failures such as a full disk, after which the call can be retried.
         """
         await self.store.barrier()
         await self.clean(guards)
@@ -135,9 +141,11 @@ class AuditTrim:
         return checkpoint
 
     async def clean(self, guards: Guards) -> None:
-        """Delete trimmed audit records, finished chains and the pieces of outdated summaries.
+        """Delete the data that the last trim of the audit log has made obsolete.
 
-        Continues where another manager stopped; does nothing if all is deleted.
+        This data is the exported audit records, the registrations of finished audit chains, and
+        outdated `AuditSummaryRecord`s. The call completes any cleanup that another manager left
+        unfinished.
         """
         checkpoint = checkpoint_of(self.store)
         summary = "" if checkpoint is None else checkpoint.summary
@@ -152,7 +160,10 @@ class AuditTrim:
         self._cleaned = summary
 
     async def _export(self, guards: Guards) -> audit.AuditCheckpointRecord:
-        """Write the export file and the summary, and return the new checkpoint (steps 1 to 3)."""
+        """Export the audit log to a file, store its summary, and return the new checkpoint.
+
+        These are steps 1 to 3 in the module docstring. The checkpoint is not stored yet.
+        """
         # The format of export files is independent of the store's, and still the first one.
         keyring = new_keyring(self._entropy, FIRST_FORMAT)
         before = checkpoint_of(self.store)
@@ -190,7 +201,7 @@ class AuditTrim:
         )
 
     async def _write_summary(self, summary: str, chains: ChainSummary, guards: Guards) -> int:
-        """Store the summary's pieces and return how many there are."""
+        """Store the list of existing records as `AuditSummaryRecord`s, and return their count."""
         present = sorted((key, generation) for key, (_, generation) in chains.present.items())
         starts = range(0, len(present), PAIRS_PER_PIECE)
         for number, start in enumerate(starts):
@@ -220,7 +231,7 @@ class AuditTrim:
     async def _commit(
         self, checkpoint: audit.AuditCheckpointRecord, guards: Guards, entry: audit.AuditEntry
     ) -> None:
-        """Store the checkpoint, unless another manager has trimmed meanwhile (step 4)."""
+        """Store `checkpoint`. Raises Conflict if another manager has stored a checkpoint first."""
 
         def decide(view: View) -> Write | None:
             stored = view.audit_checkpoints.get(audit.CHECKPOINT_ID)
@@ -234,7 +245,7 @@ class AuditTrim:
         await self.store.update(decide)
 
     async def _delete_trimmed_records(self, head: audit.TrimmedHead, guards: Guards) -> None:
-        """Delete the audit records of one chain up to `head` (step 5)."""
+        """Delete the records of one audit chain, up to and including the record at `head`."""
         prefix = self.store.keyring.stream_prefix(head.stream)
         last = self.store.keyring.stream_key(head.stream, head.sequence)
         after = None  # from the start, each page would pass over the history of deleted records
@@ -258,7 +269,7 @@ class AuditTrim:
                     raise errors.OutcomeUnknown
 
     async def _unregister(self, head: audit.TrimmedHead, guards: Guards) -> None:
-        """Remove the registration of a finished chain, unless it has grown after all."""
+        """Remove the registration of a finished audit chain, unless the chain has new records."""
         stored = self.store.view.audit_streams.get(head.stream)
         prefix = self.store.keyring.stream_prefix(head.stream)
         if stored is None or (await self.store.engine.list_page(prefix, limit=1)).entries:
@@ -266,7 +277,7 @@ class AuditTrim:
         await self.store.commit(Write((Remove(stored),), guards=guards))
 
     def _list_outdated_pieces(self, summary: str) -> list[Stored[audit.AuditSummaryRecord]]:
-        """Return the stored pieces of all summaries except `summary`."""
+        """Return the `AuditSummaryRecord`s whose summary id differs from `summary`."""
         pieces = self.store.view.audit_summaries.values()
         return [piece for piece in pieces if piece.record.summary != summary]
 
@@ -282,11 +293,11 @@ def _list_removed_managers(view: View) -> frozenset[ManagerId]:
 def _build_trimmed_heads(
     chains: ChainSummary, removed: frozenset[ManagerId]
 ) -> Iterator[audit.TrimmedHead]:
-    """Yield the head of every chain.
+    """Yield the end position of every audit chain, to be stored in a new checkpoint.
 
-    A chain is finished if it has no new audit records since the previous checkpoint, and its
-    manager was removed or has started again since. The checkpoint that first contained a boot
-    determines which of two boots is later, not a clock.
+    A chain is marked as finished if it has not grown since the previous checkpoint, and its manager
+    was removed or has restarted. A restart is detected without a clock: the manager has another
+    chain that first appeared in a later checkpoint.
     """
     number = 1 if chains.checkpoint is None else chains.checkpoint.number + 1
     before = {} if chains.checkpoint is None else {h.stream: h for h in chains.checkpoint.heads}

@@ -1,18 +1,17 @@
-"""Lets a manager make sure that its view is up to date, before a decision that depends on that.
+"""Lets a manager wait until its view is up to date, before it makes a decision.
 
-A view follows the engine with a delay, and on a manager that is cut off it stands still. Such a
-manager could send a secret to a node that another manager has just removed. A *barrier* prevents
-that. It asks the majority for the current revision, which includes every write that was
-acknowledged anywhere before, and waits until the view shows that revision.
+A view lags behind the storage engine, and stops changing if the manager is cut off. Such a manager
+could send a secret to a node that another manager has just removed. A *barrier* prevents this. The
+manager asks the majority for the current revision, which includes every write acknowledged so far,
+and waits until its view has reached that revision.
 
-Asking is expensive, so there are two savings:
+The request to the majority is expensive, so there are two optimisations:
 
-- Callers share one question, a *round*. Those that arrive during a round wait for the next one,
-  because a round that started before their call proves nothing to them.
-- A transaction of this manager that was sent after the caller began serves as well as a round. The
-  engine orders all transactions, so its revision is higher than that of any write that was
-  acknowledged before it was sent. So a caller that has just committed needs no round
-  (`OwnCommits`).
+- Concurrent callers share one request, called a *round*. A caller that arrives during a round waits
+  for the next round, because the running round may miss writes acknowledged just before the call.
+- A caller needs no round if this manager has sent and committed a transaction since the caller
+  began (see `OwnCommits`). The engine orders all transactions, so the revision of that transaction
+  includes every write that was acknowledged before the caller began.
 """
 
 import asyncio
@@ -26,21 +25,27 @@ from strongroom.cluster.store.view import ALL_KINDS, View
 
 BARRIER_S: Final = 10.0
 GRACE_S: Final = 0.05
-"""How long to wait for the watch to deliver the revision; it usually takes a millisecond."""
+"""How long a barrier waits for the view to catch up before it sends a dummy write.
+
+The view usually catches up within a millisecond.
+"""
 REST_S: Final = 0.001
-"""The pause between two barrier requests, so that more callers can share the second.
+"""The pause between consecutive barrier requests, so that more callers can share a request.
 
 Each request puts load on the engines of all managers. A caller that arrives while no request runs
 does not wait.
 """
 FRESH_S: Final = 1.0
-"""How long after it was sent a transaction can serve as a barrier. A manager that was suspended, or
-delayed by an election, must ask the majority again instead of deciding from old state."""
+"""The maximum age of a transaction whose revision may be used as a barrier.
+
+The age counts from when the transaction was sent. A manager that was suspended, or delayed by an
+election, must ask the majority again instead of deciding from old state.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class InFlight:
-    """What was known about a transaction when it was sent."""
+    """A transaction's sequence number, with the time and view revision at which it was sent."""
 
     number: int
     at_s: float
@@ -50,10 +55,10 @@ class InFlight:
 
 
 class OwnCommits:
-    """The last committed transaction of this manager, which can serve as a barrier.
+    """Tracks this manager's last committed transaction, whose revision can serve as a barrier.
 
-    Transactions are numbered as they are sent: a number above the count at the start of a call was
-    sent after that call began.
+    Transactions are numbered as they are sent. A caller that notes the counter `sent` when it
+    begins can therefore tell which transactions were sent afterwards.
     """
 
     def __init__(self, view: View, clock: Clock) -> None:
@@ -72,7 +77,8 @@ class OwnCommits:
     def note_committed(self, sending: InFlight, revision: int) -> None:
         """Record the revision at which a transaction was committed.
 
-        Raises StoreRolledBack if the view had shown that revision before: the engine has gone back.
+        Raises StoreRolledBack if the view had already reached `revision` when the transaction was
+        sent, which means that the storage engine was reset to an older state.
         """
         if revision <= sending.seen:
             raise report_rollback(self._view)
@@ -80,12 +86,16 @@ class OwnCommits:
             self._last, self._revision = sending, revision
 
     def find_commit_since(self, moment: int) -> tuple[InFlight, int] | None:
-        """Return a transaction sent after `moment` and within `FRESH_S`, and its revision."""
+        """Return the last committed transaction and its revision, if usable as a barrier.
+
+        `moment` is an earlier value of the counter `sent`. Returns None if the transaction was sent
+        before that moment, or more than `FRESH_S` seconds ago.
+        """
         is_proof = self._last.number > moment and self.is_fresh(self._last)
         return (self._last, self._revision) if is_proof else None
 
     def is_fresh(self, sending: InFlight) -> bool:
-        """Return whether a transaction was sent within `FRESH_S`."""
+        """Return whether a transaction was sent less than `FRESH_S` seconds ago."""
         return self._clock.boottime_s() - sending.at_s < FRESH_S
 
 
@@ -113,10 +123,11 @@ class Barrier:
         self._next: asyncio.Task[int] | None = None
 
     async def wait(self, moment: int | None = None) -> int:
-        """Wait until the view is up to date, and return a revision that it then includes.
+        """Wait until the view is up to date, and return a revision that the view has reached.
 
-        `moment` is the value of `OwnCommits.sent` when the caller began; by default, now. Raises
-        NoQuorum without a majority, and Unavailable if the view lags.
+        `moment` is the value that `OwnCommits.sent` had when the caller began its work. The view
+        will include all writes acknowledged before then, or by default before this call. Raises
+        NoQuorum without a majority, and Unavailable if the view does not catch up in time.
         """
         if moment is not None and (proof := self._commits.find_commit_since(moment)) is not None:
             sending, revision = proof
@@ -131,9 +142,10 @@ class Barrier:
         return await asyncio.shield(self._next)
 
     async def tick(self) -> int:
-        """Commit a write that changes no record, and return its revision. Raises NoQuorum.
+        """Commit a dummy write that changes no record, and return its revision.
 
-        It writes one of the store's keys, so every watch delivers it.
+        The write sets an engine key that all managers watch, so all views advance to that revision.
+        Raises NoQuorum if the commit is not confirmed.
         """
         tick = await self._engine.transact(
             self._entropy.token(REQUEST_ID_SIZE), (), (Put(self._tick_key, b"\0"),)
@@ -143,14 +155,17 @@ class Barrier:
         return tick.revision
 
     async def close(self) -> None:
-        """Cancel all rounds."""
+        """Cancel the running barrier request and the queued barrier request, if any."""
         rounds = [task for task in (self._running, self._next) if task is not None]
         for task in rounds:
             task.cancel()
         await asyncio.gather(*rounds, return_exceptions=True)
 
     async def _run_round(self, before: asyncio.Task[int] | None) -> int:
-        """Ask the engine for its revision and wait for the view, after the round `before`."""
+        """Fetch the engine's current revision, wait until the view reaches it, and return it.
+
+        `before` is the task of the previous barrier request, which must finish first.
+        """
         if before is not None and not before.done():
             await asyncio.wait([before])  # ends by its own timeout
             await asyncio.sleep(REST_S)
@@ -168,10 +183,10 @@ class Barrier:
         return revision
 
     async def _wait_for_view(self, revision: int) -> None:
-        """Wait until the view shows a revision.
+        """Wait until the view has reached `revision`, sending a dummy write if necessary.
 
-        The watch does not deliver a revision that changed none of our keys (a duty was taken, a
-        request id expired), but it does deliver a later write of our own.
+        The engine does not report revisions that change no watched key, such as the election for a
+        duty or the expiry of a request id. The dummy write moves the view past such a revision.
         """
         try:
             await self._view.wait_for(revision, GRACE_S)
@@ -180,6 +195,9 @@ class Barrier:
 
 
 def _retrieve_error(task: asyncio.Task[int]) -> None:
-    """Retrieve a round's error: asyncio would log it if all callers were cancelled."""
+    """Mark the exception of `task` as retrieved, so that asyncio does not log it.
+
+    This matters when all callers that awaited the task were cancelled.
+    """
     if not task.cancelled():
         task.exception()

@@ -1,20 +1,18 @@
-"""Turns writes into the parts of an engine transaction, and chooses which writes can share one.
+"""Translates writes for the storage engine, and groups them into transactions.
 
-A `Write` speaks of records, but the engine knows only keys, bytes and revisions. And a transaction
-is expensive, because a majority of the managers must write it to disk, so writes that wait at the
-same time are sent together, as a *batch*. This module has the pure part of that work, apart from
-the futures that receive the results; `batcher` does the sending.
+A `Write` refers to records, but the engine knows only keys, bytes and revisions. A transaction is
+expensive, because a majority of the managers must write it to disk. So writes that wait at the same
+time are sent together, as a *batch*. This module does no I/O; `batcher` does the sending.
 
-1. `prepare` makes a `Pending` of a write. The condition of each step becomes a compare on the
-   record's engine key, and each record is encoded.
-2. `take_batch` chooses the next writes of the queue that fit into one transaction.
-3. `Pending.seal_operations` encrypts their records.
-4. If the engine refuses the transaction, `Pending.find_conflict` tells which writes are to blame.
+1. `prepare` converts a `Write` into a `Pending`. Each precondition becomes a *compare* (a condition
+   that the engine checks), and each record is encoded.
+2. `take_batch` takes as many queued writes as fit into one transaction.
+3. `Pending.seal_operations` encrypts the records of each write.
+4. If the engine refuses the transaction, `Pending.find_conflict` finds the conflicting writes.
 
-Each record is sealed with a *generation*, a number that rises with every write, so that `history`
-can recognise an old ciphertext that somebody has put back. A record gets the generation after that
-of the state that it replaces. A new record begins above every generation that this manager has seen
-for its id.
+Each record is sealed with a *generation*, a counter that lets `history` recognise an old ciphertext
+that somebody has put back. Replacing a record increments its generation. A new record gets a
+generation higher than any that this manager has seen for the same id.
 """
 
 from asyncio import Future
@@ -47,18 +45,21 @@ from strongroom.cluster.store.steps import (
 from strongroom.cluster.store.tables import Stored
 
 MAX_WRITES: Final = 40
-"""The most writes in one batch."""
+"""The maximum number of writes in one batch."""
 LARGE_BYTES: Final = 256 * 1024
 """The size limit of a batch; a larger write is sent alone."""
 OWN_OPERATIONS: Final = 3
-"""How many operations, and how many compares, each transaction reserves for itself.
+"""The number of operations, and of conditions, reserved for bookkeeping in each transaction.
 
-They store the request id, append the audit record, and register a new audit chain.
+The bookkeeping stores the request id, appends the audit record, and registers a new audit chain.
 """
 AUDIT_BYTES: Final = 16 * 1024
-"""The bytes reserved for `OWN_OPERATIONS`: their keys, the chain's registration, and padding."""
+"""The number of bytes reserved for bookkeeping in each transaction.
+
+This covers the engine keys of `OWN_OPERATIONS`, the registration of an audit chain, and padding.
+"""
 AUDIT_GROWTH = 1.2
-"""Factor by which padding may enlarge an entry's share of the audit record."""
+"""The factor by which the size of audit entries is multiplied to allow for padding."""
 
 
 class PlainPut(msgspec.Struct, frozen=True, gc=False):
@@ -84,14 +85,16 @@ class Pending:
     guards: tuple[interface.Compare, ...]
     """Conditions that fail if this manager has lost a duty that the write requires."""
     creates: frozenset[bytes]
-    """Keys that must be absent because the write creates them."""
+    """The engine keys that the write creates, and that therefore must not exist yet."""
     puts: tuple[PlainPut, ...]
     ready: tuple[interface.Operation, ...]
     """Operations that need no sealing: removals, and a keyring that is encrypted already."""
     audit: tuple[AuditEntry, ...]
     writes: tuple[tuple[bytes, int], ...]
-    """Engine key and generation of each record that it writes, for the audit log. Empty if an entry
-    in `audit` lists them."""
+    """The engine key and generation of each record that this write changes, for the audit log.
+
+    Records that an entry in `audit` already lists are left out.
+    """
     audit_bytes: int
     """The most bytes that `audit` and `writes` add to the audit record."""
     size: int = field(init=False)
@@ -113,7 +116,7 @@ class Pending:
         self.size = size
 
     def touches(self, keys: set[bytes]) -> bool:
-        """Return whether the write sets, removes or compares one of these keys."""
+        """Return whether this write sets, removes or has a condition on any of `keys`."""
         return not keys.isdisjoint(self.written) or any(
             compare.key in keys for compare in self.compares
         )
@@ -121,10 +124,10 @@ class Pending:
     def seal_operations(
         self, keyring: Keyring, entropy: Entropy
     ) -> tuple[interface.Operation, ...]:
-        """Encrypt the write's records with `keyring`, and return all its operations.
+        """Encrypt this write's records with `keyring`, and return all its engine operations.
 
-        This happens only when the write is sent, because the keyring may be replaced while it
-        waits. A write that is sent again reuses its ciphertexts, unless the keyring has changed.
+        Encryption is delayed until the write is sent, because the keyring may be replaced while the
+        write is queued. A retried write reuses its ciphertexts, unless the keyring has changed.
         """
         if self._sealed_by is not keyring:
             self._sealed = tuple(
@@ -160,22 +163,23 @@ class Pending:
         )
 
     def fail(self, error: errors.ClusterError) -> None:
-        """Pass an error to the writer, if it still waits."""
+        """Raise `error` in the caller that submitted this write, if that caller still waits."""
         if not self.done.done():
             self.done.set_exception(error)
 
     def succeed(self, revision: int) -> None:
-        """Pass the revision to the writer, if it still waits."""
+        """Return `revision` to the caller that submitted this write, if that caller still waits."""
         if not self.done.done():
             self.done.set_result(revision)
 
     def find_conflict(
         self, found: dict[interface.Compare, interface.Entry | None]
     ) -> errors.ClusterError | None:
-        """Return the error for the writer if one of its own compares failed; otherwise None.
+        """Return the error to raise if a condition of this write failed, and otherwise None.
 
-        `found` has the entry that each compare of the refused transaction found. The error's
-        `revision` is that of the newest conflicting entry, or 0 if all of them were removed.
+        `found` maps each condition of the refused transaction to the engine's current entry for the
+        key. The error's `revision` is the revision of the newest conflicting entry, or 0 if the
+        conflicting entries were all removed.
         """
         broken = [
             compare
@@ -196,11 +200,12 @@ class Pending:
 
 
 def take_batch(queue: deque[Pending]) -> list[Pending]:
-    """Remove the writes of the next batch from the queue, and return them in order.
+    """Remove the writes of the next batch from `queue`, and return them in order.
 
-    Drops writes whose caller no longer waits. The batch ends before a write that touches a key that
-    an earlier write of the batch changes. The engine checks all compares before it applies
-    anything, so it would miss that conflict; and a transaction allows only one operation per key.
+    Writes whose caller no longer waits are discarded. If a write uses an engine key that the batch
+    already changes, the batch ends before that write. The engine would miss the conflict, because
+    it checks all conditions before it applies any change. A transaction also allows only one
+    operation per key.
     """
     batch: list[Pending] = []
     written: set[bytes] = set()
@@ -226,37 +231,37 @@ def take_batch(queue: deque[Pending]) -> list[Pending]:
 
 
 def drop_duplicates(compares: Sequence[interface.Compare]) -> tuple[interface.Compare, ...]:
-    """Return each compare once, in order."""
+    """Return `compares` without duplicates, in the original order."""
     return tuple(dict.fromkeys(compares))
 
 
 class OwnWrites:
-    """The plaintexts of this manager's writes in flight, so that `ingest` need not decrypt them.
+    """A cache of the plaintexts that this manager is writing, so `ingest` need not decrypt them.
 
-    Every write comes back through the engine's watch. If that delivers exactly the ciphertext that
-    was sealed here for the same key, its plaintext is known: comparing is as safe as decrypting,
-    and takes a tenth of the time. Any other ciphertext is decrypted as usual. An entry exists only
-    while its writer waits.
+    The engine's watch reports every write, including this manager's own. If a reported ciphertext
+    equals the ciphertext that this manager sent for the same engine key, the cached plaintext is
+    used. Comparing is as safe as decrypting, and takes a tenth of the time. A write is cached only
+    while its caller waits for the result.
     """
 
     def __init__(self) -> None:
         self._sent: dict[bytes, tuple[Pending, int]] = {}
-        """For each engine key, the write and the index in its `puts`."""
+        """Maps each engine key to its pending write and an index into that write's `puts`."""
 
     def expect(self, write: Pending) -> None:
-        """Remember a write that is about to be sent. If two set the same key, the later counts."""
+        """Cache the plaintexts of `write`, replacing any cached for the same engine keys."""
         for place, put in enumerate(write.puts):
             self._sent[put.key] = write, place
 
     def forget(self, write: Pending) -> None:
-        """Remove a write, whatever its outcome."""
+        """Remove the plaintexts of `write` from the cache, whether or not it was committed."""
         for put in write.puts:
             sent = self._sent.get(put.key)
             if sent is not None and sent[0] is write:
                 del self._sent[put.key]
 
     def get_plaintext(self, key: bytes, sealed: bytes) -> bytes | None:
-        """Return the plaintext of a ciphertext sealed here, or None if it must be opened."""
+        """Return the cached plaintext of the ciphertext `sealed`, or None if it is not cached."""
         sent = self._sent.get(key)
         if sent is None:
             return None
@@ -266,7 +271,7 @@ class OwnWrites:
 
 @dataclass(slots=True)
 class _Parts:
-    """Collects the compares and operations of a write."""
+    """Collects the conditions and operations that a write adds to an engine transaction."""
 
     keyring: Keyring
     history: History
@@ -277,9 +282,9 @@ class _Parts:
     deletes: list[interface.Delete] = field(default_factory=list)
 
     def add_steps(self, steps: Iterable[Step]) -> tuple[tuple[bytes, int], ...]:
-        """Add steps, and return engine key and generation of each record that they write.
+        """Translate `steps`, and return the engine key and generation of each changed record.
 
-        A removal has the generation 0.
+        A removed record is listed with generation 0.
         """
         puts, deletes = len(self.puts), len(self.deletes)
         for step in steps:
@@ -289,7 +294,7 @@ class _Parts:
         return tuple(written)
 
     def add_step(self, step: Step) -> None:
-        """Add one step."""
+        """Add the engine conditions and operations that implement `step`."""
         match step:
             case Create(record):
                 key = self.engine_key_of(record.kind, record.id)
@@ -323,13 +328,16 @@ class _Parts:
         return key
 
     def put(self, record: Record, key: bytes, generation: int) -> None:
-        """Encode a record, if the store's format allows its fields, and add it to `puts`."""
+        """Encode `record` and add it to `puts`. Raises if the store's format cannot hold it."""
         plaintext = encode(record)
         check_writable(record.kind, plaintext, self.keyring.format)
         self.puts.append(PlainPut(record.kind, key, generation, plaintext))
 
     def choose_first_generation(self, kind: Kind, key: bytes) -> int:
-        """Return the generation of a new record. Raises StaleVersion if its id is used up."""
+        """Return the generation (write counter) with which a new record starts.
+
+        Raises StaleVersion if a removed record had the same id and `kind` does not reuse ids.
+        """
         floor = self.history.floor(key)
         if kind.reuses_ids:
             # The id may have belonged to a removed record. `history` explains the revision.
@@ -344,9 +352,10 @@ class _Parts:
 def prepare(
     write: Write, keyring: Keyring, history: History, revision: int, done: Future[int]
 ) -> Pending:
-    """Translate a write into compares and encoded records, for the batcher.
+    """Translate `write` into engine conditions and encoded records, ready to be queued.
 
-    `revision` is the view's. The future `done` will receive the result.
+    `revision` is the current revision of the view. The future `done` will receive the write's
+    result.
     """
     parts = _Parts(keyring, history, revision)
     audit, unattached_writes = _attach_writes(write.audit, parts.add_steps(write.steps))
@@ -370,14 +379,17 @@ def prepare(
 
 
 def audit_size(audit: tuple[AuditEntry, ...], writes: tuple[tuple[bytes, int], ...]) -> int:
-    """Return the maximum size of a write's share of an audit record, in bytes."""
+    """Return an upper bound for the bytes that `audit` and `writes` add to an audit record."""
     return int(len(msgspec.msgpack.encode((audit, writes))) * AUDIT_GROWTH)
 
 
 def _attach_writes(
     audit: tuple[AuditEntry, ...], written: tuple[tuple[bytes, int], ...]
 ) -> tuple[tuple[AuditEntry, ...], tuple[tuple[bytes, int], ...]]:
-    """Return the audit entries with `written` in the first, and the writes that no entry lists."""
+    """Attach the list of changed records, `written`, to the first entry of `audit`.
+
+    Returns `(updated entries, ())`, or `((), written)` if `audit` is empty.
+    """
     if not audit:
         return (), written
     return (msgspec.structs.replace(audit[0], writes=written), *audit[1:]), ()

@@ -1,15 +1,16 @@
 """Sends this manager's writes to the engine, many in one transaction.
 
-Every transaction costs all managers and all members of the engine some work and a write to disk,
-however small it is. So writes wait in one queue, only one transaction is in flight, and the next
-one takes what has gathered meanwhile. Two in flight would each have half of the writes. For the
-same reason, the batcher waits briefly after a transaction of many callers. Otherwise their next
-writes and those in the queue would take turns as two halves.
+Even a small transaction costs every manager and engine member some work and a disk write. So writes
+wait in one queue, and only one transaction is in flight at a time. The next transaction takes the
+writes that were queued meanwhile. Two concurrent transactions would halve the batch size. After a
+large batch, the batcher also waits briefly for the callers of that batch to queue their next
+writes. Otherwise the callers would split into two alternating groups, which halves the batch size
+too.
 
-Each transaction also appends an *audit record* to an audit chain, and an audit record contains the
-digest of the one before (`audit_chain`). So a chain cannot go on while the outcome of its last
-transaction is unknown. Therefore there are two senders, the *lanes*, each with its own chain: while
-one lane finds out what happened, the other sends.
+Each transaction also appends an *audit record* to an audit chain. An audit record contains the
+digest of the previous record (see `audit_chain`), so a chain cannot grow while the outcome of its
+last transaction is unknown. Therefore there are two senders, called *lanes*, each with its own
+chain. While one lane resolves an unknown outcome, the other lane sends.
 
     result of the engine     the batch's writes                         the lane's chain
     Committed                succeed                                    advances
@@ -20,8 +21,8 @@ one lane finds out what happened, the other sends.
       still unknown            raise OutcomeUnknown                     unknown: the lane resolves
                                                                         it before its next batch
 
-After a conflict the other writes are merged again, not retried one by one: that would cut the
-throughput from 4,155/s to 1,155/s at 2 % conflicts. Source: ADR 0002.
+After a conflict, the writes that did not conflict are batched again. Retrying them singly would cut
+the throughput from 4,155/s to 1,155/s at 2 % conflicts. Source: ADR 0002.
 """
 
 import asyncio
@@ -49,16 +50,17 @@ log = structlog.get_logger(__name__)
 
 LANES: Final = 2
 RESOLVE_S: Final = 10.0
-"""How long writers wait until the unknown outcome of their batch is resolved."""
+"""How long writers wait to learn whether a transaction with an unknown outcome was applied."""
 RESOLVE_RETRY_S: Final = 0.5
 COMMIT_S: Final = 30.0
 """The time limit of a write, including its time in the queue."""
 KEYRING_S: Final = 10.0
 """How long a batch waits for a keyring that another manager has stored."""
 MANY_CALLERS: Final = 6
-"""The batch size from which the batcher waits for more writes before it sends the next batch.
+"""After a batch of at least this many writes, the batcher waits for more writes to queue up.
 
-Deliveries and duties together have fewer writes in flight, so they alone cause no wait.
+The manager's background work (deliveries and duties) has fewer concurrent writes than this, so
+background work alone never causes the wait.
 """
 ENOUGH_WRITES: Final = MAX_WRITES // 2
 """The queue length at which the batcher stops waiting for more writes."""
@@ -89,15 +91,15 @@ class Batcher:
         self._filled = asyncio.Event()
         self._lanes = [_Lane(self, ChainHead(manager_id, boot, number)) for number in range(LANES)]
         self.turn = asyncio.Lock()
-        """The lock that lets only one lane send at a time."""
+        """The lock that lets only one sender (`_Lane`) send transactions at a time."""
         self._closed = False
 
     async def submit(self, write: Pending) -> int:
         """Queue a write, and return the revision at which it was committed.
 
-        Raises AlreadyExists, StaleVersion or Conflict if a compare failed, and StorageFull or
-        TransactionTooLarge if the engine refuses. When the time is up, raises NoQuorum if the write
-        was certainly not applied, and OutcomeUnknown if it may have been.
+        Raises AlreadyExists, StaleVersion or Conflict if a precondition failed, and StorageFull or
+        TransactionTooLarge if the engine refuses the write. On a timeout, raises NoQuorum if the
+        write was certainly not applied, and OutcomeUnknown if it may have been applied.
         """
         if self._closed:
             raise errors.Unavailable("this manager is stopping; ask another manager")
@@ -116,7 +118,7 @@ class Batcher:
             raise errors.OutcomeUnknown from None
 
     async def run(self) -> None:
-        """Run the lanes until cancelled."""
+        """Send the queued writes to the storage engine until cancelled."""
         try:
             async with asyncio.TaskGroup() as lanes:
                 for lane in self._lanes:
@@ -127,7 +129,7 @@ class Batcher:
                 self._queue.popleft().fail(errors.Unavailable("this manager is stopping"))
 
     async def next_batch(self) -> list[Pending]:
-        """Wait for writes and return those of one batch."""
+        """Wait until writes are queued, then remove and return the next batch."""
         while True:
             if batch := take_batch(self._queue):
                 return batch
@@ -135,10 +137,10 @@ class Batcher:
             await self._filled.wait()  # no timeout: the lane ends with the store
 
     async def collect(self, batch: list[Pending], took_s: float) -> None:
-        """Wait until the callers of a finished batch have queued their next writes.
+        """Wait briefly for the callers of the finished `batch` to queue their next writes.
 
-        They may have none. The wait is at most as long as the batch took (`took_s`), so waiting in
-        vain at most doubles the time of a write.
+        The callers may have nothing more to write. So the wait is limited to `took_s`, the duration
+        of the batch, and at worst doubles the latency of a write.
         """
         finished = sum(write.done.done() for write in batch)  # the others are queued again
         expected = min(len(self._queue) + finished, ENOUGH_WRITES)
@@ -149,13 +151,13 @@ class Batcher:
                     await self._filled.wait()
 
     def merge_again(self, writes: list[Pending]) -> None:
-        """Return writes that were certainly not applied to the front of the queue."""
+        """Put `writes` back at the front of the queue. They must not have been applied."""
         self._queue.extendleft(reversed(writes))
         self._filled.set()
 
 
 class _Lane:
-    """A sender of transactions. `head` is the end of its audit chain."""
+    """A sender of transactions that has its own audit chain. `head` is the end of that chain."""
 
     def __init__(self, batcher: Batcher, head: ChainHead) -> None:
         self._batcher = batcher
@@ -163,7 +165,10 @@ class _Lane:
         self.head = head
 
     async def run(self) -> None:
-        """Send batches until cancelled; after an unknown outcome, the other lane takes over."""
+        """Send batches of writes until cancelled.
+
+        While this sender resolves a transaction with an unknown outcome, another sender takes over.
+        """
         clock = self._batcher.clock
         while True:
             async with self._batcher.turn:
@@ -179,10 +184,11 @@ class _Lane:
                 await self._resolve_outcome(batch, *unknown)
 
     async def _send(self, batch: list[Pending]) -> tuple[AuditRecord, bytes] | None:
-        """Send the writes of a batch and the next audit record as one transaction.
+        """Send the writes of `batch` and the next audit record as one transaction.
 
-        Each writer gets its result, or is queued again, and None is returned. If the outcome is
-        unknown, returns the audit record and the request id instead, for `_resolve_outcome`.
+        Normally each write succeeds, fails or is queued again, and the result is None. If the
+        transaction's outcome is unknown, returns the audit record and the request id, to be passed
+        to `_resolve_outcome`.
         """
         cell, entropy = self._batcher.cell, self._batcher.entropy
         # The transaction requires that this is still the stored keyring. So no record is committed
@@ -228,10 +234,10 @@ class _Lane:
     def _seal_audit_record(
         self, audit_record: AuditRecord, keyring: Keyring
     ) -> tuple[list[interface.Compare], list[interface.Operation]]:
-        """Return the compares and operations that append an audit record to the lane's chain.
+        """Return the conditions and operations that append `audit_record` to the audit chain.
 
-        A chain's first audit record comes with a record that registers the chain, so that readers
-        can find it.
+        For the first record of a chain, the operations also register the chain, so that readers can
+        find it.
         """
         key = keyring.stream_key(self.head.stream, audit_record.sequence)
         records = [(AUDIT_KIND, key, audit_record.sequence, encode(audit_record))]
@@ -267,10 +273,10 @@ class _Lane:
         found: dict[interface.Compare, interface.Entry | None],
         audit_compares: list[interface.Compare],
     ) -> None:
-        """After a refusal, fail the writes whose own compares failed, and queue the others again.
+        """Fail the conflicting writes of a refused transaction, and requeue its other writes.
 
-        `found` has the entry that each compare found. `audit_compares` are those of the audit
-        record.
+        `found` maps each condition to the engine's current entry for the key. `audit_compares` are
+        the conditions for appending the audit record.
         """
         if not all(interface.holds(compare, found[compare]) for compare in audit_compares):
             log.error("store.integrity", kind=AUDIT_KIND, what="another writer in our chain")
@@ -288,17 +294,18 @@ class _Lane:
         self._batcher.merge_again(again)
 
     async def _await_keyring(self, batch: list[Pending], before: interface.Compare) -> None:
-        """Retry a batch with the new keyring, once the watch has delivered it."""
+        """Wait until this manager has received the newly stored keyring, then requeue `batch`."""
         await self._batcher.cell.wait_changed(before, KEYRING_S)
         self._batcher.merge_again(batch)
 
     async def _resolve_outcome(
         self, batch: list[Pending], audit_record: AuditRecord, request_id: bytes
     ) -> None:
-        """Find out whether a transaction was applied, by cancelling its request id.
+        """Find out whether a transaction was applied, by trying to cancel its request id.
 
-        The lane sends nothing until it knows. The writers do not wait that long: they get
-        OutcomeUnknown when a cancellation has no result either, or after `RESOLVE_S`.
+        This sender retries until the outcome is known, and sends no batch meanwhile. The writes in
+        `batch` fail with OutcomeUnknown as soon as one attempt is inconclusive, or after
+        `RESOLVE_S` seconds.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.call_later(RESOLVE_S, _fail_batch, batch, errors.OutcomeUnknown())
@@ -326,9 +333,10 @@ class _Lane:
 
 @contextlib.contextmanager
 def _passing_errors_to(batch: list[Pending]) -> Iterator[None]:
-    """Pass an error of the block on to the writers of a batch.
+    """Fail all writes in `batch` if the `with` block raises an exception.
 
-    A ClusterError ends only this batch. Any other error also ends the lane.
+    A ClusterError is passed to the writers and then suppressed. Any other exception propagates, and
+    the writers get OutcomeUnknown.
     """
     try:
         yield

@@ -1,9 +1,9 @@
 """Notices when somebody puts an old state of a record back into the engine, while a manager runs.
 
-Encryption stops an attacker with write access to the engine from making up a record. It does not
-stop a *replay*: yesterday's ciphertext of a node, from before its eviction, still decrypts. So each
-record is sealed with a *generation*, which rises with every write, and `History` remembers the last
-one of every engine key, also after its removal:
+Encryption stops an attacker with write access to the engine from forging a record. It does not stop
+a *replay*: for example, a node's record from before the node was evicted still decrypts. So each
+record is sealed with a *generation*, a counter that rises with every write. `History` remembers the
+last generation of every engine key, even after the key is removed:
 
     last seen               now seen                     verdict
     generation 4            generation 5                 valid
@@ -12,13 +12,14 @@ one of every engine key, also after its removal:
     generation 4            4, with other ciphertext     not valid
     generation 4, removed   anything                     a replay, unless its kind reuses ids
 
-Names, tasks and some other kinds do reuse ids. The manager that creates such a record starts above
-its view's revision, and so above every generation it has seen. Only a record that was created and
-removed after that revision can have a higher generation than its successor. The ciphertext tells
-such a successor from a replay: no two encryptions give the same bytes, so a known ciphertext is a
-copy.
+Name entries, tasks and some other kinds of record do reuse ids. A new record of such a kind gets a
+generation above the revision of its writer's view, and thus above every generation that the writer
+has seen. But if that view lagged, a record with the same id and a higher generation may have been
+created and removed meanwhile. So ciphertexts are compared as well: no two encryptions give the same
+bytes, and a ciphertext that was seen before is therefore a replay.
 
-This memory ends with the process; `start_check` covers the time in between. Pure. Source: ADR 0004.
+The history is lost when the manager stops. `start_check` detects replays made while the manager was
+not running. This module does no I/O. Source: ADR 0004.
 """
 
 from collections import OrderedDict
@@ -30,23 +31,23 @@ import msgspec
 from strongroom.cluster.store.records.kinds import Kind
 
 MAX_REMOVED: Final = 100_000
-"""How many removed keys are remembered; the oldest removals are forgotten first."""
+"""How many removed engine keys are remembered to detect replays; the oldest are dropped first."""
 MAX_SEALS: Final = 64
-"""How many ciphertext digests are remembered for each key of a kind that reuses ids."""
+"""How many ciphertext digests are remembered per engine key, if the record's id can be reused."""
 
 
 class _Past(msgspec.Struct, frozen=True, gc=False):
-    """What is remembered about one engine key."""
+    """The last generation and the ciphertext digests that were seen for one engine key."""
 
     generation: int
     seal: bytes
     """Digest of the latest ciphertext."""
     earlier: tuple[bytes, ...] = ()
-    """Digests of earlier ciphertexts, for kinds that reuse ids."""
+    """The digests of the record's earlier ciphertexts; empty unless its id can be reused."""
 
 
 class History:
-    """The generations and ciphertext digests seen for every key."""
+    """Detects replayed records, by remembering their generations and ciphertext digests."""
 
     def __init__(self) -> None:
         self._present: dict[bytes, _Past] = {}
@@ -55,10 +56,11 @@ class History:
     def admit(
         self, kind: Kind, key: bytes, generation: int, sealed: bytes, *, recreated: bool = False
     ) -> str | None:
-        """Remember a new state of a key and return None, or return why the state is not valid.
+        """Check that a record from the engine is not a replay, and remember it if it is valid.
 
-        `sealed` is its ciphertext. `recreated` says that, according to the engine, the key was
-        removed and created again since its last known state.
+        Returns None for a valid record, and otherwise a description of the problem. `sealed` is the
+        record's ciphertext. `recreated` is true if the engine says that `key` was removed and
+        created again since this manager last saw it.
         """
         seal = sha256(sealed).digest()[:16]
         if recreated:
@@ -75,7 +77,7 @@ class History:
         return problem
 
     def remove(self, key: bytes) -> None:
-        """Record that a key was removed."""
+        """Note that `key` was removed from the storage engine."""
         past = self._present.pop(key, None)
         if past is None:
             return
@@ -84,18 +86,18 @@ class History:
             self._removed.popitem(last=False)
 
     def generation(self, key: bytes) -> int:
-        """Return the generation of an existing key, or 0."""
+        """Return the generation of the record at the engine key `key`, or 0 if there is none."""
         past = self._present.get(key)
         return 0 if past is None else past.generation
 
     def floor(self, key: bytes) -> int:
-        """Return the last generation of a removed key, or 0."""
+        """Return the last generation of the record removed from `key`, or 0 if none is known."""
         past = self._removed.get(key)
         return 0 if past is None else past.generation
 
 
 def _judge_successor(past: _Past, generation: int, seal: bytes) -> str | None:
-    """Return what is wrong with a new state of an existing key, or None."""
+    """Return why an update of an existing record looks like a replay, or None if it is valid."""
     # After a removal a new record may have a lower generation than the old one, so the ciphertext
     # is checked as well.
     if generation < past.generation or seal in past.earlier:
@@ -106,7 +108,7 @@ def _judge_successor(past: _Past, generation: int, seal: bytes) -> str | None:
 
 
 def _judge_return(kind: Kind, past: _Past, generation: int, seal: bytes) -> str | None:
-    """Return what is wrong with a state of a key that had been removed, or None."""
+    """Return why a record that reappears after its removal is a replay, or None if it is valid."""
     if not kind.reuses_ids:
         return "a removed record came back"
     known = (past.seal, *past.earlier)
@@ -117,7 +119,7 @@ def _judge_return(kind: Kind, past: _Past, generation: int, seal: bytes) -> str 
 
 
 def _add_state(kind: Kind, past: _Past | None, generation: int, seal: bytes) -> _Past:
-    """Return what to remember after a valid state."""
+    """Return `past` updated with a record's new `generation` and ciphertext digest `seal`."""
     if past is None:
         return _Past(generation, seal)
     if seal == past.seal:

@@ -1,21 +1,18 @@
-"""Three indexes of the view, for lookups that would otherwise read too many records.
+"""Three in-memory indexes of the view, for lookups that would otherwise scan many records.
 
-Which node was sent which version? A *receipt* records that for one version, service and node. A
-rotation creates one for each node, so many of them are stored together in a `DeliveryRecord`, while
-those of format 1 each have their own record. `ReceiptTable` hides the difference: readers see one
-`ReceiptRecord` for each version on a node. Writers replace that, and `Steps` turns the changed
-receipts of one `DeliveryRecord` into one change of it. Source: ADR 0022.
+`ReceiptTable` says which node was sent which version. A *receipt* records one version, service and
+node. Rotating a secret creates a receipt for each node, so many receipts are stored together in a
+`DeliveryRecord`. In store format 1, each receipt is a separate record. The table hides this
+difference and presents every receipt as a `ReceiptRecord`. Writers replace single receipts too, and
+`Steps` merges these changes into one update per `DeliveryRecord`. Source: ADR 0022.
 
-Does a task get a change yet? A rollout with a policy *releases* a new version or spec to its tasks
-(its *targets*) in groups, beginning with the canaries. Until then it holds a task back at the
-earlier one, and `RolloutHolds` says at which. A task that was placed later is no target. It gets
-the change once the canaries have passed, and the previous version or spec until then. An object has
-at most one open rollout. Source: docs/how-to/grow.md#roll-out-safely.
+`RolloutHolds` says which earlier version or spec a task must stay on. A rollout with an update
+policy *releases* a change to its tasks (its *targets*) in groups, canaries first. A task that is
+placed after the rollout began is not a target, and gets the change once the canaries have passed. A
+secret or service has at most one unfinished rollout. Source: docs/how-to/grow.md#roll-out-safely.
 
-How much of its quota has a project used? Every write to a project asks, so the lookup must not cost
-more with more secrets. `ProjectUse` keeps the sums for each project's label.
-
-Pure.
+`ProjectUse` says how much of its quota each project has used. Every write to a project checks the
+quota, so the index has running totals, and the check does not slow down as secrets are added.
 """
 
 from collections import defaultdict
@@ -52,16 +49,17 @@ HOLDING = frozenset({RolloutState.RUNNING, RolloutState.PAUSED})
 
 
 class StoredReceipt(Stored[ReceiptRecord], frozen=True, gc=False):
-    """A receipt that is stored in a `DeliveryRecord`, with its place there.
+    """A receipt that is stored inside a `DeliveryRecord`, with its position in that record.
 
-    `mod_revision` is that of the last change of this receipt. Reports of other nodes change the
-    record too, and must not make this receipt look newer. After a restart it is the record's.
+    `mod_revision` is the revision at which this receipt last changed, so changes to other receipts
+    in the record do not make this receipt look newer. After a manager restarts, `mod_revision`
+    starts as the revision of the whole record.
     """
 
     delivery: str = ""
-    """The id of the `DeliveryRecord`."""
+    """The id of the `DeliveryRecord` that contains this receipt."""
     place: int = 0
-    """The receipt's index in that record's `states`."""
+    """The index of this receipt in `DeliveryRecord.states`."""
 
 
 class ReceiptChange(NamedTuple):
@@ -73,23 +71,26 @@ class ReceiptChange(NamedTuple):
 
 
 class ReceiptTable(Table[ReceiptRecord]):
-    """All receipts by id, whichever record stores them.
+    """All receipts by id, whether they are stored separately or inside a `DeliveryRecord`.
 
-    Several records may contain the same receipt, because a version was sent again, or by two
-    managers at once. The table shows only one copy, and prefers a copy that is not dropped. Among
-    those it prefers an acknowledged copy, because the node's former manager may write its copy
-    after the node's only acknowledgement. Otherwise it shows the latest.
+    A receipt has several copies if its version was sent again, or was sent by two managers at once.
+    The table returns only one copy, in this order of preference:
+
+    - An acknowledged copy whose `dropped_at` is not set. Age alone would mislead, because the
+      node's former manager may write its copy after the node's only acknowledgement.
+    - Any other copy whose `dropped_at` is not set.
+    - The most recently issued copy.
     """
 
     def __init__(self) -> None:
         super().__init__(ReceiptRecord)
         self._several: dict[str, dict[str, Stored[ReceiptRecord]]] = {}
-        """The copies of each receipt that has more than one, by `_delivery_id_of`."""
+        """The copies of duplicated receipts, by receipt id and then by `DeliveryRecord` id."""
 
     def move(
         self, before: Stored[Record] | None, after: Stored[Record] | None
     ) -> Iterator[ReceiptChange]:
-        """Apply the change of a stored record, and yield the changes of its receipts."""
+        """Update the table for a record that has changed, and yield the changes of its receipts."""
         old, new = before and before.record, after and after.record
         # The usual case: some nodes have reported, and only their receipts need to be rebuilt.
         if (
@@ -110,10 +111,10 @@ class ReceiptTable(Table[ReceiptRecord]):
             yield self._set_copy(stored)
 
     def open_copies(self, shown: Stored[ReceiptRecord]) -> Iterator[Stored[ReceiptRecord]]:
-        """Yield a receipt, and its copies in other records that are not dropped.
+        """Yield the receipt `shown`, and each duplicate of it whose `dropped_at` is not set.
 
-        A node reports once, so its report must complete all of them. Otherwise one would wait for
-        ever.
+        A node sends each report only once, so the report must be applied to all these copies. A
+        copy that was skipped would never be updated.
         """
         yield shown
         for copy in self._several.get(shown.record.id, {}).values():
@@ -121,7 +122,7 @@ class ReceiptTable(Table[ReceiptRecord]):
                 yield copy
 
     def _set_copy(self, stored: Stored[ReceiptRecord], *, removed: bool = False) -> ReceiptChange:
-        """Add, replace or remove one copy of a receipt, and choose again which copy is shown."""
+        """Add, replace or remove one copy of a receipt, and select the copy that lookups return."""
         receipt_id, source = stored.record.id, _delivery_id_of(stored)
         # Removed first, to save memory: a dict keeps its old key, which is a second copy of the id.
         before = self.rows.pop(receipt_id, None)
@@ -145,9 +146,9 @@ class ReceiptTable(Table[ReceiptRecord]):
 
 
 class Steps:
-    """Collects the steps of a write, and merges those for receipts in the same `DeliveryRecord`.
+    """Collects the steps of a write, merging changes to receipts of the same `DeliveryRecord`.
 
-    A write may change each record only once.
+    They must be merged because a write may change each record only once.
     """
 
     def __init__(self, deliveries: Table[DeliveryRecord]) -> None:
@@ -159,7 +160,7 @@ class Steps:
         return len(self._steps) + len(self._receipts_in)
 
     def add(self, *steps: Step) -> None:
-        """Add steps."""
+        """Add `steps` to the write that is being built."""
         for step in steps:
             match step:
                 case Replace(StoredReceipt() as stored, ReceiptRecord() as receipt):
@@ -178,8 +179,9 @@ class Steps:
 def mounted_versions(receipts: Iterable[Stored[ReceiptRecord]]) -> tuple[MountedVersion, ...]:
     """Return the versions that a task has mounted, according to its acknowledged receipts.
 
-    A `DeliveryRecord` tells that for many tasks, whose statuses then need no write. If none of
-    these receipts is in such a record, the result is empty, and the stored status counts.
+    Deriving the versions from a shared `DeliveryRecord` avoids writing every task's status. If no
+    acknowledged receipt is in a `DeliveryRecord`, the result is empty, and the caller should use
+    the task's stored status.
     """
     acked = [stored for stored in receipts if stored.record.acked_at is not None]
     if not any(isinstance(stored, StoredReceipt) for stored in acked):
@@ -195,7 +197,10 @@ def mounted_versions(receipts: Iterable[Stored[ReceiptRecord]]) -> tuple[Mounted
 
 
 def with_mounted(status: TaskStatusRecord, mounted: tuple[MountedVersion, ...]) -> TaskStatusRecord:
-    """Return a status with these mounted versions; if they differ, clear its check results."""
+    """Return a copy of `status` with `mounted` as its mounted versions.
+
+    If this changes the versions, the results of the health check and `on-change` are cleared.
+    """
     at = max(status.at, *(version.since for version in mounted))
     after = msgspec.structs.replace(status, mounted=mounted, at=at)
     if _mounted_keys_of(status) == _mounted_keys_of(after):
@@ -204,7 +209,7 @@ def with_mounted(status: TaskStatusRecord, mounted: tuple[MountedVersion, ...]) 
 
 
 def without_results(status: TaskStatusRecord) -> TaskStatusRecord:
-    """Return a status without the results of health checks and of `on-change`."""
+    """Return a copy of `status` without the results of the health check and `on-change` action."""
     return msgspec.structs.replace(
         status, healthy=None, health_detail="", health_at=0.0, on_change_error=""
     )
@@ -237,12 +242,12 @@ def _receipt_at(stored: Stored[Record], delivery: DeliveryRecord, place: int) ->
 
 
 def _delivery_id_of(stored: Stored[ReceiptRecord]) -> str:
-    """Return the id of the `DeliveryRecord` that has a receipt; "" if it is a record by itself."""
+    """Return the id of the `DeliveryRecord` that contains a receipt, or "" if there is none."""
     return stored.delivery if isinstance(stored, StoredReceipt) else ""
 
 
 def _rank_of(stored: Stored[ReceiptRecord]) -> tuple[bool, bool, float, str]:
-    """Return the key by which `ReceiptTable` chooses among the copies of a receipt."""
+    """Return a sort key for duplicates of a receipt; `ReceiptTable` uses the highest."""
     receipt = stored.record
     is_open = receipt.dropped_at is None
     return (
@@ -264,9 +269,10 @@ def includes_new_tasks(rollout: RolloutRecord) -> bool:
 
 
 def earlier_number_of(rollout: RolloutRecord, target: RolloutTarget | None) -> int | None:
-    """Return the earlier version or spec number that a task stays on; None if it is updated.
+    """Return the number of the earlier version or spec on which `rollout` keeps a task.
 
-    `target` is None for a task that was placed after the rollout began.
+    Returns None if the task already gets the change. `target` is the task's entry in the rollout,
+    or None if the task was placed after the rollout began.
     """
     good = rollout.before_version or rollout.before_spec_number
     if target is None:
@@ -278,7 +284,7 @@ def earlier_number_of(rollout: RolloutRecord, target: RolloutTarget | None) -> i
 
 @dataclass(frozen=True, slots=True)
 class _OpenRollout:
-    """An open rollout that holds tasks back, with its targets by task."""
+    """An unfinished staged rollout, with its `RolloutTarget` entries indexed by task id."""
 
     rollout: RolloutRecord
     targets: dict[TaskId, RolloutTarget]
@@ -288,19 +294,21 @@ class _OpenRollout:
 
 
 class RolloutHolds:
-    """The rollouts that hold tasks back, by the secret or service they change."""
+    """An index of the rollouts that keep tasks on an earlier secret version or service spec."""
 
     def __init__(self, rollouts: Iterable[RolloutRecord] = ()) -> None:
         self._of_secret: dict[SecretId, _OpenRollout] = {}
         self._of_service: dict[ServiceId, _OpenRollout] = {}
         self._holding = defaultdict[SecretId, set[ServiceId]](set)
-        """For each secret, the services with an earlier spec that refers to it. Indexed because
-        every line of a list of secrets needs it."""
+        """Maps each secret to the services whose earlier specs refer to that secret.
+
+        Listing secrets needs this lookup once per secret, so it is indexed.
+        """
         for rollout in rollouts:
             self.put(rollout)
 
     def put(self, rollout: RolloutRecord) -> None:
-        """Add or update a rollout."""
+        """Add or update `rollout` in the index, or remove it if it no longer delays any task."""
         if not is_holding(rollout):
             self.drop(rollout)
             return
@@ -342,13 +350,13 @@ class RolloutHolds:
                 del self._holding[secret_id]
 
     def version(self, task: TaskRecord, secret_id: SecretId) -> VersionNumber | None:
-        """Return the earlier version of a secret that a task stays on; None for the primary."""
+        """Return the earlier version of a secret on which a rollout keeps `task`, or None."""
         entry = self._of_secret.get(secret_id)
         number = entry.earlier_number(TaskId(task.id)) if entry is not None else None
         return VersionNumber(number) if number is not None else None
 
     def spec(self, task: TaskRecord) -> EarlierSpec | None:
-        """Return the earlier spec that a task stays on; None for the service's current spec."""
+        """Return the earlier service spec on which a rollout keeps `task`, or None."""
         entry = self._of_service.get(task.service_id)
         number = entry.earlier_number(TaskId(task.id)) if entry is not None else None
         if entry is None or number is None:
@@ -358,13 +366,13 @@ class RolloutHolds:
         )
 
     def earlier_specs(self) -> Iterator[tuple[ServiceId, EarlierSpec]]:
-        """Yield every earlier spec of the open rollouts."""
+        """Yield `(service id, spec)` for each earlier spec that an unfinished rollout retains."""
         for service_id, entry in self._of_service.items():
             for earlier in entry.rollout.held_specs:
                 yield service_id, earlier
 
     def earlier_uids(self) -> dict[str, frozenset[int]]:
-        """Return the uids of earlier specs, which tasks may still run with, by service id."""
+        """Return, by service id, the uids that tasks may still use under an earlier spec."""
         uids: dict[str, frozenset[int]] = {}
         for service_id, earlier in self.earlier_specs():
             uids[service_id] = uids.get(service_id, frozenset()) | {earlier.spec.uid}
@@ -385,8 +393,9 @@ def nodes_moved(
 ) -> tuple[frozenset[NodeId], bool]:
     """Return which nodes are affected when a rollout changes from `before` to `after`.
 
-    The first result has the nodes of the targets that are newly released or held back. The second
-    says whether tasks that were placed after the rollout began are affected too.
+    The result is a pair. The first item has the nodes on which a task of the rollout must now get a
+    different version or spec. The second item says whether tasks that were placed after the rollout
+    began are affected too.
     """
     before = before if before is not None and is_holding(before) else None
     after = after if after is not None and is_holding(after) else None
@@ -399,7 +408,11 @@ def nodes_moved(
 def _find_changed_targets(
     before: RolloutRecord | None, after: RolloutRecord | None
 ) -> tuple[Sequence[RolloutTarget], Sequence[RolloutTarget]]:
-    """Return a rollout's old and new targets; after a journal step, only the changed ones."""
+    """Return the `targets` of a rollout before and after a change, as a pair.
+
+    If the change came from the rollout's journal (see `rollout_journal`), unchanged targets are
+    left out.
+    """
     old, new = () if before is None else before.targets, () if after is None else after.targets
     if before is None or after is None or before.steps >= after.steps or before.id != after.id:
         return old, new
@@ -410,7 +423,7 @@ def _find_changed_targets(
 def _earlier_numbers_of(
     rollout: RolloutRecord | None, targets: Iterable[RolloutTarget]
 ) -> dict[tuple[ServiceId, NodeId], int]:
-    """Return the earlier version or spec number of each target that is still held back."""
+    """Return the version or spec number of each task in `targets` that awaits the change."""
     return {
         (target.service_id, target.node_id): number
         for target in targets
@@ -419,23 +432,26 @@ def _earlier_numbers_of(
 
 
 def _number_for_new_tasks(rollout: RolloutRecord | None) -> int | None:
-    """Return the earlier version or spec number for newly placed tasks; None for the current."""
+    """Return the number of the earlier version or spec that a newly placed task must get.
+
+    Returns None if new tasks get the current version or spec.
+    """
     if rollout is None or not is_holding(rollout):
         return None
     return earlier_number_of(rollout, None)
 
 
 class Use(NamedTuple):
-    """How much of a quota a record uses, or a whole project."""
+    """The amount of quota that one record or a whole project uses."""
 
     secrets: int = 0
     """The number of secrets and configs."""
     bytes: int = 0
-    """The total size of the stored versions of those secrets and configs."""
+    """The total size of all stored versions of secrets and configs."""
     services: int = 0
 
     def plus(self, other: "Use", sign: int = 1) -> "Use":
-        """Return the sum, or with `sign` -1 the difference."""
+        """Return this quota usage plus `other`, or minus `other` if `sign` is -1."""
         return Use(*(own + sign * added for own, added in zip(self, other, strict=True)))
 
 
@@ -444,7 +460,7 @@ _NO_LABELS: Final[Mapping[str, str]] = {}
 
 
 def use_of(record: Record | None) -> tuple[Mapping[str, str], Use]:
-    """Return a record's labels, and how much quota it uses in each project with such a label."""
+    """Return the labels of `record`, and the amount of project quota that the record uses."""
     match record:
         case SecretRecord() | ConfigRecord():
             stored = sum(version.size for version in record.versions if not version.destroyed)
@@ -463,7 +479,10 @@ class ProjectUse:
         self._ids: dict[tuple[str, str], str] = {}
 
     def follow(self, project: ProjectRecord, records: Iterable[Record]) -> None:
-        """Begin to count a project, if it is new. `records` are all that may carry its label."""
+        """Start tracking the quota usage of `project`, unless it is tracked already.
+
+        `records` must include every existing record with the project's label.
+        """
         label = label_of(project.label)
         if label not in self._used:
             self._used[label], self._ids[label] = NOTHING, project.id
@@ -471,13 +490,16 @@ class ProjectUse:
                 self._add(record, 1, only=label)
 
     def forget(self, project: ProjectRecord) -> None:
-        """Stop counting for a project that was removed."""
+        """Stop tracking the quota usage of a project that was removed."""
         label = label_of(project.label)
         if self._ids.get(label) == project.id:
             del self._used[label], self._ids[label]
 
     def move(self, before: Record | None, after: Record | None) -> None:
-        """Update the counts after a change of one record; None: it does not exist."""
+        """Update the quota totals for a record that changed from `before` to `after`.
+
+        `before` is None for a new record, and `after` is None for a removed record.
+        """
         if self._used:
             self._add(before, -1)
             self._add(after, 1)
@@ -487,7 +509,7 @@ class ProjectUse:
         return self._used.get(label_of(project.label), NOTHING)
 
     def project_with(self, label: tuple[str, str]) -> str | None:
-        """Return the id of the project with a label."""
+        """Return the id of the project that `label` defines, or None."""
         return self._ids.get(label)
 
     def _add(self, record: Record | None, sign: int, only: tuple[str, str] | None = None) -> None:

@@ -1,21 +1,21 @@
-"""Brings the engine's changes into the view, and checks each record on the way.
+"""Verifies the records that come from the storage engine, and applies them to the view.
 
-The engine is not trusted. A failing disk, or somebody who can write to the engine, may alter a
-record, move it to another key, or put back an old state of it. So a record enters the view only
-after three checks:
+The engine is not trusted. A failing disk, or an attacker with write access, may alter a record,
+move it to another engine key, or restore an old copy. So a record enters the view only after three
+checks:
 
-1. It decrypts, which also proves that it was sealed for this engine key (`open_record`).
-2. The id inside it leads to that engine key.
-3. It is not older than a state that this manager has seen before (`history`).
+1. The record decrypts, which also proves that it was sealed for its engine key (`open_record`).
+2. The engine key that is computed from the record's id is the key where the record was found.
+3. The record is not older than a copy that this manager has seen before (`history`).
 
-A record that fails is never just skipped. The view would keep its old content, and the lost change
-might be a revocation. Instead it is marked as damaged (`View.report_fault`), and every read that
-depends on it raises IntegrityError. The values of secrets are not decrypted here: they enter the
-view sealed, and get the first two checks when they are opened.
+A record that fails a check is never just skipped, because the view would keep the old content, and
+the missed change might be a revocation. Instead the record is marked as damaged
+(`View.report_fault`), and every read that depends on it raises IntegrityError. Secret values enter
+the view still encrypted, and get the first two checks when they are decrypted.
 
-At its start, a manager lists all records at one revision (`load`), and then follows the engine's
-watch from there (`follow`). If it falls so far behind that the engine no longer has those
-revisions, it lists again, and applies the differences.
+At startup, a manager reads all records at one revision (`load`), and then watches the engine for
+later changes (`follow`). If the manager falls so far behind that the engine has discarded the
+missed changes, the manager reads all records again and applies the differences.
 """
 
 import asyncio
@@ -44,13 +44,16 @@ RETRY_S: Final = 0.5
 LIST_ATTEMPTS: Final = 5
 PAGE_ATTEMPTS: Final = 5
 PAGE: Final = 10_000
-"""The most records in one page of a listing; pages with large records end earlier."""
-YIELD_RECORDS: Final = 1_000
-"""How many records a listing processes before it yields to other tasks."""
-FREEZE_RECORDS: Final = 10_000
-"""The store size from which the loaded records are excluded from cyclic garbage collection.
+"""The maximum number of records that one request fetches from the storage engine.
 
-They contain no cycles, and each full collection would stop the process to scan them all.
+A request fetches fewer if the records are large.
+"""
+YIELD_RECORDS: Final = 1_000
+"""How many records are loaded from the storage engine before yielding to the event loop."""
+FREEZE_RECORDS: Final = 10_000
+"""If at least this many records are loaded, `gc.freeze` hides them from the garbage collector.
+
+Records contain no reference cycles, and each full collection would pause the process to scan them.
 """
 
 
@@ -83,13 +86,16 @@ class Ingest:
         self._kinds = {prefix: kind for kind, prefix in self._prefixes.items()}
         view.format = keyring.format
         self._known: dict[bytes, tuple[Kind, str, int]] = {}
-        """Kind, id and mod_revision of each record in the view, by engine key. A removal names only
-        that key, and the id cannot be computed from it. The id of a secret value is ""."""
+        """The kind, id and `mod_revision` of each record in the view, by engine key.
+
+        The engine reports a removal only by its engine key, from which the id cannot be computed.
+        For secret values, the id is an empty string.
+        """
 
     async def load(self) -> None:
-        """List every kind at one revision and update the view with the differences.
+        """Read all records from the storage engine at one revision, and update the view to match.
 
-        Raises StoreRolledBack if the engine is behind the view.
+        Raises StoreRolledBack if the engine's revision is lower than the view's.
         """
         for _ in range(LIST_ATTEMPTS):
             try:
@@ -99,7 +105,10 @@ class Ingest:
         raise errors.Unavailable("the store changes faster than it can be listed; retry")
 
     async def follow(self) -> None:
-        """Apply every change until cancelled; raises only errors that a retry cannot solve."""
+        """Watch the storage engine and apply its changes to the view, until cancelled.
+
+        Temporary errors are retried, and all other errors are raised.
+        """
         behind = False
         while True:
             try:
@@ -116,23 +125,23 @@ class Ingest:
                 await asyncio.sleep(RETRY_S)
 
     def end(self) -> None:
-        """Include the records in garbage collection again, once the store is closed.
+        """Undo the `gc.freeze` of the loaded records. Call this when the store is closed.
 
-        A store is part of a reference cycle, so it would otherwise stay in memory for ever.
+        The store object is part of a reference cycle, so it would otherwise never be freed.
         """
         gc.unfreeze()
 
     def apply(self, batch: WatchBatch) -> None:
-        """Apply the changes of one revision to the view, and then announce the revision.
+        """Apply the changes of one revision to the view, and then notify the view's listeners.
 
-        There is no await in between, so no reader sees a part of a transaction. A damaged record
-        raises nothing here: it is marked, and the other changes are applied.
+        The method never awaits, so no reader sees a partial transaction. A damaged record causes no
+        exception: it is marked as damaged, and the other changes are applied.
         """
         changes = [applied for change in batch.changes for applied in self._apply_change(change)]
         self._view.publish(batch.revision, tuple(changes))
 
     def _apply_change(self, change: Change) -> tuple[RecordChange, ...]:
-        """Apply the change of one engine key, and return what that changed in the view."""
+        """Apply the change of one engine key, and return the resulting changes to the view."""
         entry = change.entry
         if entry.key == KEYRING_KEY:
             self._apply_keyring(None if change.deleted else entry)
@@ -148,7 +157,10 @@ class Ingest:
         return () if staged is None else self._put_record(staged)
 
     def _check_audit_record_unchanged(self, entry: Entry) -> None:
-        """Report an audit record that was overwritten: a manager writes each one once."""
+        """Report an integrity fault if `entry` is an audit record that was overwritten.
+
+        Managers never write an audit record twice.
+        """
         # The keys that are rewritten all the time, for barriers, have the sequence number 0.
         if entry.create_revision == entry.mod_revision or not any(entry.key[PREFIX_SIZE:]):
             return
@@ -171,7 +183,7 @@ class Ingest:
         return self._kinds.get(key[:PREFIX_SIZE])
 
     async def _list_all(self) -> None:
-        """List all records at the engine's current revision, and make the view equal to them."""
+        """Read all records at the engine's current revision, and update the view to match."""
         # The keyring comes first, because it opens the rest. Its page also fixes the revision.
         page = await self._engine.list_page(KEYRING_KEY, limit=1)
         revision = page.revision
@@ -195,10 +207,10 @@ class Ingest:
         self._view.publish(revision, tuple(changes))
 
     async def _fill_empty_view(self, revision: int) -> None:
-        """Apply the first listing page by page, as nobody reads the view yet.
+        """Load all records at `revision` into the empty view, one page at a time.
 
-        Collecting it first would need twice the memory. If it fails, the next listing applies the
-        differences.
+        A partly filled view is harmless, because it has no readers yet. Collecting all pages first
+        would need twice the memory. After a failure, the next load completes the view.
         """
         gc.disable()
         try:
@@ -217,7 +229,7 @@ class Ingest:
     async def _fetch_entries(
         self, prefix: bytes, revision: int
     ) -> AsyncIterator[tuple[Entry, ...]]:
-        """Yield the entries under a prefix, in portions. The next page is fetched meanwhile."""
+        """Yield the engine entries under `prefix` in chunks, while prefetching the next page."""
         reading = asyncio.create_task(self._fetch_page(prefix, None, revision))
         try:
             more = True
@@ -233,10 +245,10 @@ class Ingest:
             reading.cancel()
 
     async def _fetch_page(self, prefix: bytes, after: bytes | None, revision: int) -> Page:
-        """Return a page, with retries.
+        """Fetch one page of the engine entries under `prefix`, retrying temporary failures.
 
-        An engine may stall for longer than one read retries, and a listing that started again each
-        time might never finish.
+        The engine may stall for longer than its client's own retries last. If every stall restarted
+        the load from the first page, the load might never finish.
         """
         list_page = self._engine.list_page
         for _ in range(PAGE_ATTEMPTS - 1):
@@ -250,7 +262,10 @@ class Ingest:
         return await list_page(prefix, after=after, at_revision=revision, limit=PAGE)
 
     def _apply_keyring(self, entry: Entry | None) -> None:
-        """Switch to the stored keyring, or report a fault. `entry` is None if none is stored."""
+        """Start using the keyring in `entry`, or report an integrity fault if that fails.
+
+        `entry` is None if the storage engine has no keyring.
+        """
         if entry is None:
             if self._cell.stored:
                 self._view.report_fault(KEYRING, "the stored keyring was removed")

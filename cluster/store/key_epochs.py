@@ -1,20 +1,19 @@
-"""Which keys seal the records, and how they are replaced while the cluster runs.
+"""Tracks the keys that encrypt the store's records, and rotates them while the cluster runs.
 
-The keys are in the *keyring*. It is stored in the engine too, encrypted with the root key
-(*wrapped*), so that all managers have the same. Each key for records has a number, its *epoch*. New
-records are sealed with the newest, and each record names the epoch that opens it.
+These keys are in the *keyring*. All managers share one keyring, which is stored in the engine,
+encrypted (*wrapped*) with the root key. Each encryption key has a number, its *epoch*. New records
+are sealed with the newest key, and each record states the epoch of its key.
 
 Old ciphertexts survive in the engine's logs and on disks, and stay readable for as long as their
 key exists. So `strongroom key rotate` replaces the key, in three steps:
 
-1. It stores a keyring with a new epoch.
-2. `reseal` writes every older record again with the same content, in batches that can be
-   interrupted and resumed.
-3. When nothing uses an old epoch any more, `drop_epoch` destroys its key.
+1. A keyring with a new epoch is stored.
+2. `reseal` re-encrypts every older record, in batches that can be interrupted and resumed.
+3. When nothing uses an old epoch any more, `drop_epoch` destroys the key of that epoch.
 
-A manager that has not seen step 1 yet could seal a record with the old key, which step 3 would make
-unreadable. So every transaction of the batcher requires that the stored keyring is still the one
-that it used (`KeyringCell.compare`).
+A manager that has not seen step 1 yet could seal a record with the old key, and step 3 would make
+that record unreadable. So every transaction of the batcher fails if the stored keyring has changed
+since the transaction's records were sealed (`KeyringCell.compare`).
 
 Source: docs/design/keys.md, ADR 0004, ADR 0021.
 """
@@ -43,16 +42,19 @@ if TYPE_CHECKING:
     from strongroom.cluster.store.sealed_store import SealedStore
 
 KEYRING_KEY: Final = b"strongroom/keyring"
-"""The engine key of the wrapped keyring. It is the only one in clear, because the others are
-computed with the keyring. They start with an HMAC, so they cannot collide with it."""
+"""The engine key under which the encrypted keyring is stored.
+
+This name is in plain text, because computing any other engine key requires the keyring. The other
+engine keys start with an HMAC, so they cannot collide with this name.
+"""
 BATCH: Final = 40
 
 
 class KeyringCell:
-    """The current keyring, in one place for all parts of the store; `ingest` updates it.
+    """A holder of the current keyring, shared by all parts of the store and updated by `ingest`.
 
-    During a rotation of the root key, the cell is given the new one before a keyring arrives that
-    needs it.
+    During a root key rotation, the holder receives the new root key in advance, so that it can
+    decrypt the next keyring.
     """
 
     def __init__(
@@ -71,13 +73,16 @@ class KeyringCell:
 
     @property
     def root_key(self) -> SecretBytes:
-        """The root key that opens the current keyring. Raises Locked without one."""
+        """The root key that decrypts the current keyring. Raises Locked if the key is missing."""
         if self._root_key is None:
             raise Locked
         return self._root_key
 
     def expect_root_key(self, root_key: SecretBytes) -> None:
-        """Accept keyrings under this new root key too; the first of them retires the old key."""
+        """Also accept keyrings that are encrypted with the new `root_key`.
+
+        When the first such keyring arrives, the old root key is discarded.
+        """
         self._next_root_key = root_key
 
     @property
@@ -87,17 +92,18 @@ class KeyringCell:
 
     @property
     def compare(self) -> interface.Compare:
-        """The compare that fails once another keyring is stored."""
+        """A transaction condition that fails if the stored keyring has been replaced."""
         if self.revision == 0:
             return interface.Absent(KEYRING_KEY)
         return interface.Unchanged(KEYRING_KEY, self.revision)
 
     def take(self, entry: interface.Entry) -> None:
-        """Decrypt a stored keyring, and make it the current one.
+        """Decrypt the keyring in `entry`, and make it the current keyring.
 
-        Raises OpenFailed, StoreRolledBack if it is older than the current one, and Locked without a
-        root key. A cell without a root key assumes that the first stored keyring is the one that it
-        was given.
+        Raises OpenFailed if decryption fails, and StoreRolledBack if that keyring is older than the
+        current keyring. Without a root key nothing can be decrypted: the first entry is then
+        assumed to be the keyring that was passed to the constructor, and a later entry raises
+        Locked.
         """
         if entry.mod_revision == self.revision:
             return
@@ -116,7 +122,10 @@ class KeyringCell:
         self._changed = asyncio.Event()
 
     async def wait_changed(self, compare: interface.Compare, timeout_s: float) -> None:
-        """Wait until the keyring differs from that of `compare`. Raises Unavailable on timeout."""
+        """Wait until the keyring has been replaced. Raises Unavailable on timeout.
+
+        `compare` is the value that `self.compare` had for the old keyring.
+        """
         try:
             async with asyncio.timeout(timeout_s):
                 while self.compare == compare:
@@ -126,7 +135,7 @@ class KeyringCell:
 
 
 async def load_wrapped_keyring(engine: interface.Engine) -> bytes | None:
-    """Return the store's wrapped keyring, or None if the store is not initialised."""
+    """Return the store's encrypted keyring, or None if the store is not initialised."""
     entry = await engine.read(KEYRING_KEY)
     return None if entry is None else entry.value
 
@@ -138,10 +147,10 @@ async def bootstrap_store(
     records: Sequence[Record],
     entropy: Entropy,
 ) -> int:
-    """Begin a store: write the wrapped keyring and the first records in one transaction.
+    """Initialise a store by writing the encrypted keyring and `records` in one transaction.
 
-    Returns its revision. Raises AlreadyExists if the store has a keyring already, and
-    OutcomeUnknown if the transaction is not known to be committed.
+    Returns the transaction's revision. Raises AlreadyExists if the store already has a keyring, and
+    OutcomeUnknown if the commit cannot be confirmed.
     """
     operations: list[interface.Operation] = [interface.Put(KEYRING_KEY, wrapped_keyring)]
     operations += [_seal_first_state(keyring, record, entropy) for record in records]
@@ -176,9 +185,10 @@ def _seal_first_state(keyring: Keyring, record: Record, entropy: Entropy) -> int
 
 
 async def reseal(store: "SealedStore", batch: int = BATCH) -> AsyncIterator[int]:
-    """Seal every record of an older epoch again; after each batch, yield how many are done.
+    """Re-encrypt with the newest key all records that still use an older key.
 
-    Can be stopped and restarted at any time, on any manager, while other writes continue.
+    Yields the number of records done so far after each batch. The work can be stopped and restarted
+    at any time, on any manager, while other writes continue.
     """
     done = 0
     while count_older(store):  # once more if another epoch began meanwhile
@@ -195,13 +205,19 @@ async def reseal(store: "SealedStore", batch: int = BATCH) -> AsyncIterator[int]
 
 
 def count_older(store: "SealedStore", epoch: int | None = None) -> int:
-    """Return how many records and values are not sealed under `epoch` (default: the current)."""
+    """Return how many records and secret values use a key epoch other than `epoch`.
+
+    `epoch` defaults to the current key epoch.
+    """
     wanted = epoch or store.keyring.current
     return sum(used != wanted for used in _list_epochs(store.view))
 
 
 async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
-    """Return the current epoch and those that any record, value or audit record uses."""
+    """Return the current key epoch and every key epoch that still encrypts stored data.
+
+    Stored data includes records, secret values and audit records.
+    """
     view = store.view
     epochs = {store.keyring.current, *record_epochs(view)}
     for stream in view.audit_streams:
@@ -213,7 +229,7 @@ async def epochs_in_use(store: "SealedStore") -> frozenset[int]:
 
 
 def record_epochs(view: View) -> frozenset[int]:
-    """Return the epochs that any record or value uses, without those of audit records."""
+    """Return the key epochs that encrypt records or secret values, ignoring audit records."""
     return frozenset(_list_epochs(view))
 
 
@@ -226,10 +242,10 @@ def _list_epochs(view: View) -> Iterator[int]:
 
 
 async def drop_epoch(store: "SealedStore", epoch: int, audit: tuple[AuditEntry, ...] = ()) -> int:
-    """Destroy the key of an epoch and return the revision. Raises Conflict while it is in use.
+    """Remove the encryption key of `epoch` from the keyring, and return the write's revision.
 
-    No manager can seal with it meanwhile: every transaction compares the keyring, whose current
-    epoch is later.
+    Raises Conflict if stored data still uses that key. No manager can start using the key after
+    this check, because a transaction that was sealed with an outdated keyring fails.
     """
     await store.barrier()
     if epoch in await epochs_in_use(store):
@@ -240,7 +256,10 @@ async def drop_epoch(store: "SealedStore", epoch: int, audit: tuple[AuditEntry, 
 
 
 def _find_older_records(store: "SealedStore") -> Iterator[tuple[Kind, str]]:
-    """Yield the records of older epochs. The view may change between two of them."""
+    """Yield the kind and id of each record that is encrypted with an old key epoch.
+
+    It is safe to change the view during the iteration.
+    """
     current = store.keyring.current
     for kind in Kind:
         if kind is not Kind.SECRET_VALUE:
@@ -254,7 +273,10 @@ def _find_older_records(store: "SealedStore") -> Iterator[tuple[Kind, str]]:
 
 
 def _decide_resealing(store: "SealedStore", kind: Kind, record_id: str, view: View) -> Write | None:
-    """Return the write that stores a record again; None if it is gone or has the current epoch."""
+    """Return a write that re-encrypts a record with the current key epoch.
+
+    Returns None if the record was removed or already uses that epoch.
+    """
     stored: Stored[Record] | Stored[SealedValue] | None
     if kind is Kind.SECRET_VALUE:
         stored = view.secret_values.get(record_id)

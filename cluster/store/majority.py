@@ -1,15 +1,16 @@
 """Notices when this manager is cut off from the majority, so that it refuses work at once.
 
-Without a majority, etcd does not refuse a request: it just does not respond. Every write would wait
-until its time is up and end with an unknown outcome, and agents would stay with a manager that can
-tell them nothing new. So `MajorityWatch` asks the majority to confirm a read every second, and
-records the result in `Majority`, which the store checks before each write.
+Without a majority, etcd does not refuse a request, but never responds. Every write would time out
+with an unknown outcome, and agents would stay connected to a manager that has no updates for them.
+So `MajorityWatch` asks the majority to confirm a read every second. It records the result in
+`Majority`, which the store checks before each write.
 
 The manager counts as cut off after 10 s without a confirmed read. Such reads also time out on slow
-disks, so it gets 30 s while its member still knows a leader. One confirmed read ends that state.
+disks, so the limit is 30 s while the manager's etcd member still knows a leader. After one
+confirmed read, the manager counts as connected again.
 
-Time is counted in ticks of the event loop, not on a clock: a process that was stalled has not
-tried, and must not conclude anything from the silence.
+Time is measured by counting timer ticks, not by reading a clock. A process that was stalled has
+attempted no reads, and so must not conclude that it was cut off.
 """
 
 import asyncio
@@ -26,16 +27,18 @@ log = structlog.get_logger(__name__)
 
 TICK_S: Final = 1.0
 CUT_OFF_S: Final = 10.0
-"""The time without a confirmed read after which a manager is cut off, if its member has also known
-no leader for `LEADERLESS_S`."""
+"""How long quorum reads must fail before a manager considers itself cut off from the majority.
+
+This limit applies only if the manager's etcd member has known no leader for `LEADERLESS_S`.
+"""
 LEADERLESS_S: Final = 5.0
 CUT_OFF_WITH_LEADER_S: Final = 30.0
-"""The time without a confirmed read after which a manager is cut off, even if it knows a leader."""
+"""How long quorum reads must fail before a manager that still knows a leader counts as cut off."""
 RETRY_S: Final = 0.1
 
 
 class Majority:
-    """A manager's contact with the majority; `MajorityWatch` keeps it current."""
+    """Whether this manager can reach a majority of the managers; updated by `MajorityWatch`."""
 
     def __init__(self) -> None:
         self._reached = asyncio.Event()
@@ -45,11 +48,14 @@ class Majority:
 
     @property
     def is_lost(self) -> bool:
-        """Whether this manager is cut off."""
+        """Whether this manager is cut off from the majority."""
         return self._lost.is_set()
 
     def record(self, *, is_lost: bool) -> None:
-        """Set whether the majority is lost. A loss interrupts all running `required` blocks."""
+        """Set whether this manager is cut off from the majority.
+
+        If it is, every running `async with self.required()` block is interrupted.
+        """
         if not is_lost:
             self._lost.clear()
             self._reached.set()
@@ -60,13 +66,13 @@ class Majority:
             self._blocks.pop().reschedule(0)
 
     def check(self) -> None:
-        """Raise NoQuorum if this manager is cut off."""
+        """Raise NoQuorum if this manager is cut off from the majority."""
         if self.is_lost:
             raise NoQuorum
 
     @contextlib.asynccontextmanager
     async def required(self) -> AsyncIterator[None]:
-        """Run a block, and interrupt it with NoQuorum as soon as this manager is cut off."""
+        """Interrupt the `async with` block with NoQuorum if this manager loses the majority."""
         self.check()
         # A timeout without a deadline. `record` gives it one in the past, which cancels the block.
         block = asyncio.timeout(None)
@@ -82,7 +88,7 @@ class Majority:
             self._blocks.discard(block)
 
     async def wait_until_lost(self) -> None:
-        """Wait until this manager is cut off."""
+        """Wait until this manager is cut off from the majority."""
         await self._lost.wait()
 
     async def wait_until_reached(self) -> None:
@@ -91,7 +97,7 @@ class Majority:
 
 
 class MajorityWatch:
-    """Probes a replicated engine, and records the result in `majority`."""
+    """Checks periodically whether a majority of managers responds, and updates a `Majority`."""
 
     def __init__(self, engine: Engine, majority: Majority) -> None:
         self._engine = engine
@@ -100,7 +106,7 @@ class MajorityWatch:
         self._leaderless_s = 0.0
 
     async def run(self) -> None:
-        """Probe until cancelled."""
+        """Check periodically whether a majority of managers responds, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._probe_reads())
             group.create_task(self._probe_leader())

@@ -1,10 +1,13 @@
-"""Copies a whole store into an empty engine, and seals it again.
+"""Copies a whole store into an empty storage engine, re-encrypting every record.
 
-A migration and a recovery copy from an engine that nobody writes to, a restore from a backup. The
-copy has a new keyring with the same index key, so engine keys stay, and with one new key epoch, so
-nothing sealed before opens in the copy. Ids, generations and audit records are unchanged; audit
-records are written one by one in commit order, because their revisions define their order.
-Afterwards the engine's content is compared with what was written, by fingerprint.
+For a migration or a quorum recovery, the source is an engine that nobody writes to. For a restore,
+the source is a backup.
+
+The copy gets a new keyring. Its *index key*, from which engine keys are computed, stays the same.
+Its only encryption key is new, so no ciphertext of the source can be decrypted in the copy. Ids,
+generations and the contents of audit records do not change. Audit records are written one per
+transaction in their original order, because their revisions define their order. Finally the copy is
+read back and verified against a digest of the written data.
 """
 
 import asyncio
@@ -55,7 +58,10 @@ class _Content:
 
     count: int = 0
     _sum: int = 0
-    """The sum of all digests. A sum ignores the order, which differs in a backup and an engine."""
+    """The sum of the digests of all records seen so far.
+
+    A sum is independent of the order of the records, which differs between a backup and an engine.
+    """
 
     def add(self, key: bytes, sealed: bytes) -> None:
         self._sum += int.from_bytes(aead.digest(key + sealed))
@@ -87,7 +93,10 @@ def engine_source(engine: interface.Engine, keyring: Keyring) -> Source:
 
 
 def keyring_for_copy(keyring: Keyring, entropy: Entropy) -> Keyring:
-    """Return the keyring of the copy: the same index key, and one new key epoch."""
+    """Return a keyring for a copy of the store, with one new encryption key and no old ones.
+
+    The index key, from which engine keys are computed, stays the same.
+    """
     fresh = keyring.with_new_epoch(entropy)
     for epoch in keyring.epochs:
         fresh = fresh.without_epoch(epoch)
@@ -101,7 +110,7 @@ class StoreCopy:
     source: Source
     target: interface.Engine
     keyring: Keyring
-    """The keyring of the source."""
+    """The keyring of the store that is being copied."""
     successor: Keyring
     entropy: Entropy
     _content: _Content = field(default_factory=_Content, init=False)
@@ -124,7 +133,7 @@ class StoreCopy:
 
     @property
     def copied(self) -> Fingerprint:
-        """The fingerprint of what was written."""
+        """The count and digest of the records that were written to the target engine."""
         return self._content.fingerprint()
 
     async def compare(self) -> None:
@@ -136,10 +145,10 @@ class StoreCopy:
             raise errors.IntegrityError("the copy differs from the store; nothing was changed")
 
     async def run(self, root_key: SecretBytes) -> AsyncIterator[int]:
-        """Copy everything; yield the number of copied records and audit records after each step.
+        """Copy all records and audit records, and periodically yield the number copied so far.
 
-        Raises AlreadyExists if the target contains a store, IntegrityError for a record that cannot
-        be opened, Unavailable if writing to the target fails.
+        Raises AlreadyExists if the target engine already contains a store, IntegrityError if a
+        record cannot be decrypted, and Unavailable if a write to the target fails.
         """
         wrapped = self.successor.wrap(root_key, self.entropy)
         await self._commit([interface.Put(KEYRING_KEY, wrapped)], [interface.Absent(KEYRING_KEY)])
@@ -161,7 +170,7 @@ class StoreCopy:
         yield done
 
     async def _build_batches(self) -> AsyncGenerator[list[interface.Operation], None]:
-        """Yield the whole store, sealed again, as transactions."""
+        """Re-encrypt all source records, and yield them in batches that each fit a transaction."""
         batch: list[interface.Operation] = []
         size = 0
         async for sealed in self.source():
@@ -193,7 +202,7 @@ class StoreCopy:
     async def _commit(
         self, batch: list[interface.Operation], compares: list[interface.Compare] | None = None
     ) -> int:
-        """Write a batch and return its size."""
+        """Write `batch` to the target engine, and return the number of operations in the batch."""
         request_id = self.entropy.token(interface.REQUEST_ID_SIZE)
         match await self.target.transact(request_id, compares or [], batch):
             case interface.Committed():
@@ -207,7 +216,7 @@ class StoreCopy:
 
 
 def _read_stream_id(keyring: Keyring, sealed: Sealed) -> str:
-    """Return the id of a registered audit chain."""
+    """Decrypt the record that registers an audit chain, and return the chain's id."""
     try:
         opened = open_record(keyring, kind=sealed.kind, engine_key=sealed.key, sealed=sealed.value)
     except errors.OpenFailed:
