@@ -1,4 +1,4 @@
-"""What a change of the sign-on settings means for the operators who signed on before. Pure."""
+"""Works out how new sign-on settings affect existing operators. This module does no I/O."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -21,7 +21,10 @@ _LONGEST_SUBJECT: Final = 255
 
 
 def list_demotions(view: View, sign_on: SignOnRecord) -> list[Step]:
-    """Return the writes that demote each admin outside the admin group to the role `member`."""
+    """Return the writes that demote sign-on admins who are not in `sign_on`'s admin group.
+
+    These operators get the role `member`.
+    """
     return [
         Replace(stored, replace(stored.record, role=OperatorRole.MEMBER))
         for stored in _list_people(view)
@@ -69,10 +72,13 @@ def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) 
 def hand_over(
     view: View, stored: Stored[OperatorRecord], subject: str
 ) -> Decision[AdmittedOperator]:
-    """Return the decision that transfers an operator and their teams to another identity.
+    """Plan the write that assigns an operator account, with its teams, to another identity.
 
-    Without `subject`, that is the next person who signs on with the operator's claim, verified or
-    not. Raises Conflict for an operator who needs no hand-over, or whose claim nobody can have.
+    `subject` is the new owner's id at the identity provider. If it is empty, the account is given
+    to the next person who signs on with the account's user name or email address, even if the
+    provider has not verified that value.
+
+    Raises Conflict if the account needs no transfer, or if no login could match its name.
     """
     operator, name = stored.record, stored.record.id
     if operator.person is None:
@@ -113,7 +119,10 @@ def hand_over(
 
 
 def _warn_of_requirements(people: Sequence[OperatorRecord], after: SignOnRecord) -> Iterator[str]:
-    """Yield a warning about operators whose last login lacked a required group or domain."""
+    """Yield a warning that names the operators whom the new settings `after` would refuse.
+
+    The check uses the groups and the email domain that each operator had at their last login.
+    """
 
     def is_refused(operator: OperatorRecord) -> bool:
         claim, domains = operator.claim, after.required_domains
@@ -134,7 +143,7 @@ def _warn_of_requirements(people: Sequence[OperatorRecord], after: SignOnRecord)
 
 
 def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterator[str]:
-    """Yield the warnings for a change from a directory to a provider, or the other way."""
+    """Yield the warnings for switching sign-on between LDAP and OpenID Connect."""
     if any(operator.serials for operator in people):
         yield (
             "earlier logins stay valid until they expire, and no directory check ends them; if "
@@ -148,7 +157,10 @@ def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterato
 
 
 def _can_claim_match(operator: OperatorRecord, sign_on: SignOnRecord) -> bool:
-    """Return False if people are named by email address, and this operator was not."""
+    """Return whether a login under `sign_on` could have the operator's stored user name.
+
+    The result is False if logins are identified by email address and the stored name has no `@`.
+    """
     names_by_email = sign_on.directory is None and sign_on.name_claim == "email"
     return not names_by_email or operator.claim is None or "@" in operator.claim.value
 

@@ -17,11 +17,14 @@ from strongroom.cluster.store.records.members import NameClaim, Person
 Claims: TypeAlias = Mapping[str, object]
 _GOOGLE: Final = "https://accounts.google.com"
 _HASHES: Final = ("sha256", "sha384", "sha512")
-"""The hash functions that `at_hash` may use. It depends on the token's signature."""
+"""The hash functions that may have produced an ID token's `at_hash` claim.
+
+The token's signature algorithm determines which function the provider uses.
+"""
 
 
 class IdToken(NamedTuple):
-    """An ID token whose signature, issuer, client, age and nonce are right."""
+    """An ID token whose signature, issuer, audience, age and nonce have been verified."""
 
     claims: Claims
     digest: str
@@ -30,7 +33,7 @@ class IdToken(NamedTuple):
     The signature is left out because one signature can have several encodings.
     """
     until_s: float
-    """The Unix time after which every manager rejects the token, despite clock skew."""
+    """The Unix time after which all managers reject the ID token, allowing for clock skew."""
 
 
 def find_claim(claims: Claims, path: str) -> object:
@@ -56,9 +59,10 @@ def lacks_claims(token: IdToken, sign_on: SignOnRecord) -> bool:
 
 
 def is_issued_with(token: IdToken, access_token: str) -> bool:
-    """Return whether the access token matches the ID token's `at_hash`, if there is one.
+    """Return whether `access_token` matches the ID token's `at_hash` claim.
 
-    Another client's access token could yield claims that the owner of that client chose.
+    The result is True if that claim is absent. The check stops an attacker from substituting the
+    access token of their own OAuth client, whose userinfo claims they could choose.
     """
     stated = token.claims.get("at_hash")
     if stated is None:
@@ -70,7 +74,10 @@ def is_issued_with(token: IdToken, access_token: str) -> bool:
 
 
 def with_userinfo(token: IdToken, userinfo: Claims) -> IdToken:
-    """Return the token with the claims that only userinfo has. Raises PermissionDenied."""
+    """Return a copy of the ID token with its missing claims filled in from `userinfo`.
+
+    Raises PermissionDenied if `userinfo` describes a different person.
+    """
     if userinfo.get("sub") != token.claims["sub"]:
         raise PermissionDenied(
             "the provider's userinfo is about another person than the ID token; have the provider "

@@ -1,7 +1,8 @@
-"""The OAuth client: sends requests to the identity provider and interprets its errors.
+"""The OAuth client: sends requests to the identity provider and interprets error responses.
 
-A person's machine uses it without a secret, and a manager with one. An ID token is bound to the
-machine's key by its nonce. Blocking. Source: RFC 6749, RFC 7636, RFC 8628.
+This code runs on an operator's machine without a client secret, or on a manager with a client
+secret. The nonce in the request binds the ID token to the public key of the operator's machine. All
+calls block. Source: RFC 6749, RFC 7636, RFC 8628.
 """
 
 import json
@@ -34,7 +35,7 @@ _TEMPORARY: Final = frozenset(
         "temporarily_unavailable",
     }
 )
-"""Errors after which another attempt may succeed."""
+"""The OAuth error codes after which another login attempt may succeed."""
 _RECIPES: Final = "docs/how-to/sign-on.md#recipes-for-identity-providers"
 _COMPARE: Final = f"an admin compares the client's settings there with {_RECIPES}"
 
@@ -48,14 +49,14 @@ class _Response(msgspec.Struct, frozen=True):
 
 
 class TokenResponse(_Response, frozen=True):
-    """The response of a token endpoint. A refresh token is not read."""
+    """The response of an OAuth token endpoint. Any refresh token in the response is ignored."""
 
     id_token: str = ""
     access_token: str = ""
 
     @property
     def is_unfinished(self) -> bool:
-        """Whether nobody has entered the device code."""
+        """Whether the response says that the user has not entered the device code."""
         return self.error in {"authorization_pending", "slow_down", "expired_token"}
 
 
@@ -74,20 +75,20 @@ A = TypeVar("A", bound=_Response)
 
 @dataclass(frozen=True, slots=True)
 class Client:
-    """The client that an admin registered at the provider."""
+    """An OAuth client, with the id and settings registered at the identity provider."""
 
     web: Web
     provider: Provider
     client_id: str
     claims: Sequence[str]
-    """Claims that the cluster reads."""
+    """The names of the ID token claims to request, such as `email` and `groups`."""
     nonce: str
-    """Hex SHA-256 of the public key that gets the certificate."""
+    """The OpenID Connect nonce: the hex SHA-256 of the public key that is to be certified."""
     scopes: Sequence[str] = ()
     """The scopes to request. If empty, they are chosen from those the provider supports."""
     secret: SecretText | None = None
     secret_in_form: bool = False
-    """Whether the secret goes in the form even if the provider offers HTTP Basic."""
+    """Whether to send the client secret in the POST body even if HTTP Basic is supported."""
 
     def build_parameters(self) -> dict[str, str]:
         """Return the request parameters that browser and device-code sign-on share."""
@@ -110,11 +111,11 @@ class Client:
         return parameters
 
     def request_tokens(self, grant: Mapping[str, str]) -> TokenResponse:
-        """Send a grant to the token endpoint and return its response, which may be an error."""
+        """Send an OAuth grant to the token endpoint. Returns the response, even for an error."""
         return self._post(self.provider.token_endpoint, grant, TokenResponse)
 
     def start_device(self, code_challenge: str) -> DeviceCode:
-        """Return a new device code, or raise the provider's refusal."""
+        """Request an OAuth device code. Raises ClusterError if the identity provider refuses."""
         endpoint = self.provider.device_authorization_endpoint
         if not endpoint:
             raise errors.InvalidRequest(
@@ -161,7 +162,7 @@ class Client:
 
 
 def code_grant(code: str, redirect_uri: str, verifier: str) -> dict[str, str]:
-    """Return the request for the tokens of a sign-on in a browser."""
+    """Return the form fields that exchange an OAuth authorisation code for tokens."""
     return {
         "grant_type": "authorization_code",
         "code": code,
@@ -171,7 +172,7 @@ def code_grant(code: str, redirect_uri: str, verifier: str) -> dict[str, str]:
 
 
 def device_grant(device_code: str, verifier: str) -> dict[str, str]:
-    """Return the request for the tokens of a sign-on with a device code."""
+    """Return the form fields that exchange an OAuth device code for tokens."""
     return {
         "grant_type": "urn:ietf:params:oauth:grant-type:device_code",
         "device_code": device_code,
@@ -190,7 +191,10 @@ def check_tokens(response: TokenResponse) -> None:
 
 
 def refusal(error: str, description: str) -> errors.ClusterError:
-    """Return the error for a provider's code and explanation (RFC 6749 section 4.1.2.1, 5.2)."""
+    """Convert an identity provider's OAuth error response into a ClusterError with advice.
+
+    Source: RFC 6749 sections 4.1.2.1 and 5.2.
+    """
     said = (description or error)[:_LONGEST_REASON]
     if error == "access_denied":
         return errors.PermissionDenied(

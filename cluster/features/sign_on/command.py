@@ -1,4 +1,4 @@
-"""`strongroom sign-on`: connects the identity provider or directory at which people sign on."""
+"""`strongroom sign-on`: configures the identity provider or LDAP directory used for logins."""
 
 from argparse import Namespace
 from datetime import timedelta
@@ -153,7 +153,7 @@ def _set(parser: Parser, args: Namespace) -> None:
 
 
 def _check_flags(parser: Parser, args: Namespace) -> None:
-    """End with a usage error unless the flags describe either a provider or a directory."""
+    """Exit with a usage error if required flags are missing, or OIDC and LDAP flags are mixed."""
 
     def is_given(flag: str) -> bool:
         name = flag.removeprefix("--").replace("-", "_")

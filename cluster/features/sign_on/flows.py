@@ -1,6 +1,6 @@
-"""The two ways in which a person signs on at the provider: in a browser, or with a device code.
+"""The two OAuth flows for signing on: in a browser, or with a device code.
 
-Both run on the person's machine, and use PKCE. Blocking.
+Both flows run on the person's machine, use PKCE, and block until they finish.
 """
 
 import errno
@@ -47,9 +47,10 @@ _STRANGE: Final = "This is not the answer that Strongroom waits for. Go on in th
 def by_browser(
     client: Client, port: int, entropy: Entropy, open_page: Callable[[str], None]
 ) -> dict[str, str]:
-    """Let a person sign on in a browser, and return the resulting code grant.
+    """Let a person sign on in a browser, and return the OAuth authorisation code grant.
 
-    Raises Conflict if the port is in use or nobody signs on, PermissionDenied if they refuse.
+    Raises Conflict if `port` is in use or the login times out. Raises PermissionDenied if the
+    person cancels or the identity provider denies access.
     """
     verifier, challenge = _new_pkce(entropy)
     state = _encode_base64url(entropy.token(16))
@@ -82,7 +83,7 @@ def parse_redirect(target: str, state: str) -> Mapping[str, str] | None:
 
 
 class _Redirect(ThreadingTCPServer):
-    """Listens on loopback until the browser comes back."""
+    """A loopback HTTP server that receives the browser's OAuth redirect after a login."""
 
     allow_reuse_address = True
     daemon_threads = True  # browsers open connections in advance, on which nothing arrives
@@ -103,7 +104,7 @@ class _Redirect(ThreadingTCPServer):
         Thread(target=self.serve_forever, daemon=True).start()
 
     def wait(self) -> Mapping[str, str]:
-        """Return the parameters with which the browser came back."""
+        """Wait for the browser's OAuth redirect, and return its query parameters."""
         try:
             return self.redirects.get(timeout=TIMEOUT_S)
         except queue.Empty:
@@ -115,7 +116,7 @@ class _Redirect(ThreadingTCPServer):
             self.shutdown()
 
     def handle_error(self, _request: object, _client: object) -> None:
-        """Print nothing: a browser may close its connection at any time."""
+        """Ignore errors silently, because a browser may close its connection at any time."""
 
 
 class _Page(BaseHTTPRequestHandler):
@@ -125,7 +126,7 @@ class _Page(BaseHTTPRequestHandler):
     timeout = TIMEOUT_S
 
     def do_GET(self) -> None:
-        """Pass on the redirect's parameters if they belong to this sign-on."""
+        """Respond to the browser, and queue the query parameters if the OAuth `state` matches."""
         found = parse_redirect(self.path, self.server.state)
         page = _PAGE.format(_STRANGE if found is None else _SEEN).encode()
         self.send_response(404 if found is None else 200)
@@ -139,7 +140,7 @@ class _Page(BaseHTTPRequestHandler):
             self.server.redirects.put(found)
 
     def log_message(self, *_arguments: object) -> None:
-        """Log nothing: the address holds the code."""
+        """Suppress request logging, because the URL contains the OAuth authorisation code."""
 
 
 def _new_pkce(entropy: Entropy) -> tuple[str, str]:
@@ -167,10 +168,11 @@ def by_device_code(
     entropy: Entropy,
     show: Callable[[str, str], None],
 ) -> T:
-    """Show a device code, poll until a person has entered it, and return the result.
+    """Run the OAuth device flow: show a code, and poll until the person has entered it.
 
-    `start` takes the code challenge and returns the device code. `redeem` takes the grant, and
-    returns the result, or the provider's error code while the sign-on is pending.
+    `start` takes the PKCE challenge and returns the device code. `redeem` is then called repeatedly
+    with the fields of the token request. While the login is pending, `redeem` returns the
+    provider's error code as a string. Its first result that is not a string is returned.
     """
     verifier, challenge = _new_pkce(entropy)
     code = start(challenge)

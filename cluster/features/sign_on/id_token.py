@@ -1,8 +1,9 @@
-"""Checks an ID token.
+"""Verifies OpenID Connect ID tokens. This module does no I/O.
 
-What a token says counts only after its signature by the provider's key. A token belongs to one key:
-its nonce is the digest of the public key that gets the certificate, so a copied token is worth
-nothing to others. Pure. Source: OpenID Connect Core 1.0 section 3.1.3.7, RFC 8725.
+A token's claims are used only after the identity provider's signature has been verified. The
+token's nonce is the digest of the public key for which a certificate is requested, so a stolen
+token is useless without the matching private key.
+Source: OpenID Connect Core 1.0 section 3.1.3.7, RFC 8725.
 """
 
 import hashlib
@@ -40,13 +41,14 @@ MACs are excluded, because anybody who knows a MAC's secret can create tokens.
 LEEWAY_S: Final = 60
 """How far the clocks of provider and manager may differ."""
 LONGEST_AGE_S: Final = 600
-"""The maximum age of an ID token. It is short because clients send a token at once."""
+"""The maximum age of an ID token. Clients use a new token immediately, so the limit is short."""
 _UNREADABLE: Final = (JoseError, ValueError, TypeError, KeyError, RecursionError, OverflowError)
 """The exceptions that joserfc raises for malformed keys and tokens."""
 _ALGORITHM_NAME: Final = re.compile(r"none|dir|[A-Z][A-Za-z0-9+-]{1,19}")
-"""Matches the algorithm names that an error may quote.
+"""Matches the JWT algorithm names that are safe to quote in an error message.
 
-Anybody can send a token, and the refusal is audited, so arbitrary text must not be quoted.
+Anybody can send a token, and the error is written to the audit log, so arbitrary text from the
+token must not be quoted.
 """
 CHECK_KEYS: Final = "an admin compares the client's signing key there with those at its `jwks_uri`"
 _CLOCKS: Final = "compare the clocks of this manager and of the provider"
@@ -57,15 +59,18 @@ _CLAIMS: Final = {
     "iat": f"is from the future; {_CLOCKS}",
     "nbf": f"is not valid yet; {_CLOCKS}",
 }
-"""Why a token is refused, by the claim that is wrong."""
+"""Maps the name of an ID token claim to the error text used when that claim is invalid."""
 
 
 class UnknownKey(Exception):  # noqa: N818  # the caller fetches the keys again
-    """The token names a key that is not among the provider's known ones."""
+    """Raised if an ID token's signing key is not among the cached keys of the provider."""
 
 
 def read_keys(described: Sequence[Mapping[str, object]]) -> KeySet:
-    """Return the keys of a provider, without those of unknown kinds. Raises Unavailable."""
+    """Parse an identity provider's JSON Web Keys, skipping unsupported or malformed keys.
+
+    Raises Unavailable if no usable key remains.
+    """
     found: list[Key] = []
     for jwk in described:
         try:
@@ -80,9 +85,11 @@ def read_keys(described: Sequence[Mapping[str, object]]) -> KeySet:
 def read_id_token(
     text: str, keys: KeySet, sign_on: SignOnRecord, key_digest: str, now_s: float
 ) -> IdToken:
-    """Verify an ID token, including that it was issued for the key with `key_digest`.
+    """Verify the ID token in `text`, and return it parsed.
 
-    Raises UnknownKey, and PermissionDenied with the reason.
+    The token's nonce is checked against `key_digest`, the digest of the public key to be certified.
+    Raises UnknownKey if the signing key is not in `keys`, and PermissionDenied if the token is
+    invalid.
     """
     claims = signed_claims(text, keys)
     _check(claims, sign_on, now_s)
@@ -98,7 +105,7 @@ def read_id_token(
 
 
 def signed_claims(text: str, keys: KeySet) -> dict[str, object]:
-    """Verify a token's signature with these keys, and return its claims."""
+    """Verify the signature of the JWT in `text` against `keys`, and return the JWT's claims."""
     _check_algorithm(text)
     registry = JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)
     try:
@@ -111,9 +118,10 @@ def signed_claims(text: str, keys: KeySet) -> dict[str, object]:
 
 
 def _check_algorithm(text: str) -> None:
-    """Raise a helpful error if the token uses an algorithm that is not accepted.
+    """Raise a helpful error if an ID token's signature algorithm is not accepted.
 
-    This only improves the message: `JWSRegistry` enforces the list.
+    This check only improves the error message. Signature verification would reject the token
+    anyway.
     """
     # Not `urlsafe_b64decode`, which from Python 3.15 on warns of a `+` that anybody can send.
     header = text.partition(".")[0].replace("-", "+").replace("_", "/")
@@ -158,7 +166,11 @@ def _lacks(claim: str) -> str:
 
 
 def check_nonce(nonce: object, key_digest: str, *, device_codes: bool) -> None:
-    """Refuse a token that was issued for another key."""
+    """Raise PermissionDenied unless an ID token's `nonce` equals `key_digest`.
+
+    This check binds the token to the public key that is to be certified. If `device_codes` is true,
+    a token without a nonce is accepted too.
+    """
     if nonce is None and device_codes:
         return
     if nonce is None:

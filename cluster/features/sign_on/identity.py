@@ -1,14 +1,15 @@
 """Finds the operator record for a person who has signed on. Pure.
 
-A person is an issuer and a subject. A name is only made from a claim, and several claims may
-shorten to the same name, so a name alone never leads to an operator:
+A person is identified by an issuer (the identity provider) and a subject (their id there). Their
+operator name is derived from a claim, such as their email address. Different claims can produce the
+same name, so a matching name is never enough. The person is compared with each existing operator:
 
     the operator has                                        the person
     the same issuer and subject                             is that operator
-    another issuer or client, and the same verified claim   takes it over
-    been opened by `operator admit`, and has their name     takes it over
-    their name, made from a different claim                 gets a name with a suffix
-    their name or claim otherwise                           is refused
+    another issuer or client, and the same verified claim   takes over that operator
+    the same name, and was released by `operator admit`     takes over that operator
+    the same name, derived from a different claim           gets a name with a suffix
+    the same name or claim in any other case                is refused
 
 Source: ADR 0025.
 """
@@ -24,7 +25,11 @@ from strongroom.cluster.store.records.members import NameClaim, OperatorRecord, 
 from strongroom.cluster.store.view import Stored, View
 
 ANY_SUBJECT: Final = ""
-"""A wildcard subject, set by `operator admit` so that a new identity can take over."""
+"""A wildcard that replaces an operator's subject (their id at the identity provider).
+
+`operator admit` sets it so that the next person who signs on with the operator's name gets the
+account.
+"""
 _NOT_IN_NAMES: Final = re.compile(r"[^a-z0-9._-]+")
 _NOT_AT_ENDS: Final = "-._"
 _NAME_LENGTH: Final = 64
@@ -44,13 +49,13 @@ class SignedOn:
     It is never derived from a password.
     """
     until_s: float
-    """The Unix time after which every manager rejects the proof, despite clock skew."""
+    """The Unix time after which this login cannot be replayed, allowing for clock skew."""
     domain: str = ""
-    """The domain of their verified email address, in lower case; "": none is proven."""
+    """The lower-case domain of the person's verified email address, or "" if there is none."""
 
     @property
     def name(self) -> str:
-        """The operator's name, if it is free: `Ada@example.org` becomes `ada-example.org`."""
+        """The person's preferred operator name, such as `ada-example.org` for `Ada@example.org`."""
         return _shorten(self.claim.value, _NAME_LENGTH) or _name_with_suffix(self)
 
 
@@ -85,7 +90,7 @@ def find_operator(view: View, who: SignedOn) -> Stored[OperatorRecord] | None:
 
 
 def choose_name(view: View, who: SignedOn) -> str:
-    """Return the name for a person of whom `find_operator` found no record."""
+    """Return the operator name for a person who signs on for the first time."""
     local_part = who.claim.value.partition("@")[0]
     is_taken = any(stored.record.id.lower() == who.name for stored in view.operators.values())
     # An address in another script would be named after its domain alone.
@@ -102,9 +107,11 @@ def _name_with_suffix(who: SignedOn) -> str:
 
 
 def _is_from_former_provider(operator: OperatorRecord, who: SignedOn) -> bool:
-    """Return whether the person may have had another subject when this operator last signed on.
+    """Return whether `operator` last signed on with a different provider or client than `who`.
 
-    Some providers give a person a different subject for each client.
+    If so, the two may be the same person although their subjects (user ids) differ. The OAuth
+    client matters because some providers give a person a different subject for each client. The
+    result is also True if the operator's subject is the wildcard `ANY_SUBJECT`.
     """
     if operator.person is None:
         return False

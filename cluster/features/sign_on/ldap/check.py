@@ -1,17 +1,17 @@
 """Periodically compares the operators who signed on by LDAP with their directory entries.
 
     the directory shows                              the operator
-    other groups                                     gets them, and the role that they give
+    changed groups                                   gets the new groups and the matching role
     a disabled, expired or inactive account          loses all certificates
     none of the required groups                      loses all certificates
-    no entry, but other people in the same unit      loses all certificates
-    no entry, and none of their memberships          loses all certificates
-    no entry otherwise                               stays; `status` warns
-    no membership, and no members of other groups    retains the group; `status` warns
-    an error, or hides the state or its policy       stays; `status` warns
+    no entry, but other people in the same OU        loses all certificates
+    no entry, and no group that lists the person     loses all certificates
+    no entry, in any other case                      retains access; `status` warns
+    a missing membership that may just be hidden     retains the group; `status` warns
+    an error, or no account state or policy          retains access; `status` warns
 
-An operator is never removed here: a person who is enabled again simply signs on again. People whose
-certificates have expired are checked too, because a stream that they opened may still be open.
+The check never deletes an operator, so a person whose account is re-enabled can just sign on again.
+Operators with expired certificates are checked too, since they may still have an open API stream.
 Source: docs/how-to/sign-on.md#changes-in-the-directory.
 """
 
@@ -41,7 +41,10 @@ from strongroom.cluster.store.steps import Replace, Require, Write
 from strongroom.cluster.store.view import View
 
 CHECK_S: Final = 60.0
-"""The pause between two checks. A change of the settings or of a team ends it."""
+"""The interval between checks of all operators against the LDAP directory.
+
+A change to a team or to the sign-on settings triggers the next check early.
+"""
 DEBOUNCE_S: Final = 1.0
 PEOPLE_PER_CONNECTION: Final = 50
 MAX_DOUBTS: Final = 10
@@ -53,14 +56,14 @@ class Verdict:
     """The result of looking up one operator in the directory."""
 
     entry: str = ""
-    """The normalised DN; empty if nothing is known."""
+    """The normalised DN of the operator's LDAP entry, or empty if the lookup was inconclusive."""
     groups: frozenset[str] = frozenset()
     why_ended: str = ""
     doubt: str = ""
     state_doubt: str = ""
-    """Why the check could not tell whether the account is disabled or expired.
+    """Why the check could not tell whether the LDAP account is disabled or expired.
 
-    Unlike `doubt`, this affects no login.
+    This text is only a warning, and does not affect the person's logins.
     """
 
 
@@ -119,12 +122,12 @@ class DirectoryDuty:
         self._servers: Servers | None = None
 
     async def run(self) -> None:
-        """Check repeatedly until cancelled."""
+        """Check the operators against the LDAP directory periodically, until cancelled."""
         concerns = reconcile_loop.changes_of(Kind.SIGN_ON, Kind.TEAM)
         await reconcile_loop.ReconcileLoop(self._holder.store.view, concerns, self.check).run()
 
     async def check(self) -> reconcile_loop.Pause:
-        """Check everybody once, and return the pause before the next check."""
+        """Check all operators against LDAP once, and return the delay until the next check."""
         store = self._holder.store
         stored = store.view.sign_on.get(SIGN_ON_ID)
         if stored is not None and (directory := stored.record.directory) is not None:
@@ -140,7 +143,10 @@ class DirectoryDuty:
         return reconcile_loop.Pause(CHECK_S, DEBOUNCE_S)
 
     async def _check_everybody(self, sign_on: SignOnRecord, servers: Servers) -> tuple[str, ...]:
-        """Check and update every operator, and return warnings about unclear results."""
+        """Look up each signed-on operator in the LDAP directory, and update their record.
+
+        Returns warnings about inconclusive lookups and about the LDAP settings.
+        """
         store = self._holder.store
         people = list_signed_on(store.view)
         people.sort(key=lambda operator: -operator.not_after)  # valid certificates first
@@ -193,7 +199,11 @@ class DirectoryDuty:
     def _write_result(
         self, sign_on: SignOnRecord, failure: str, doubts: tuple[str, ...], view: View
     ) -> Write | None:
-        """Return the write that lets every manager's `status` report the result."""
+        """Return the write that stores an LDAP check's `failure` and warnings (`doubts`).
+
+        Once they are stored, `strongroom status` can show them on every manager. Returns None if
+        they are unchanged, or if the sign-on settings changed during the check.
+        """
         stored = view.sign_on.get(SIGN_ON_ID)
         if stored is None or stored.record != sign_on or sign_on.directory is None:
             return None
@@ -214,9 +224,9 @@ class DirectoryDuty:
 
 
 class _DirectoryFailed(Exception):  # noqa: N818  # as the errors of the cluster
-    """The directory is unavailable.
+    """Raised when the LDAP directory is unavailable during the periodic check of operators.
 
-    This is distinct from the store's Unavailable error, which ends the duty.
+    The check survives this error, whereas an Unavailable error from the store must stop the check.
     """
 
 
@@ -235,7 +245,10 @@ def _is_signed_on(operator: OperatorRecord) -> bool:
 
 
 async def _judge_all(operators: Sequence[OperatorRecord], reader: Reader) -> list[Verdict]:
-    """Return the verdicts; a search that fails for one person does not hold up the others."""
+    """Look up each operator in the LDAP directory, and return one result per operator.
+
+    If the search for one operator fails, the remaining operators are still looked up.
+    """
     verdicts = []
     for operator in operators:
         try:

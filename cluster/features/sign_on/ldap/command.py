@@ -1,4 +1,4 @@
-"""Commands for a directory: `sign-on set --ldap`, `sign-on test` and `operator login --user`."""
+"""The LDAP commands: `sign-on set --ldap`, `sign-on test` and `operator login --user`."""
 
 from argparse import Namespace
 from typing import TYPE_CHECKING, Final
@@ -92,7 +92,7 @@ def add_test(verbs: Verbs) -> None:
 
 
 def set_directory(args: Namespace, authorities: str) -> SignOnSettings:
-    """Connect the directory that the flags describe."""
+    """Send the settings of `sign-on set --ldap` to a manager, and return the response."""
     connection = connect(args)
     draft = api.DirectoryDraft(
         urls=args.ldap,
@@ -132,7 +132,7 @@ def _test(args: Namespace) -> int:
 
 
 def sign_on_at_directory(cluster: "ProvenCluster", user: str | None, csr: bytes) -> LoginEnrolment:
-    """Read a person's password, and return the manager's reply to it."""
+    """Ask for `user`'s LDAP password, log in with it, and return the manager's response."""
     if user is None:
         raise InvalidRequest(
             "people log in to this cluster with their directory account; add --user NAME"

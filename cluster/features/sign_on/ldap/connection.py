@@ -1,9 +1,14 @@
-"""One connection to a directory server: verified TLS, binds and searches.
+"""A TLS connection to an LDAP server, which supports binds and searches.
 
-This is the only module that imports sansldap, and none of its objects or exceptions leaves here:
-their `repr` can show a password. Only StartTLS is ever sent before the server is verified. Names
-are never part of a filter's text, so none alters a search. References to other servers are skipped.
-Errors contain nothing that the server wrote. Source: RFC 4511, RFC 4513, ADR 0027.
+This is the only module that imports sansldap. It takes these precautions:
+
+- No sansldap object or exception is passed to other modules, since its `repr` can show a password.
+- Nothing but the StartTLS request is sent before the server's certificate is verified.
+- User names are never inserted into a filter string, which prevents LDAP injection.
+- Referrals to other servers are ignored.
+- Error messages never include text from the server.
+
+Source: RFC 4511, RFC 4513, ADR 0027.
 """
 
 import asyncio
@@ -40,14 +45,14 @@ _REFUSED_BINDS: Final = frozenset(
 
 
 class Decoder:
-    """Turns received bytes into the responses of one session. Raises ServerFailed."""
+    """Decodes the bytes from an LDAP server into messages. Raises ServerFailed for bad data."""
 
     def __init__(self) -> None:
         self.session = sansldap.LDAPClient()
         self.pending = bytearray()
 
     def take_message(self) -> tuple[sansldap.LDAPMessage, int] | None:
-        """Return the next message and its size, or None until it is complete."""
+        """Return the next LDAP message and its size, or None if it has not fully arrived."""
         size = _message_size(self.pending)
         if size is None or len(self.pending) < size:
             return None
@@ -64,7 +69,10 @@ class Decoder:
 
 
 def _message_size(received: bytearray) -> int | None:
-    """Return the size of the first message by its header, or None until that is complete."""
+    """Return the size of the first LDAP message in `received`, as stated in its header.
+
+    Returns None if the header has not fully arrived.
+    """
     if len(received) <= 1:
         return None
     tag, length = received[:2]
@@ -80,7 +88,7 @@ def _message_size(received: bytearray) -> int | None:
 
 
 class Connection(asyncio.Protocol):
-    """A connection that carries one request at a time. Its methods raise ServerFailed."""
+    """An LDAP connection for one request at a time. Its methods raise ServerFailed on errors."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -92,7 +100,7 @@ class Connection(asyncio.Protocol):
 
     @classmethod
     async def open(cls, server: Server, context: ssl.SSLContext) -> Self:
-        """Return a connection to a server whose certificate and name `context` has verified."""
+        """Connect to an LDAP server over TLS, verifying its certificate with `context`."""
         connection = cls(server)
         try:
             async with asyncio.timeout(CONNECT_S):
@@ -131,7 +139,7 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        """Collect bytes for the request that waits."""
+        """Buffer the received bytes, and wake the coroutine that is waiting for a response."""
         if len(self._decoder.pending) > RESPONSE_BYTES:
             self._why_closed = _TOO_LARGE
             self.close()
@@ -140,7 +148,7 @@ class Connection(asyncio.Protocol):
         self._arrived.set()
 
     def connection_lost(self, _error: Exception | None) -> None:
-        """Fail the request that waits."""
+        """Mark the connection as closed, so that any pending request fails."""
         hint = "" if self._has_bind_response else _NO_CLIENT_CERTIFICATE
         self._why_closed = self._why_closed or f"it closed the connection{hint}"
         self._arrived.set()
@@ -168,10 +176,11 @@ class Connection(asyncio.Protocol):
         subtree: bool = True,
         limit: int = 0,
     ) -> list[searches.Entry]:
-        """Return the entries that meet all conditions, or nothing if `base` does not exist.
+        """Return the LDAP entries under `base` that meet all `conditions`.
 
-        A positive `limit` caps their number. Raises SearchFailed if the server cuts the result
-        short, as at its own size limit.
+        The list is empty if `base` does not exist. A positive `limit` caps the number of entries.
+        Raises SearchFailed if the server truncates the result for another reason, such as its own
+        size limit.
         """
         self._decoder.session.search_request(
             escape_for_server(base),
@@ -196,7 +205,7 @@ class Connection(asyncio.Protocol):
         return entries
 
     async def _exchange(self) -> list[sansldap.LDAPMessage]:
-        """Send the session's request, and return the messages of its response."""
+        """Send the queued LDAP request, and return all messages of the response."""
         if self._why_closed or self._transport is None or self._transport.is_closing():
             raise searches.ServerFailed(self._why_closed or "it closed the connection")
         self._transport.write(self._decoder.session.data_to_send())

@@ -1,4 +1,4 @@
-r"""Finds people by the names that Windows also accepts: `bob@example.org` and `EXAMPLE\bob`."""
+r"""Looks up LDAP accounts by Windows-style login names: `bob@example.org` and `EXAMPLE\bob`."""
 
 from strongroom.cluster.features.sign_on.ldap.names import domain_of, normalise_dn
 from strongroom.cluster.features.sign_on.ldap.reader import Account, Reader
@@ -6,7 +6,11 @@ from strongroom.cluster.features.sign_on.ldap.searches import ANY_ENTRY, Match
 
 
 async def fetch_by_login_name(reader: Reader, typed: str) -> tuple[str, list[Account]]:
-    """Return the login name without the directory's domain, and the matching accounts."""
+    r"""Look up the login name `typed` in LDAP, and return `(name, matching accounts)`.
+
+    With Active Directory, the directory's own domain may be stripped from the returned name, so
+    that `EXAMPLE\bob` becomes `bob`.
+    """
     found = await reader.fetch_by_name(typed)
     if found or reader.settings.preset != "ad" or not {"@", "\\"} & set(typed):
         return typed, found
@@ -24,7 +28,10 @@ async def fetch_by_login_name(reader: Reader, typed: str) -> tuple[str, list[Acc
 
 
 async def _remove_domain(reader: Reader, typed: str) -> str:
-    """Return a login name without its domain, or "" if that is not the search base's."""
+    r"""Strip the domain from a login name such as `bob@example.org` or `EXAMPLE\bob`.
+
+    Returns "" if the domain differs from the domain of the LDAP search base.
+    """
     if "\\" in typed:
         domain, _, name = typed.partition("\\")
     else:
@@ -35,7 +42,10 @@ async def _remove_domain(reader: Reader, typed: str) -> str:
 
 
 async def _resolve_netbios_name(reader: Reader, name: str) -> list[str]:
-    """Look up the DNS name of a domain by its NetBIOS name, which may be quite different."""
+    """Return the DNS names of the Active Directory domains with the NetBIOS name `name`.
+
+    A lookup is needed because a domain's DNS name cannot be derived from its NetBIOS name.
+    """
     search = reader.connection.search
     roots = await search("", ANY_ENTRY, ["configurationNamingContext"], subtree=False)
     contexts = [dn for root in roots for dn in root.get_texts("configurationNamingContext")]

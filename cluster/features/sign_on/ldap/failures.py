@@ -1,8 +1,9 @@
-"""Limits failed logins, by the caller's address and by the entry, across all managers.
+"""Rate-limits failed LDAP logins per client IP address and per account, across all managers.
 
-A login is counted in the store before its password goes to the directory, and is taken out again if
-the password was right. So neither parallel requests, nor several managers, nor a restart give more
-guesses, and a manager that cannot write tests no password.
+Each attempt is stored as a failure before the password is sent to the LDAP server. The failure is
+removed if the password turns out to be correct. An attacker therefore gains no extra guesses from
+parallel requests, multiple managers or a restart. A manager that cannot write to the store does not
+check passwords at all.
 """
 
 import hashlib
@@ -25,25 +26,32 @@ _NAME_DIGITS: Final = 3
 
 
 def address_key(peer_ip: str) -> str:
-    """Return the record id for a caller's address."""
+    """Return the id of the record that counts failed logins from a client's IP address."""
     return f"address/{network_of(peer_ip)}"
 
 
 def entry_key(subject: str) -> str:
-    """Return the record id for an entry, however its name was typed."""
+    """Return the id of the record that counts failed logins for an LDAP account.
+
+    `subject` is the account's stable id, so all spellings of the login name share one count.
+    """
     return f"entry/{subject}"
 
 
 def unknown_name_key(name: str) -> str:
-    """Return the record id for a name without an entry, which is limited as if it had one.
+    """Return the id of the record that counts failed logins for an unknown user name.
 
-    People type passwords in place of names, so the digest is too short to test a guess.
+    Unknown names are rate-limited like real accounts. People sometimes type their password as the
+    name, so the id contains only a few digits of the name's hash, too few to confirm a guess.
     """
     return f"name/{hashlib.sha256(name.strip().lower().encode()).hexdigest()[:_NAME_DIGITS]}"
 
 
 def check_limits(view: View, limits: Mapping[str, int], now_s: float) -> None:
-    """Raise TooManyRequests if one of these records has reached its limit."""
+    """Raise TooManyRequests if there have been too many failed logins recently.
+
+    `limits` maps the id of each failure counter to the number of failures allowed.
+    """
     for key, limit in limits.items():
         times = _get_recent(view, key, now_s)
         if len(times) >= limit:
@@ -53,7 +61,10 @@ def check_limits(view: View, limits: Mapping[str, int], now_s: float) -> None:
 
 
 def count_attempt(view: View, limits: Mapping[str, int], now_s: float) -> Write:
-    """Return the write that counts a login as failed. Raises TooManyRequests."""
+    """Return the write that adds a failed login to each counter named in `limits`.
+
+    Raises TooManyRequests if a counter has already reached its limit.
+    """
     check_limits(view, limits, now_s)
     steps: list[Step] = []
     for key in limits:
@@ -66,10 +77,11 @@ def count_attempt(view: View, limits: Mapping[str, int], now_s: float) -> Write:
 
 
 def count_success(view: View, address: str, entry: str, counted_at_s: float) -> Write | None:
-    """Return the write that updates the failure counts after a successful login.
+    """Return the write that updates the failure counters after a successful login.
 
-    It clears all failures of the entry, but removes only this attempt from the address's count.
-    Otherwise a caller with one account could guess other people's passwords without limit.
+    The account's counter (`entry`) is reset. The IP address's counter (`address`) only loses the
+    current attempt, which was counted in advance. If that counter were reset too, anybody with a
+    valid account could guess other people's passwords without limit.
     """
     steps: list[Step] = []
     if (stored := view.failed_logins.get(entry)) is not None:
@@ -83,7 +95,7 @@ def count_success(view: View, address: str, entry: str, counted_at_s: float) -> 
 
 
 def list_expired(view: View, now_s: float) -> list[Step]:
-    """Return steps that delete expired failure counts, as many as fit into one write."""
+    """Return the steps that delete expired failed-login counters, up to one batch."""
     expired = (s for s in view.failed_logins.intact() if not _get_recent(view, s.record.id, now_s))
     return [Remove(stored) for stored in islice(expired, _SWEPT_PER_WRITE)]
 

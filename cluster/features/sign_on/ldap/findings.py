@@ -1,6 +1,7 @@
-"""The findings of `strongroom status` about the directory. Pure.
+"""Produces the warnings about LDAP sign-on that `strongroom status` shows. It does no I/O.
 
-Only admins, auditors and local root get them: they name operators, groups and servers.
+The warnings name operators, groups and servers, so they are shown only to admins, auditors and root
+on a manager's machine.
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,16 +17,20 @@ from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.view import View
 
 UNREAD: Final = "people whom the settings miss: "
-"""The prefix that marks an item of `Directory.doubts` as a warning about the settings.
+"""The prefix of the warnings in `Directory.doubts` that concern the LDAP settings.
 
-These warnings have no field of their own, so that `status` shows them even before an upgrade is
-finished.
+The other items in that list concern individual operators. A prefix is used instead of a new stored
+field so that `strongroom status` can show these warnings in a partly upgraded cluster.
 """
 _MAX_NAMED: Final = 10
 
 
 def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield findings on failed or unclear checks, ended access, and unusable groups."""
+    """Yield the problems with LDAP sign-on that `strongroom status` reports.
+
+    They include failed or inconclusive account checks, operators who have lost access, and team
+    groups that match nobody.
+    """
     stored = view.sign_on.get(SIGN_ON_ID)
     directory = stored.record.directory if stored else None
     if not (sees_all(principal) or principal.role is Role.LOCAL_ROOT):
@@ -58,10 +63,10 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _report_leavers(view: View) -> Iterator[Finding]:
-    """Yield a finding that names the operators whose access the directory has ended.
+    """Yield a status warning that names the operators who lost access in an LDAP check.
 
-    It applies even after the directory is disconnected, because objects that they created may still
-    give access.
+    The warning remains after LDAP sign-on is turned off, because objects that these operators
+    created, such as join tokens, may still give access.
     """
     operators = (
         stored.record for stored in view.operators.intact() if stored.record.removed_at is None
@@ -78,5 +83,5 @@ def _report_leavers(view: View) -> Iterator[Finding]:
 
 
 def list_some(names: Sequence[str]) -> str:
-    """Return the first names for a finding, and the number of the others."""
+    """Join the first few `names` for a message, followed by the number of names omitted."""
     return join_first(names, _MAX_NAMED)

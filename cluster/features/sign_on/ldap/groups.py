@@ -1,7 +1,8 @@
-"""Connects a directory's groups to teams, whatever case and spacing an admin used for a DN. Pure.
+"""Matches LDAP groups to teams, regardless of case and spacing in the groups' DNs.
 
-Teams compare the names of groups exactly. So an operator's record has each group in its normal
-form, and also in every other spelling that a team has for it.
+Team membership is decided by an exact comparison of group names. An operator's record therefore
+lists each group under its normalised DN, and also under every other spelling of that DN that
+appears in a team. This module does no I/O.
 """
 
 from collections.abc import Collection, Mapping
@@ -12,12 +13,12 @@ from strongroom.cluster.store.view import View
 
 
 def collect_spellings(view: View) -> dict[str, str | None]:
-    """Return the normal form of each group that a team names; None if it is not a DN."""
+    """Map each group name used in a team to its normalised DN, or to None if it is not a DN."""
     teams = (with_parked_memberships(view, stored.record) for stored in view.teams.intact())
     names = {group for team in teams for group in (*team.groups, *team.waiting_groups)}
     return {name: normalise_dn(name) for name in names}
 
 
 def add_spellings(groups: Collection[str], spellings: Mapping[str, str | None]) -> tuple[str, ...]:
-    """Return the normalised groups together with every spelling that a team uses for them."""
+    """Return the normalised DNs in `groups`, plus each spelling of those DNs used in a team."""
     return tuple(sorted({*groups, *(name for name, dn in spellings.items() if dn in groups)}))

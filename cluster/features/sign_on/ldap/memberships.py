@@ -1,7 +1,8 @@
-"""Collects the groups of an entry, level by level.
+"""Finds the LDAP groups that an entry belongs to, directly or through nested groups.
 
-A group lists a member by DN. With `--full-schema`, it may also list a person by `uid`, or be the
-primary group that only the person's entry names. Source: RFC 2307.
+Normally a group lists its members by DN. With `--full-schema`, two more forms of membership are
+recognised: a group may list a person's `uid`, and a person's entry may name a primary group.
+Source: RFC 2307.
 """
 
 from collections.abc import Iterable, Sequence
@@ -27,7 +28,7 @@ _Search = tuple[Condition, ...]
 
 
 class Memberships:
-    """Searches for groups, and caches the results for its lifetime. Raises ServerFailed."""
+    """Looks up and caches LDAP group memberships. Its methods raise ServerFailed on errors."""
 
     def __init__(self, connection: "Connection", settings: Directory) -> None:
         self._connection = connection
@@ -35,7 +36,10 @@ class Memberships:
         self._found: dict[_Search, list[Entry]] = {}
 
     async def fetch(self, entry: Entry, known: Iterable[str] = ()) -> frozenset[str]:
-        """Return the normalised DNs of an entry's groups, `known`, and all their parents."""
+        """Return the normalised DNs of all groups that contain `entry`, even indirectly.
+
+        `known` lists additional groups that the entry is assumed to belong to.
+        """
         searches = self._plan_by_dn([entry.dn])
         if self._settings.full_schema:
             searches += [*_plan_by_primary_group(entry), *await self._plan_by_uid(entry)]
@@ -44,7 +48,10 @@ class Memberships:
     async def fetch_above(
         self, known: Iterable[str], first: Sequence[_Search] = ()
     ) -> frozenset[str]:
-        """Return `known`, the groups that the `first` searches find, and all their parents."""
+        """Return the DNs of some initial LDAP groups and of all groups that contain them.
+
+        The initial groups are the DNs in `known` and the results of the searches in `first`.
+        """
         is_full, groups = self._settings.full_schema, set(known)
         searches = [*first, *self._plan_by_dn(groups)]
         for _ in range(MAX_DEPTH):
@@ -78,9 +85,9 @@ class Memberships:
         return [(matches[start : start + size],) for start in range(0, len(matches), size)]
 
     async def _plan_by_uid(self, entry: Entry) -> list[_Search]:
-        """Return the searches for groups that list this person by `uid`.
+        """Return the LDAP searches for the groups whose `memberUid` is a `uid` of `entry`.
 
-        A `uid` that two people share is skipped, because it is unclear whom a group means.
+        A `uid` that two people share is skipped, because the membership would be ambiguous.
         """
         searches: list[_Search] = []
         for uid in entry.get_values("uid"):
@@ -91,9 +98,10 @@ class Memberships:
 
 
 def _list_spellings(dn: str) -> set[str]:
-    """Return the spellings of a DN with and without escaped `=` signs.
+    """Return the spellings of a DN with and without escaped `=` signs in its values.
 
-    389 Directory Server compares an `=` in a member's name exactly as it was written.
+    A search for group members needs both, because the LDAP server product 389 Directory Server
+    treats the two spellings as different DNs.
     """
     normal = normalise_dn(dn) or dn
     escaped = escape_for_server(normal)

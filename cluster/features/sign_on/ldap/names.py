@@ -1,7 +1,8 @@
-"""Reads the names that admins and servers use: distinguished names (DNs), and URLs of servers.
+"""Parses LDAP distinguished names (DNs) and server URLs. This module does no I/O.
 
-A directory ignores case and the spaces around separators, and has two ways to escape a character.
-So DNs are compared in one normal form. Pure. Source: RFC 4514, RFC 4516.
+One DN has many spellings, because LDAP ignores case and the spaces around separators, and has two
+ways to escape a character. DNs are therefore normalised before they are compared. Source: RFC 4514,
+RFC 4516.
 """
 
 import re
@@ -31,7 +32,7 @@ class Server(NamedTuple):
 
 
 def parse_server(url: str) -> Server:
-    """Return the server at a URL, or raise InvalidRequest."""
+    """Parse an `ldap://` or `ldaps://` URL. Raises InvalidRequest if the URL is invalid."""
     with suppress(ValueError):
         parts = urlsplit(url)
         if _URL.fullmatch(url) and parts.hostname and parts.port != 0:
@@ -70,7 +71,7 @@ def is_within(dn: str, base: str) -> bool:
 
 
 def domain_of(dn: str) -> str:
-    """Return the DNS name that the `dc` components of a normalised DN spell."""
+    """Return the DNS domain of a normalised DN: `dc=example,dc=org` gives `example.org`."""
     return ".".join(pair[2] for pair in _PAIR.finditer(dn) if pair[1] == "dc")
 
 

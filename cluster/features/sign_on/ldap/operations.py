@@ -1,8 +1,12 @@
-"""Connects a directory to the cluster, and admits the people whose password it accepts.
+"""Configures LDAP sign-on, and logs people in with their LDAP password.
 
-A manager finds the entry as the reader, counts the attempt, and binds as the entry. The password
-exists only in memory during that request. A caller who has not proven it gets one refusal for every
-reason, and the audit gets the reason; neither gets the typed name, which may be a password.
+For a login, the manager finds the person's entry using the cluster's LDAP service account, counts
+the attempt for rate limiting, and then binds as the person. The password exists only in memory, and
+only during the request.
+
+A client that fails to authenticate gets the same error whatever the cause. The real cause is
+written to the audit log. The typed user name appears in neither the error nor the audit log,
+because people sometimes type their password as the name.
 Source: docs/how-to/sign-on.md#connect-ldap-or-active-directory.
 """
 
@@ -48,7 +52,7 @@ log = structlog.get_logger(__name__)
 CALLS_AT_ONCE: Final = 8
 """The maximum number of concurrent directory calls for logins on one manager."""
 DEADLINE_S: Final = 25.0
-"""The total time for one request's directory calls. It is below the client's timeout."""
+"""The total timeout for the LDAP calls of one API request, shorter than the client's timeout."""
 MAX_NAME: Final = 256
 MAX_PASSWORD_BYTES: Final = 1024
 _REQUEST_TAKEN_S: Final = 600.0
@@ -74,9 +78,10 @@ class DirectorySignOn:
     async def set(
         self, context: RequestContext, body: api.DirectoryDraft
     ) -> Result[SignOnSettings]:
-        """Connect a directory in place of the present sign-on, if this manager can use it.
+        """Test the LDAP settings in `body`, and store them as the new sign-on settings.
 
-        The reader's password comes with each request, so the stored one never goes to a new server.
+        The request must always include the password of the LDAP service account. The stored
+        password is never reused, so it cannot be leaked to a different server.
         """
         self._requests.check(context.principal, Action.SIGN_ON_SET, _RESOURCE)
         if (known := self._requests.get_stored_response(context)) is not None:
@@ -96,9 +101,10 @@ class DirectorySignOn:
         return await self._sign_on.store(context, record, changes + problems, dry_run=body.dry_run)
 
     async def review_group(self, principal: Principal, group: str) -> api.DirectoryGroup:
-        """Return warnings if a directory group, used in a team, would not match its members.
+        """Check whether an LDAP group would work in a team, and return any warnings.
 
-        Raises NotFound if no directory is connected.
+        For example, the group may not exist or may have no visible members. Raises NotFound if LDAP
+        sign-on is not configured.
         """
         self._requests.check(principal, Action.SIGN_ON_TEST, _RESOURCE)
         _, servers = self._get_servers()
@@ -114,9 +120,10 @@ class DirectorySignOn:
         return {"warnings": [problem.message for problem in problems]}
 
     async def test(self, principal: Principal, user: str) -> api.DirectoryPerson:
-        """Return the operator, role and teams that a person would get by logging in.
+        """Return the operator name, role and teams that the LDAP `user` would get at login.
 
-        Raises NotFound, Conflict or Unavailable.
+        Raises NotFound if the user is unknown, Conflict if several entries match, and Unavailable
+        if the LDAP servers fail.
         """
         self._requests.check(principal, Action.SIGN_ON_TEST, _RESOURCE)
         _check_name(user)
@@ -170,7 +177,10 @@ class DirectorySignOn:
     def _predict_login(
         self, sign_on: SignOnRecord, servers: Servers, account: Account, who: SignedOn
     ) -> tuple[str | None, str]:
-        """Return a person's operator, and why the cluster would refuse their login."""
+        """Return the operator name that `who` would get, and any reason to refuse the login.
+
+        The reason is "" if the cluster would allow the login.
+        """
         view, operator = self._requests.store.view, None
         limit = {failures.entry_key(account.subject): servers.settings.max_failures}
         try:
@@ -185,10 +195,11 @@ class DirectorySignOn:
     async def login(
         self, name: str, password: SecretBytes, csr: bytes, peer_ip: str
     ) -> LoginEnrolment:
-        """Give a certificate to the person whose name and password the directory accepts.
+        """Verify `name` and `password` against LDAP, and issue an operator certificate.
 
-        A repeated request gets the same reply. Raises PermissionDenied, TooManyRequests, NotFound
-        without a directory, and Unavailable if it cannot be used.
+        A repeated request gets the same reply. Raises PermissionDenied if the login is refused,
+        TooManyRequests after too many failures, NotFound if LDAP sign-on is not configured, and
+        Unavailable if the LDAP servers fail.
         """
         request = Request.of(csr)
         sign_on, servers = self._get_servers()
@@ -238,7 +249,11 @@ class DirectorySignOn:
 
     @asynccontextmanager
     async def _anonymous_call(self) -> AsyncIterator[None]:
-        """Limit concurrent calls, and hide the directory's addresses and faults from the caller."""
+        """Guard an LDAP call that is made for an unauthenticated client.
+
+        The number of concurrent calls is limited. An Unavailable error is logged and replaced with
+        a generic error, so that the client learns nothing about the LDAP servers.
+        """
         try:
             async with self._calls:
                 yield

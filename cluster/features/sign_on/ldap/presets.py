@@ -1,4 +1,4 @@
-"""What differs between kinds of directories: the classes and attributes of people and groups."""
+"""The object classes and attributes for people and groups in Active Directory and OpenLDAP."""
 
 from collections.abc import Mapping
 from typing import Final, NamedTuple
@@ -8,16 +8,19 @@ from strongroom.cluster.store.records.directory import Directory
 
 
 class Preset(NamedTuple):
-    """The schema of a kind of directory."""
+    """The object classes and attribute names that one type of LDAP server uses."""
 
     person: tuple[tuple[str, bytes], ...]
-    """Values that every person's entry has."""
+    """The (attribute, value) pairs that identify an LDAP entry as a person."""
     name_attribute: str
     id_attribute: str
     has_binary_id: bool
     member_attributes: tuple[str, ...]
     person_keys: tuple[str, ...]
-    """A person's attributes that match `group_keys` to give a membership without a DN."""
+    """The attributes of a person, besides the DN, that can make the person a group member.
+
+    They are compared with the group's attributes in `group_keys`, such as `uid` with `memberUid`.
+    """
     group_keys: tuple[str, ...]
 
 

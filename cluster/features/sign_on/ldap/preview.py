@@ -1,4 +1,7 @@
-"""Says who gains or loses access with new settings, by the same rules as the periodic check."""
+"""Predicts which operators would gain or lose access under new LDAP settings.
+
+The prediction uses the same rules as the periodic account check in `check.py`.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -33,7 +36,10 @@ async def preview_changes(
     operators: Sequence[OperatorRecord],
     now_s: float,
 ) -> list[str]:
-    """Return a warning for each kind of change, with the operators who have it."""
+    """Return warnings about how the new LDAP settings `sign_on` would affect `operators`.
+
+    Each warning describes one effect, such as "leave team web", and names the affected operators.
+    """
     verdicts = {
         operator.id: Verdict(doubt="the directory did not respond in time")
         for operator in operators

@@ -1,8 +1,9 @@
-"""Asks a directory about people: finds an entry, tests a password, and collects nested groups.
+"""Queries an LDAP directory: finds a person, verifies a password, and resolves nested groups.
 
-All searches run as the reader, an account of the cluster. People are looked up singly and groups
-level by level, so no search needs paging, `memberOf` or Active Directory's chain rule: OpenLDAP
-limits paged searches too, and returns nothing for the other two.
+All searches run as the *reader*, the cluster's LDAP service account. People are looked up one at a
+time, and groups one nesting level at a time. This avoids paged searches, which do not bypass
+OpenLDAP's size limit. It also avoids `memberOf` and Active Directory's LDAP_MATCHING_RULE_IN_CHAIN,
+for which OpenLDAP returns nothing.
 
 Source: docs/how-to/sign-on.md#connect-ldap-or-active-directory.
 """
@@ -34,7 +35,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """A person's entry."""
+    """A person's LDAP entry, with the name, id and account state parsed from it."""
 
     entry: searches.Entry
     dn: str
@@ -43,12 +44,15 @@ class Account:
     subject: str
     """The person's stable identifier, which survives a rename or move of the entry."""
     name: str
-    """The entry's own value of the name attribute; empty if the reader sees none."""
+    """The login name as stored in the LDAP entry, or empty if that attribute is not readable."""
     why_disabled: str
 
 
 class Reader:
-    """Searches on one connection, and caches groups for its lifetime. Raises ServerFailed."""
+    """Looks up people and groups over one LDAP connection, caching group memberships.
+
+    Its methods raise ServerFailed on errors.
+    """
 
     def __init__(self, connection: "Connection", settings: Directory, now_s: float) -> None:
         self.url = connection.server.url
@@ -68,7 +72,7 @@ class Reader:
         self._by_dn: dict[str, Account | None] = {}
 
     def vary(self, **changes: object) -> "Reader":
-        """Return a reader on the same connection with other settings."""
+        """Return a new `Reader` on the same connection, with `changes` applied to its settings."""
         return Reader(self.connection, replace(self.settings, **changes), self._now_s)
 
     @cached_property
@@ -77,14 +81,18 @@ class Reader:
         return self.vary(full_schema=True)
 
     async def fetch_by_name(self, name: str) -> list[Account]:
-        """Return the accounts that match a login name, or that share the matched person's id."""
+        """Return the LDAP accounts with the login name `name`.
+
+        If one account matches but a second account has the same id, both are returned, so that the
+        login is treated as ambiguous.
+        """
         found = await self.fetch_accounts(
             [searches.Match(self.settings.name_attribute, name.encode())]
         )
         return await self._add_twins(found)
 
     async def fetch_by_subject(self, subject: str) -> Account | None:
-        """Return the only person with this subject, if the reader sees them."""
+        """Return the LDAP account with the stable id `subject`, or None if missing or ambiguous."""
         value = read_subject(self.settings, subject)
         if value is None:
             return None
@@ -94,9 +102,11 @@ class Reader:
         return found[0] if len(found) == 1 else None
 
     async def _add_twins(self, found: list[Account]) -> list[Account]:
-        """Add any second entry that has the found person's id, so that duplicates are noticed.
+        """If `found` is a single LDAP account, also return any second account with its id.
 
-        The person filter is ignored, because an excluded entry may still belong to an operator.
+        This reveals duplicate values of a custom `--id-attribute`. The search ignores
+        `--person-filter`, because an entry that the filter excludes may still belong to an existing
+        operator.
         """
         if not self.settings.id_attribute or len(found) != 1:
             return found
@@ -106,7 +116,7 @@ class Reader:
         return await self._fetch_accounts(self.settings.base, [*self._keys, same_id], limit=2)
 
     async def fetch_by_dn(self, dn: str) -> Account | None:
-        """Return the person at a DN, if they have a name and an id."""
+        """Return the account at `dn`, or None unless it is a person with a name and an id."""
         if dn not in self._by_dn:
             found = await self._fetch_accounts(dn, [*self._people, *self._keys], subtree=False)
             self._by_dn[dn] = next(iter(found), None)
@@ -115,7 +125,7 @@ class Reader:
     async def fetch_accounts(
         self, matches: Sequence[searches.Match], limit: int = 0
     ) -> list[Account]:
-        """Return the people who meet one of the matches."""
+        """Return the LDAP accounts that satisfy at least one of the conditions in `matches`."""
         return await self._fetch_accounts(self.settings.base, [*self._people, matches], limit=limit)
 
     async def _fetch_accounts(
@@ -151,26 +161,32 @@ class Reader:
         )
 
     async def fetch_groups(self, account: Account, known: Iterable[str] = ()) -> frozenset[str]:
-        """Return the normalised DNs of a person's groups, `known`, and all their parents."""
+        """Return the normalised DNs of all groups that contain `account`, even indirectly.
+
+        `known` lists additional groups that the account is assumed to belong to.
+        """
         return await self._memberships.fetch(account.entry, known)
 
     async def fetch_entry(self, dn: str, attributes: Sequence[str] = ()) -> searches.Entry | None:
-        """Return an entry, if the reader finds it."""
+        """Return the LDAP entry at `dn`, or None if it is missing or not readable."""
         found = await self.connection.search(dn, searches.ANY_ENTRY, attributes, subtree=False)
         return next(iter(found), None)
 
     async def check_searchable(self) -> None:
-        """Raise SearchFailed if the server fails the simplest search too."""
+        """Raise SearchFailed if the LDAP server fails even a trivial search for the base DN."""
         await self.sees(self.settings.base)
 
     async def sees(self, dn: str, *conditions: searches.Condition) -> bool:
-        """Return whether the reader finds an entry, and it meets the conditions."""
+        """Return whether the LDAP entry at `dn` is visible and meets all `conditions`."""
         return bool(
             await self.connection.search(dn, conditions or searches.ANY_ENTRY, subtree=False)
         )
 
     async def sees_people(self, base: str, *conditions: searches.Condition) -> bool:
-        """Return whether the reader finds a person below `base`, by name and by id."""
+        """Return whether any person below the DN `base` is visible and meets `conditions`.
+
+        Only people whose name and id attributes are searchable are considered.
+        """
         return await self._sees_any(base, *self._people, *self._keys, *conditions)
 
     async def _sees_any(self, base: str, *conditions: searches.Condition) -> bool:
@@ -180,9 +196,10 @@ class Reader:
     # still sees others of the same kind, or sees that the unit is empty.
 
     async def proves_person_gone(self, dn: str, groups: Collection[str]) -> bool:
-        """Return whether a missing person is really gone, and not just hidden from the reader.
+        """Return whether a person who was not found in LDAP is really gone.
 
-        `dn` and `groups` are the person's last known entry and groups.
+        The result is False if access controls may merely be hiding the entry. `dn` and `groups` are
+        the person's last known DN and groups.
         """
         unit = names.parent_of(dn)
         if not names.is_within(dn, self.settings.base):
@@ -203,7 +220,11 @@ class Reader:
         return all([await self.proves_group_left(group) for group in groups])
 
     async def _has_listing_group(self, groups: Collection[str]) -> bool:
-        """Return whether one of a person's groups must have listed their DN."""
+        """Return whether a member of all `groups` must be listed by DN in at least one group.
+
+        The result is False if POSIX groups or a primary group, which do not list their members'
+        DNs, could explain all of the memberships.
+        """
         posix = [group for group in groups if await self.sees(group, [POSIX_GROUP])]
         # In Active Directory, any one group may have been the primary group.
         choices = [[group] for group in groups] if self.settings.preset == "ad" else [posix]
@@ -213,7 +234,10 @@ class Reader:
         return True
 
     async def proves_group_left(self, group: str) -> bool:
-        """Return whether a missing membership has really ended, and is not just hidden."""
+        """Return whether a person who is no longer found in the LDAP `group` has really left.
+
+        The result is False if access controls may merely be hiding the group's members.
+        """
         base = self.settings.group_base
         any_group = [*self._with_members, POSIX_GROUP]
         if not names.is_within(group, base):
@@ -229,7 +253,7 @@ class Reader:
         return await self._sees_any(unit, any_group) or await self._is_empty(unit)
 
     async def _may_search(self, dn: str, attribute: str) -> bool:
-        """Return whether the reader may search an attribute of an entry.
+        """Return whether the LDAP service account may search `attribute` of the entry `dn`.
 
         Without that right, neither a filter nor its negation matches (RFC 4511 §4.5.1.7).
         """
@@ -243,10 +267,10 @@ class Reader:
 
 
 class Servers:
-    """The servers of a directory; the one that worked last is tried first."""
+    """The servers of an LDAP directory, with failover. The last working server is tried first."""
 
     def __init__(self, settings: Directory, authorities: str) -> None:
-        """Raises InvalidRequest for a URL or certificates that cannot be read."""
+        """Parse the server URLs and the CA certificates. Raises InvalidRequest if invalid."""
         self.settings = settings
         self.authorities = authorities
         self._servers = [names.parse_server(url) for url in settings.urls]
@@ -263,7 +287,10 @@ class Servers:
         return cls(directory.settings, authorities)
 
     async def read(self, now_s: float, work: Callable[[Reader], Awaitable[T]]) -> T:
-        """Run `work` on each server in turn until it succeeds. Raises Unavailable."""
+        """Call `work` with a `Reader` for each LDAP server in turn, until a call succeeds.
+
+        Returns that call's result. Raises Unavailable if all servers fail.
+        """
         failures = []
         for server in tuple(self._servers):
             try:
@@ -288,9 +315,10 @@ class Servers:
             raise searches.ServerFailed("it refuses the reader's name or password")
 
     async def accepts(self, dn: str, password: SecretBytes) -> bool:
-        """Return whether a password is a person's. Raises Unavailable.
+        """Return whether `password` is correct for the LDAP account `dn`.
 
-        It is sent to one server only, because each server would count a wrong one.
+        Only one server is asked, because each server would count a wrong password towards a
+        lockout. Raises Unavailable if that server fails.
         """
         server = self._servers[0]
         try:

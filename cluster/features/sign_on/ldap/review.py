@@ -25,23 +25,26 @@ _ONLY_POSIX: Final = "(&(objectClass=posixGroup)(!(objectClass=groupOfNames)))"
 
 
 class Problem(NamedTuple):
-    """What is wrong with a setting, with the next step."""
+    """A problem with the LDAP settings. The message includes advice on how to fix it."""
 
     message: str
     locks_members_out: bool = False
-    """Whether the group has members, but these settings find none of them."""
+    """Whether the problem is that the LDAP settings miss all members of a non-empty group."""
 
 
 _Check = Callable[[Reader], Awaitable[Problem | None]]
 
 
 def list_access_groups(sign_on: SignOnRecord) -> list[str]:
-    """Return the admin group and the required groups."""
+    """Return the groups named by the sign-on flags `--admin-group` and `--require-group`."""
     return [group for group in (sign_on.admin_group, *sign_on.required_groups) if group]
 
 
 async def review_groups(servers: Servers, groups: Iterable[str], now_s: float) -> list[Problem]:
-    """Return the problems of groups, which are normalised DNs. Raises Unavailable."""
+    """Check that each LDAP group exists and has visible members, and return the problems.
+
+    `groups` contains normalised DNs. Raises Unavailable if the LDAP servers fail.
+    """
     problems: list[Problem] = []
     await _run_checks(servers, [partial(_review_group, group) for group in groups], now_s, problems)
     return problems
@@ -54,7 +57,10 @@ async def review_settings(
     operators: Iterable[OperatorRecord],
     now_s: float,
 ) -> list[str]:
-    """Return the warnings about the settings and teams' groups found within `REVIEW_S`."""
+    """Check the LDAP settings and the groups that teams use, and return warnings.
+
+    After `REVIEW_S` seconds, the checks stop and the warnings found so far are returned.
+    """
     team_groups = sorted(filter(None, collect_spellings(view).values()))
     groups = dict.fromkeys([*list_access_groups(sign_on), *team_groups])
     checks: list[_Check] = [partial(_review_group, group) for group in groups]
@@ -125,7 +131,7 @@ async def _has_member(reader: Reader, group: str, people: Iterable[Account]) -> 
 
 
 async def explain_missing_group(reader: Reader, group: str) -> str:
-    """Return why no group has this normalised DN; empty if one has."""
+    """Return an error message if no LDAP group has the normalised DN `group`, otherwise ""."""
     base = reader.settings.group_base
     entry = await reader.fetch_entry(group) if is_within(group, base) else None
     if entry is None:

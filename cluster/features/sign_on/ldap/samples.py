@@ -1,6 +1,7 @@
-"""Finds some of the people in a group, with a bounded number of searches.
+"""Fetches a sample of an LDAP group's members, with a bounded number of searches.
 
-Samples serve warnings and the refusal of a setting. No right depends on them.
+Samples are used only to validate the LDAP settings and to produce warnings. They never determine an
+operator's rights.
 """
 
 from dataclasses import dataclass, field
@@ -24,7 +25,7 @@ class Sample:
 
 
 async def fetch_sample(reader: Reader, group: str) -> Sample:
-    """Return some members of a group, as found with these settings. Raises ServerFailed."""
+    """Return a sample of an LDAP group's members. Raises ServerFailed if a search fails."""
     settings, preset, sample = reader.settings, PRESETS[reader.settings.preset], Sample()
     attributes = (*preset.member_attributes, *(preset.group_keys if settings.full_schema else ()))
     queue = [group]
@@ -48,9 +49,10 @@ async def fetch_sample(reader: Reader, group: str) -> Sample:
 
 
 async def _add_members(reader: Reader, group: Entry, sample: Sample) -> list[str]:
-    """Add a group's members by `uid` and by primary group to the sample.
+    """Add to `sample` the people who are in `group` via `memberUid` or their primary group.
 
-    Returns up to `SAMPLE_SIZE` further members, which the group lists by DN.
+    Members that the group lists by DN are not added. Up to `SAMPLE_SIZE` of those DNs are returned
+    instead.
     """
     matches = [Match("gidNumber", number) for number in group.get_values("gidNumber")]
     rids = (int.from_bytes(sid[-RID_BYTES:], "little") for sid in group.get_values("objectSid"))

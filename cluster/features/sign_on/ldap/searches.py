@@ -6,19 +6,19 @@ from typing import Final, NamedTuple, TypeAlias
 
 
 class ServerFailed(Exception):  # noqa: N818  # the caller tries the next server
-    """A server cannot be used. The argument is the reason."""
+    """Raised when an LDAP server cannot be used. The message gives the reason."""
 
 
 class SearchFailed(ServerFailed):
-    """A search ended with another result than success; the connection still works."""
+    """Raised when an LDAP search fails but the connection is still usable."""
 
 
 class ResponseTooLarge(ServerFailed):
-    """One message is larger than the limit; the connection cannot be used any more."""
+    """Raised when an LDAP message exceeds the size limit. The connection is then unusable."""
 
 
 class Match(NamedTuple):
-    """A condition of a search."""
+    """An LDAP search condition on a single attribute."""
 
     attribute: str
     value: bytes | None = None

@@ -1,4 +1,4 @@
-"""Checks the settings of a directory before they are stored: their form, then every server."""
+"""Validates LDAP settings before they are stored, and tests them against every LDAP server."""
 
 import asyncio
 import re
@@ -21,10 +21,10 @@ from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 from strongroom.cluster.store.records.directory import Directory
 
 ISSUER: Final = "ldap"
-"""The issuer recorded for everybody who signs on at a directory.
+"""The issuer (source of identity) recorded for every operator who signs on through LDAP.
 
-It names no server, and subjects come from entry ids, so people retain their operators when the
-servers change.
+A person is identified by this constant and the id of their LDAP entry. Neither depends on a
+server's address, so people keep their operator accounts when the LDAP servers are replaced.
 """
 MAX_SERVERS: Final = 4
 MAX_REQUIRED_GROUPS: Final = 32
@@ -33,7 +33,10 @@ _ATTRIBUTE: Final = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,63}")
 
 
 def make_record(draft: DirectoryDraft) -> tuple[SignOnRecord, Directory]:
-    """Return the record for a request, and its directory. Raises InvalidRequest."""
+    """Validate requested LDAP settings, and return the sign-on record and its LDAP part.
+
+    Raises InvalidRequest if a setting is invalid.
+    """
     check_ttl(draft.ttl_s)
     urls = tuple(dict.fromkeys(draft.urls))
     if not 0 < len(urls) <= MAX_SERVERS or len(draft.required_groups) > MAX_REQUIRED_GROUPS:
@@ -100,9 +103,10 @@ def _read_dn(text: str, flag: str) -> str:
 
 
 async def verify_servers(sign_on: SignOnRecord, directory: Directory, now_s: float) -> None:
-    """Raise InvalidRequest unless every server has the groups, and people who may log in.
+    """Test the LDAP settings against every server, and raise InvalidRequest if a test fails.
 
-    An empty group gets only a warning: scripts may add its members later.
+    Each server must have the admin group, the required groups and at least one visible person. An
+    empty group is not an error, because a script may add the members later.
     """
 
     async def verify_server(server: Servers) -> None:
@@ -139,7 +143,10 @@ async def _verify_entries(sign_on: SignOnRecord, reader: Reader) -> None:
 
 
 async def _advise_on_people(reader: Reader) -> str:
-    """Return advice on finding people, after trying the flags that commonly help."""
+    """Return advice for LDAP settings under which no person was found.
+
+    The search is retried with common fixes, such as `--full-schema`, to suggest flags that work.
+    """
     by_389_id = reader.vary(id_attribute="nsUniqueId")
     for flags, other in (
         ("--full-schema", reader.full),

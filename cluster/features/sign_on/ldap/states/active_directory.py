@@ -1,4 +1,7 @@
-"""The state of an account in Active Directory, which applies its password policies itself."""
+"""Reads whether an Active Directory account is disabled, expired or locked out.
+
+The server reports the effect of its password policies, so this module need not evaluate them.
+"""
 
 from datetime import UTC, datetime
 from typing import Final
@@ -22,7 +25,10 @@ _UNIX_EPOCH_S: Final = 11_644_473_600
 
 
 def why_ended(entry: Entry, now_s: float) -> str:
-    """Return the reason if an account is disabled or expired, or "". Raises SearchFailed."""
+    """Return a message if an Active Directory account is disabled or expired, otherwise "".
+
+    Raises SearchFailed if the account's state is not readable.
+    """
     _require(entry, "userAccountControl")
     has_no_hours = any(not any(hours) for hours in entry.get_values("logonHours"))
     if read_number(entry, "userAccountControl") & _ACCOUNT_DISABLE or has_no_hours:
@@ -32,7 +38,7 @@ def why_ended(entry: Entry, now_s: float) -> str:
 
 
 class ActiveDirectory:
-    """The policies of a domain."""
+    """Checks an account against the login restrictions of an Active Directory domain."""
 
     def __init__(self, entries: Entries, now_s: float) -> None:
         self._entries = entries
@@ -44,7 +50,7 @@ class ActiveDirectory:
         return ""
 
     async def fetch_why_blocked(self, dn: str) -> str:
-        """Return why the server would refuse the right password."""
+        """Return why the account `dn` cannot log in even with the correct password, or ""."""
         entry = await self._entries.fetch_visible(
             dn, (*ATTRIBUTES, _COMPUTED_FLAGS, "userWorkstations")
         )
