@@ -1,7 +1,8 @@
-"""Routes of the admin socket, for root of the manager's machine: init, join, unlock, recovery.
+"""The admin socket's routes, with which root initializes, joins, unlocks or recovers a manager.
 
-It is a unix socket with mode 0600 in a directory with mode 0700. Both belong to the manager's user,
-so its hooks can call these routes too. A locked manager serves nothing else. Source: ADR 0010.
+The admin socket is a Unix socket with mode 0600 in a directory with mode 0700. Both are owned by
+the user that the manager runs as, so the manager's hooks can call these routes too. A locked
+manager accepts no other commands. Source: ADR 0010.
 """
 
 from typing import TYPE_CHECKING, Final

@@ -1,9 +1,9 @@
-"""A backup from a manager that was unlocked, and waits for a quorum that may never come.
+"""Creates a backup on a manager that is unlocked but still waiting for a quorum.
 
-Such a manager has no view, and its etcd member serves no reads. So, as in a quorum recovery, the
-member is stopped while its data are copied, and the copy is opened without the other members. The
-manager itself continues to wait, with its own data unchanged. After a crash the next start deletes
-the copy (`RecoveryDirectory.clean_up`).
+Such a manager has not loaded the store, and its etcd member serves no reads. The etcd member is
+therefore stopped while its data are copied, and the copy is opened as a single-member cluster, as
+in a quorum recovery. The manager then continues to wait, with its own data unchanged. If the
+manager crashes, the copy is deleted at the next startup (`RecoveryDirectory.clean_up`).
 """
 
 import asyncio
@@ -44,18 +44,20 @@ class BackupWhileWaiting:
     """The lock that serialises all changes of the manager's state."""
 
     async def create(self) -> AsyncGenerator[bytes, None]:
-        """Return the backup in parts, once the first one is ready.
+        """Return a generator of the backup's chunks, as soon as the first chunk is ready.
 
-        Raises Locked; Unavailable if a majority responds; Conflict if the disk is too small.
+        Raises Locked if the manager is locked, Unavailable if the cluster has not lost its quorum,
+        and Conflict if there is too little disk space.
         """
         parts = self._stream()
         await anext(parts)
         return parts
 
     async def _stream(self) -> AsyncGenerator[bytes, None]:
-        """Yield b"" when the first part is ready, then the parts.
+        """Yield b"" to signal that the backup is ready, then yield the backup's chunks.
 
-        They come from a task of its own, which can clean up after the client has disconnected.
+        A separate asyncio task produces the chunks, so that cleanup runs even if the client
+        disconnects.
         """
         queue: asyncio.Queue[bytes] = asyncio.Queue(QUEUED_PARTS)
         writing = asyncio.create_task(self._write(queue.put), name="backup-while-waiting")
@@ -103,7 +105,7 @@ class BackupWhileWaiting:
         )
 
     async def _copy_member(self, place: RecoveryDirectory) -> tuple[SealFileContents, SealKey]:
-        """Stop the member, copy its data, and let the manager wait for a quorum again."""
+        """Stop the local etcd, copy its data directory, and restart etcd to await a quorum."""
         life, old = self.life, self.life.engine()
         contents, seal_key = await life.pause(State.RECOVERING)
         failure = None

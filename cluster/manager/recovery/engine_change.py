@@ -1,8 +1,9 @@
-"""Replaces the engine of an unlocked manager: a migration, or a recovery from a lost quorum.
+"""Replaces the storage engine of an unlocked manager, for a migration or a quorum recovery.
 
-The manager stops serving, the engine is replaced, and the manager serves from the result. After a
-failure that is the old engine. The work continues if the client that requested it disconnects. The
-steps of a recovery are in `quorum_recovery`; a feature has those of a migration.
+The manager stops serving requests, the engine is replaced, and the manager resumes with the new
+engine. If the replacement fails, the manager resumes with the old engine. The replacement continues
+even if the requesting client disconnects. Recovery is implemented in `quorum_recovery`, and
+migration in the feature `store_migration`.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ ReportProgress = Callable[[str | Step], None]
 
 
 class Background:
-    """Runs one piece of work at a time, which continues if its client disconnects."""
+    """Runs one job at a time in a background task that survives a client disconnect."""
 
     def __init__(self, lock: asyncio.Lock) -> None:
         """Create the runner. `lock` serialises all changes of the manager's state."""
@@ -33,9 +34,9 @@ class Background:
         self._task: asyncio.Task[None] | None = None
 
     async def run(self, work: Callable[[ReportProgress], Awaitable[None]]) -> AsyncIterator[Step]:
-        """Run `work` and yield its steps until it is done; its errors are raised here.
+        """Run `work` in a background task, and yield the progress that it reports.
 
-        Raises Conflict while earlier work is still running.
+        Exceptions from `work` propagate. Raises Conflict if a previous job is still running.
         """
         if self._task is not None and not self._task.done():
             raise Conflict("the engine is already being replaced; wait until that is done")
@@ -59,20 +60,20 @@ class Background:
         yield Step(done=True)
 
     async def stop(self) -> None:
-        """Cancel the work, at the end of the process."""
+        """Cancel the running job, if any, because the manager is shutting down."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
 
 Changed = tuple[StartedEngine, Exception | None]
-"""The engine to serve from, and the error if the change failed."""
+"""The outcome of replacing a storage engine: the engine to use next, and the error or None."""
 MigrateStore = Callable[["EngineChanges", ReportProgress], Awaitable[None]]
 
 
 @dataclass(slots=True)
 class EngineChanges:
-    """The changes that a client can request for one manager's engine."""
+    """The operations that replace a manager's storage engine: migration and quorum recovery."""
 
     life: PausableManager
     config: Config
@@ -86,7 +87,10 @@ class EngineChanges:
         self.background = Background(self.lock)
 
     def migrate(self, request: MigrateRequest) -> AsyncIterator[Step]:
-        """Move the store to etcd and serve from there; after a failure, continue on SQLite."""
+        """Migrate the store from SQLite to etcd, yielding progress reports.
+
+        If the migration fails, the manager continues to use SQLite.
+        """
         if request.to != "etcd":
             raise InvalidRequest("a store can only be migrated to etcd")
         if self.migrate_store is None:
@@ -94,9 +98,9 @@ class EngineChanges:
         return self.background.run(partial(self.migrate_store, self))
 
     async def lost_quorum(self) -> LostQuorum:
-        """Return which managers are unreachable and how recent this one's data are.
+        """Return which managers are unreachable, and how up to date the local store is.
 
-        Raises Conflict if a majority responds.
+        Raises Conflict if a majority of the managers is reachable.
         """
         loss = await quorum_recovery.inspect_loss(self.config, self.life.engine())
         return {
@@ -107,7 +111,7 @@ class EngineChanges:
         }
 
     def recover_quorum(self, request: RecoverRequest) -> AsyncIterator[Step]:
-        """Continue as a new cluster of this manager alone, after the majority is lost for good."""
+        """Make this manager the only member after a permanent loss of quorum, yielding progress."""
         if not request.data_may_be_lost:
             raise InvalidRequest(
                 "data that only the lost managers held are lost; set data_may_be_lost to agree"
@@ -146,7 +150,10 @@ class EngineChanges:
         report: ReportProgress,
         require_space: Callable[[], None],
     ) -> None:
-        """Pause the manager in `state`, run `change`, and serve from the engine that it returns."""
+        """Pause the manager, call `change`, and resume with the storage engine `change` returns.
+
+        `state` is the state that the manager reports during the pause.
+        """
         await asyncio.to_thread(require_space)
         started = self.life.engine()
         report("stopping the listeners")

@@ -1,6 +1,8 @@
-"""`backup restore --new-authorities`: presents a backup with every key in it replaced.
+"""Replaces all cryptographic keys in a backup, for `backup restore --new-authorities`.
 
-The restore copies this backup like any other, so no old key is ever in force in the new store.
+The keys are replaced as the restore reads the backup, so no old key is ever active in the new
+store. Record keys encrypt the records. The index key derives each record's engine key, which is the
+name under which the storage engine stores the record.
 
     in the backup                      in the result
     root, control, workload authority  new ones; the old control certificates verify old checkpoints
@@ -10,14 +12,16 @@ The restore copies this backup like any other, so no old key is ever in force in
     join tokens, stored responses      none
     versions of secrets                marked as exposed, with the digests of their values
 
-Every restore creates a root key, the engine's authority and the manager's key, and clears serials.
+Even without this option, a restore creates a new root key, etcd CA and manager TLS key, and forgets
+the serial numbers of the old certificates.
 
-Audit records are unchanged, so that their digests still match signed checkpoints. They name records
-by their old engine keys, which the check at a manager's start ignores. So the backup is verified
-against them here, and one more chain lists every record by its new key.
+Audit records stay unchanged, so that their digests still match the signed checkpoints. They refer
+to records by the old engine keys, which a manager's startup check ignores. This module therefore
+verifies the backup against the audit records itself, and adds an audit chain that lists every
+record under its new engine key.
 
-The result has the newest store format, whatever the backup has: it needs fields of format 3, and no
-older manager belongs to it. Source: docs/how-to/disasters.md#restore-after-a-theft.
+The restored store always has the newest format, because it needs fields of format 3 and no older
+manager will read it. Source: docs/how-to/disasters.md#restore-after-a-theft.
 """
 
 from collections.abc import Generator, Iterator
@@ -62,7 +66,7 @@ from strongroom.cluster.store.records.members import NameRecord, NodeRecord
 _LEFT_OUT: Final = frozenset(
     {Kind.CLUSTER, Kind.AUTHORITY, Kind.RECOVERY_KEY, Kind.JOIN_TOKEN, Kind.REQUEST}
 )
-"""Kinds whose records are not copied."""
+"""The record types that are not copied from a backup whose keys are being replaced."""
 
 
 @dataclass(slots=True)
@@ -76,17 +80,17 @@ class _Survey:
     manager_id: str = ""
     """The id of any one manager in the backup."""
     digests: dict[str, bytes] = field(default_factory=dict)
-    """The digest of each stored value under the new index key, by the value's record id."""
+    """Maps the record id of each secret value to its digest, computed with the new keyring."""
     recorded: set[str] = field(default_factory=set)
-    """The ids of the values that already have an `ExposedValueRecord`."""
+    """The record ids of the secret values that the backup already lists as exposed."""
     parked: waiting_rights_format2.ParkedKeys = field(
         default_factory=waiting_rights_format2.ParkedKeys
     )
     count: int = 0
-    """The number of records and audit records, for progress messages."""
+    """The number of records in the backup, including audit records. Used to report progress."""
 
     def read(self, backup: OpenBackup, keyring: Keyring) -> None:
-        """Read the whole backup; `keyring` is the new one."""
+        """Scan all of `backup` to fill in this object, computing digests with the new `keyring`."""
         for sealed in backup.entries():
             plaintext = backup.open_entry(sealed).plaintext
             self.count += 1
@@ -121,9 +125,10 @@ class _Survey:
 
 @dataclass(frozen=True, slots=True)
 class RekeyedBackup(OpenBackup):
-    """A verified backup whose records are re-encrypted with the new `keyring` as they are read.
+    """A verified backup whose records are re-encrypted with a new `keyring` as they are read.
 
-    `root_key` is still the old one, which the restore retains for the audit exports.
+    `root_key` is still the backup's original root key, which is needed to decrypt exported audit
+    logs.
     """
 
     original: OpenBackup
@@ -137,9 +142,10 @@ class RekeyedBackup(OpenBackup):
     def create(
         cls, backup: OpenBackup, unlock_key: UnlockKey, clock: Clock, entropy: Entropy
     ) -> Self:
-        """Verify a backup, and generate its new keys; `unlock_key` is the new one. Blocking.
+        """Verify `backup`, and generate replacements for all of its keys. This call blocks.
 
-        Raises InvalidRequest if the backup knows that key, and the errors of `Verification.run`.
+        `unlock_key` is the new unlock key. Raises InvalidRequest if `unlock_key` is already among
+        the backup's unlock keys. Errors from `Verification.run` propagate.
         """
         for _ in Verification(backup).run():
             pass
@@ -171,15 +177,21 @@ class RekeyedBackup(OpenBackup):
         )  # fmt: skip
 
     def check(self) -> int:
-        """Return about how many records and audit records there are; `create` has checked them."""
+        """Return the approximate number of records in the backup, including audit records.
+
+        Nothing is checked here, because `create` has already verified the backup.
+        """
         return self.survey.count + len(self.survey.digests)
 
     def founding_records(self) -> tuple[ClusterRecord, AuthorityRecord]:
-        """Return the cluster, and the new control authority."""
+        """Return the cluster's record and the record of the new control authority."""
         return self.cluster, next(record for record in self.authorities if record.role == "control")
 
     def entries(self) -> Generator[Sealed, None, None]:
-        """Yield every record, then the audit records in commit order. Raises IntegrityError."""
+        """Yield the backup's re-encrypted records, followed by its audit records in commit order.
+
+        Raises IntegrityError if the backup is damaged.
+        """
         if not self.survey.manager_id:
             raise IntegrityError("the backup has no manager in it; use an earlier one")
         # An old manager's chain counts as finished, so that a later trim removes it.
@@ -203,7 +215,7 @@ class RekeyedBackup(OpenBackup):
             yield self._seal_audit_record(audit_record)
 
     def export_pieces(self) -> Iterator[ExportPiece]:
-        """Yield the audit exports as they are; the old root keys open them."""
+        """Yield chunks of the backup's audit exports, still encrypted with the old root keys."""
         return self.original.export_pieces()
 
     def _replace_record(self, record: Record) -> Iterator[Record]:
@@ -233,7 +245,10 @@ class RekeyedBackup(OpenBackup):
         return replace(version, exposed_at=self.now_s, exposed_by=FORMER_MANAGER)
 
     def _record_digests(self, secret: secrets.SecretRecord) -> Iterator[ExposedValueRecord]:
-        """Yield the records by which the secret's values are recognised if they are set again."""
+        """Yield records that hold the digests of the exposed values of `secret`.
+
+        The digests let the cluster recognize an exposed value if someone stores it again.
+        """
         for version in secret.versions:
             record_id = secrets.value_id(SecretId(secret.id), version.number)
             digest = self.survey.digests.get(record_id)
@@ -266,7 +281,7 @@ class RekeyedBackup(OpenBackup):
 def _build_former_authorities(
     backup: OpenBackup, cluster: ClusterRecord, survey: _Survey, now_s: float
 ) -> FormerAuthorities:
-    """Return the data needed to verify the cluster's old audit after its keys are replaced."""
+    """Return the data needed to verify old audit records after the cluster's keys are replaced."""
     checkpoint = survey.checkpoint
     has_destroyed_values = bool(survey.recorded - survey.digests.keys())
     return FormerAuthorities(

@@ -1,8 +1,9 @@
 """`strongroom store recover-quorum`: one surviving manager continues alone, as a new cluster.
 
-For a majority that is lost for good. Data that only the lost managers had are lost, so an operator
-has to agree. The survivor's engine does not serve again: its data are copied, the copy is opened
-without the other members, and its records are written into a new engine.
+The command is for a cluster that has permanently lost a majority of its managers. Writes that only
+those managers had are lost, so an operator has to confirm. The surviving manager's etcd data are
+copied, the copy is opened without the other members, and the copy's records are written into a new
+etcd instance.
 
     step                                     a crash afterwards leaves
     1 engine stopped, its data copied        the old state, still without a quorum
@@ -10,7 +11,7 @@ without the other members, and its records are written into a new engine.
     3 new incarnation in the new engine      the same
     4 one rename (`RecoveryDirectory`)       the new state, with one manager
 
-The engine's directory meanwhile:
+The subdirectories of the storage engine's directory show the state of a recovery:
 
     subdirectories                    state
     member                            no recovery, or a finished one
@@ -18,15 +19,17 @@ The engine's directory meanwhile:
     given-up, recovered               committed: the next start renames `recovered` to `member`
     given-up, member                  committed: only the old data remain to be deleted
 
-`survivor` is a copy of the member's data, from which the records are read; `recovered` holds the
-new engine's data. Renaming `member` to `given-up` commits the recovery. `clean_up` does the rest,
-in the same process or at the next start; it blocks, so run it in a thread.
+`member` is etcd's normal data directory, `survivor` is the copy from which the records are read,
+and `recovered` holds the new etcd instance's data. Renaming `member` to `given-up` commits the
+recovery. `clean_up` completes the recovery, in the same process or at the next startup. `clean_up`
+blocks, so run it in a thread.
 
-The new cluster has a higher incarnation and a new key epoch, without the other managers and without
-join tokens. The survivor may lack a removal, so rights are suspended as in a restore; the
-certificates of operators and nodes only on request. That is part of step 3, so the new state never
-serves without it. The etcd cluster id is new, so old members do not connect to it
-(`require_not_superseded`). Source: ADR 0015, etcd's disaster recovery.
+The new cluster starts the next incarnation with a new generation of encryption keys. It has no
+other managers and no join tokens. The surviving manager may have missed the revocation of an access
+right, so rights are suspended as in a restore. The certificates of operators and nodes are
+suspended only on request. Suspension is part of step 3, so it precedes the first request served.
+The etcd cluster id changes, so old members cannot connect (`require_not_superseded`). Source: ADR
+0015, etcd's disaster recovery.
 """
 
 import asyncio
@@ -72,9 +75,9 @@ log = structlog.get_logger(__name__)
 
 _BLOCK: Final = 512
 SPARE_BYTES: Final = 80 * 1024**2
-"""Extra disk space for the log file that etcd preallocates, and for the member's restart."""
+"""Extra disk space that a recovery needs for etcd's preallocated log file and etcd's restart."""
 COPIES: Final = 2
-"""How many copies of the member's data a recovery makes: `survivor` and `recovered`."""
+"""The number of copies of etcd's data directory that a quorum recovery makes."""
 
 QUORUM_POLL_S: Final = 1.5
 """How long to wait for a quorum: twice the time that a majority needs to elect a leader."""
@@ -86,32 +89,32 @@ POLL_S: Final = 0.1
 
 @dataclass(frozen=True, slots=True)
 class RecoveryDirectory:
-    """The engine's directory of one manager, and the steps of a recovery in it."""
+    """The paths and file operations of a quorum recovery in the storage engine's directory."""
 
     config: Config
 
     @property
     def member(self) -> Path:
-        """The data that the manager's engine runs on."""
+        """The data directory of the manager's regular etcd member."""
         return self.config.engine_dir / engine_start.MEMBER_DIR
 
     @property
     def survivor(self) -> Path:
-        """A copy of `member`, from which the records are read."""
+        """The temporary copy of etcd's data directory from which a recovery reads the records."""
         return self.config.engine_dir / "survivor"
 
     @property
     def recovered(self) -> Path:
-        """The new engine's data, which will replace `member`."""
+        """The new etcd data directory that a recovery builds to replace the regular directory."""
         return self.config.engine_dir / "recovered"
 
     @property
     def given_up(self) -> Path:
-        """The old data, after the recovery was committed."""
+        """The path to which the old etcd data directory is moved when a recovery is committed."""
         return self.config.engine_dir / "given-up"
 
     def require_space(self, what: str = "the recovery", copies: int = COPIES) -> None:
-        """Raise Conflict if the disk is too small for copies of the member's data."""
+        """Raise Conflict if the disk has no room for `copies` copies of etcd's data directory."""
         member_bytes = 0
         for path in self.member.rglob("*"):
             with suppress(FileNotFoundError):  # a running member deletes old logs
@@ -119,15 +122,15 @@ class RecoveryDirectory:
         require_free_space(what, copies * member_bytes + SPARE_BYTES, self.config.engine_dir)
 
     def begin(self) -> None:
-        """Copy the member's data. The caller has stopped the member."""
+        """Copy etcd's data directory to the path `survivor`. etcd must already be stopped."""
         self.clean_up()
         shutil.copytree(self.member, self.survivor)
 
     def decide(self) -> None:
-        """Commit the recovery: the recovered data replace the member's. Durable on return.
+        """Commit the recovery durably, so that the recovered etcd data replace the old data.
 
-        After a crash, either the old or the recovered data are used. The caller has stopped both
-        engines.
+        The commit is atomic: after a crash, either the old or the recovered data are used. Both the
+        old and the new etcd instance must already be stopped.
         """
         _flush_tree(self.recovered)
         flush_directory(self.config.engine_dir)
@@ -135,10 +138,10 @@ class RecoveryDirectory:
         flush_directory(self.config.engine_dir)
 
     def clean_up(self) -> None:
-        """Finish a committed recovery, or delete the copies of an interrupted one; may be repeated.
+        """Complete a committed recovery, or delete the temporary data of an uncommitted recovery.
 
-        Raises Unavailable if leftovers cannot be deleted: they would block the next step, and they
-        hold sealed records.
+        The call is idempotent. Raises Unavailable if a temporary directory cannot be deleted,
+        because that directory contains encrypted records and would block the recovery's next step.
         """
         if not self.config.engine_dir.is_dir():
             return
@@ -153,10 +156,11 @@ class RecoveryDirectory:
             self._remove_old_data()
 
     def _remove_old_data(self) -> None:
-        """Remove the data that the recovery replaced; `given-up`, which marks the state, goes last.
+        """Delete the storage engine's old data after a committed recovery.
 
-        An SQLite file that a migration left is removed too: its tombstone names the old etcd
-        cluster, so a start would refuse the recovered one.
+        The directory `given-up` is deleted last, because its presence shows that cleanup is
+        unfinished. An SQLite file left over from a migration is deleted too. That file records the
+        old etcd cluster's id, so the manager would refuse to start with the recovered cluster.
         """
         for path in self.config.engine_dir.glob(f"{engine_start.SQLITE_FILE}*"):
             path.unlink()
@@ -180,7 +184,7 @@ def _remove(top: Path) -> None:
 
 
 def _flush_tree(top: Path) -> None:
-    """Make every file and every name under `top` durable."""
+    """Call fsync on every file and directory under `top`."""
     for directory, _subdirectories, files in os.walk(top):
         for name in files:
             descriptor = os.open(Path(directory) / name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
@@ -196,20 +200,25 @@ class Loss:
     """The state of a lost quorum, as a surviving manager sees it."""
 
     own: str
-    """host:port of the survivor's member."""
+    """The etcd peer address (host:port) of this surviving manager."""
     voters: tuple[str, ...]
     unreachable: tuple[str, ...]
-    """host:port of the voters that do not respond: destroyed, down, locked or disconnected."""
+    """The peer addresses (host:port) of the voting etcd members that do not respond.
+
+    Their managers may be destroyed, down, locked or disconnected.
+    """
     revision: int
-    """The newest revision in this member's data; 0 if unknown. Without a quorum, only a member that
-    has run since before the loss can report it."""
+    """The newest revision in the local etcd member's data, or 0 if unknown.
+
+    The revision is known only if etcd has been running since before the quorum was lost.
+    """
 
 
 async def inspect_loss(config: Config, started: engine_start.StartedEngine) -> Loss:
-    """Return which voters do not respond.
+    """Confirm that the quorum is lost, and return which voting etcd members are unreachable.
 
-    Raises Conflict if a majority responds, PermissionDenied if another survivor was recovered
-    already, WrongEngine on SQLite.
+    Raises Conflict if a majority is reachable, PermissionDenied if another manager has already
+    recovered the cluster, and WrongEngine if the storage engine is SQLite.
     """
     if started.member is None:
         raise errors.WrongEngine("this cluster runs on SQLite: its one manager needs no quorum")
@@ -233,7 +242,7 @@ async def inspect_loss(config: Config, started: engine_start.StartedEngine) -> L
 
 
 async def _fetch_voters(started: engine_start.StartedEngine) -> tuple[str, ...]:
-    """Return the voters; waits for an engine that was just started."""
+    """Return the peer addresses of etcd's voting members, waiting if etcd is still starting."""
     try:
         async with asyncio.timeout(START_S):
             while True:
@@ -263,20 +272,26 @@ async def _has_quorum(started: engine_start.StartedEngine) -> bool:
 
 @dataclass(slots=True)
 class Recovery:
-    """The recovery of one survivor, whose engine was stopped; `run` may be called once."""
+    """Performs a quorum recovery on a surviving manager whose etcd has been stopped.
+
+    Call `run` only once.
+    """
 
     config: Config
     contents: SealFileContents
     clock: Clock
     entropy: Entropy
     voters: tuple[str, ...]
-    """host:port of the old cluster's voters, including this one."""
+    """The peer addresses (host:port) of all voting etcd members before the recovery."""
     unlock_key: UnlockKeyHalf | None = None
-    """The key with which this manager was unlocked; all other unlock keys are suspended."""
+    """The public half of the key that unlocked this manager.
+
+    The recovery suspends all other unlock keys.
+    """
     awaits_admission: bool = False
-    """Whether operators and nodes have to be admitted too."""
+    """Whether the recovery locks out operators and nodes until they are admitted again."""
     review: Review | None = field(default=None, init=False)
-    """The rights, operators and nodes that an operator has to review; set by `run`."""
+    """The access rights, operators and nodes to review after the recovery. Set by `run`."""
     place: RecoveryDirectory = field(init=False)
     _running: list[engine_start.StartedEngine] = field(default_factory=list)
 
@@ -284,11 +299,11 @@ class Recovery:
         self.place = RecoveryDirectory(self.config)
 
     async def run(self) -> AsyncIterator[str]:
-        """Recover and yield the steps. The survivor's old data stay in use until the last one.
+        """Perform the quorum recovery, yielding progress messages.
 
-        Raises the engines' errors; Conflict if this manager was being
-        removed or the others came back; IntegrityError if the copy differs or does not match its
-        audit.
+        The manager's old data are not replaced until the last step. Raises Conflict if this manager
+        was being removed or a majority became reachable again. Raises IntegrityError if the copied
+        records differ from the originals or do not match the audit log. Errors from etcd propagate.
         """
         yield "copying the engine's data"
         await _run_to_completion(self.place.begin)
@@ -339,9 +354,9 @@ class Recovery:
         )
 
     async def _commit(self) -> None:
-        """Switch to the new engine, unless a majority has come back during the copy.
+        """Switch to the recovered etcd data, unless a majority of managers is reachable again.
 
-        Otherwise two clusters would continue from the same data.
+        In that case Conflict is raised, because the switch would split the cluster in two.
         """
         others = [address for address in self.voters if address != self.config.peer_address]
         if len(await engine_start.find_reachable(others)) > len(self.voters) // 2:
@@ -390,8 +405,10 @@ class Recovery:
 
 
 def _require_not_removed(view: View, manager_id: str) -> None:
-    """Raise Conflict if the survivor was being removed: its cluster would remove its only
-    manager."""
+    """Raise Conflict if the surviving manager `manager_id` is removed or marked for removal.
+
+    The recovered cluster would otherwise remove its only manager.
+    """
     state = view.managers.rows[manager_id].record.state
     if state in {ManagerState.REMOVING, ManagerState.REMOVED}:
         raise errors.Conflict(
@@ -401,7 +418,10 @@ def _require_not_removed(view: View, manager_id: str) -> None:
 
 
 def _list_manager_removals(view: View, manager_id: str) -> list[Step]:
-    """Return the steps that remove the other managers and reject their certificates."""
+    """Return the store changes that remove all managers except `manager_id`.
+
+    The changes also invalidate the removed managers' certificates.
+    """
     steps: list[Step] = []
     for stored in view.managers.values():
         record = stored.record
@@ -433,10 +453,11 @@ async def _run_to_completion(work: Callable[[], None]) -> None:
 async def run_recovery(
     recovery: Recovery, old: engine_start.StartedEngine, report: Callable[[str], None]
 ) -> tuple[engine_start.StartedEngine, Exception | None]:
-    """Run a recovery; return the engine to serve from, and the error if the recovery failed.
+    """Stop the storage engine `old`, run `recovery`, and start the storage engine again.
 
-    After a failure, the data on the disk determine the engine, as after a crash. If cancelled, all
-    engines are stopped.
+    Returns the running engine, and the recovery's error or None. After a failure, the engine uses
+    the old data unless the recovery was already committed. If the call is cancelled, all engines
+    are stopped.
     """
     await old.stop()
     failure: Exception | None = None

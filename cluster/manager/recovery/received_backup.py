@@ -1,10 +1,13 @@
-"""The files of a restore in the data directory, and the disk space that it needs there.
+"""Stores an uploaded backup during a restore, and checks that there is enough disk space.
+
+These temporary files are created in the manager's data directory:
 
     restoring.backup, restoring.backup.1 ...   the whole backup and its increments, as received
-    restoring.audit/                           the audit exports in them
+    restoring.audit/                           the audit log exports from those backup files
 
-The seal file commits a restore. Whenever a restore ends or the manager starts, the backups are
-deleted; the exports move to `audit/` if there is a seal file, and are deleted if there is none.
+A restore is committed once the seal file is written. Whenever a restore ends or the manager starts,
+the uploaded backup files are deleted. The audit log exports are moved to `audit/` if the seal file
+exists, and are deleted otherwise.
 """
 
 import os
@@ -34,11 +37,11 @@ class RestoreSize:
     file_bytes: int
     """The total size of the full backup and its increments."""
     export_bytes: int = 0
-    """How many of `file_bytes` are audit exports."""
+    """The number of bytes that audit log exports take up in the backup files."""
 
     @property
     def needed_bytes(self) -> int:
-        """The space for the files, the exports and the engine together."""
+        """The disk space needed for the backup files, extracted audit exports and new store."""
         content_bytes = max(0, self.file_bytes - self.export_bytes)
         engine_bytes = estimate_engine_bytes(self.engine, content_bytes)
         return self.file_bytes + self.export_bytes + engine_bytes
@@ -46,15 +49,16 @@ class RestoreSize:
 
 @dataclass(frozen=True, slots=True)
 class ReceivedBackup:
-    """The files that a client sends in parts: the admin socket limits the size of a request.
+    """The backup files that a client uploads for a restore.
 
-    Blocking: run it in a thread.
+    The files arrive in chunks, because the admin socket limits the size of a request. The methods
+    block, so call them in a thread.
     """
 
     config: Config
 
     def path(self, number: int) -> Path:
-        """Return the path of an uploaded file: 0 is the full backup, and increments follow."""
+        """Return the path of uploaded file `number` (0: the full backup; 1 and up: increments)."""
         return self.config.data_dir / f"restoring.backup{f'.{number}' if number else ''}"
 
     @property
@@ -62,10 +66,11 @@ class ReceivedBackup:
         return self.config.data_dir / "restoring.audit"
 
     def add(self, at: int, content: bytes, number: int = 0, size: RestoreSize | None = None) -> int:
-        """Write a part that begins at byte `at` of a file, and return the file's size.
+        """Write `content` at offset `at` of backup file `number`, and return the file's new size.
 
-        The first part of the first file discards any earlier upload. `size` describes all files.
-        Raises Conflict for a part in the wrong place, StorageFull, Unavailable.
+        The first chunk of file 0 discards any earlier upload. `size` is the announced size of the
+        whole upload. Raises Conflict if `at` is not the end of the file, StorageFull if disk space
+        is insufficient, and Unavailable for other disk errors.
         """
         if not (number or at):
             self.remove()
@@ -81,16 +86,20 @@ class ReceivedBackup:
                 return file.tell()
 
     def open(self, key: OpeningKey) -> OpenBackup:
-        """Open the backup. Raises Conflict if there is none, and as `OpenBackup.open`."""
+        """Open the uploaded backup with `key`.
+
+        Raises Conflict if no backup was uploaded. Errors from `OpenBackup.open` propagate.
+        """
         paths = list(takewhile(Path.exists, map(self.path, count())))
         if not paths:
             raise Conflict("no backup was sent to this manager; run `strongroom backup restore`")
         return OpenBackup.open(paths[0], key, *paths[1:])
 
     def unpack(self, backup: OpenBackup, engine: str) -> RestoreSize:
-        """Check that the rest of the restore fits on the disk, and write out the audit exports.
+        """Check that there is disk space to restore `backup`, and extract its audit log exports.
 
-        Raises StorageFull, Unavailable, and IntegrityError for a file that was changed.
+        Raises StorageFull if space is insufficient, Unavailable for other disk errors, and
+        IntegrityError if a backup file was modified.
         """
         file_bytes = sum(path.stat().st_size for path in backup.paths)
         size = RestoreSize(engine, file_bytes, sum(c.head.export_bytes for c in backup.covers))
@@ -101,9 +110,10 @@ class ReceivedBackup:
         return size
 
     def explain(self, error: ClusterError | OSError, size: RestoreSize | None) -> ClusterError:
-        """Remove what a failed restore has left, and return the error to report.
+        """Delete the files of a failed restore, and convert `error` into the error to report.
 
-        Each engine fails in its own way if something else has filled the disk meanwhile.
+        A lack of disk space is always reported as StorageFull, although each storage engine fails
+        differently when the disk fills up.
         """
         self.remove()
         directory = DataDirectory(self.config)
@@ -119,7 +129,11 @@ class ReceivedBackup:
         return error
 
     def remove(self) -> None:
-        """Delete the files; after a complete restore, the audit exports move to their place."""
+        """Delete the uploaded backup files.
+
+        The extracted audit log exports are moved to `audit/` if the restore completed, and are
+        deleted otherwise.
+        """
         for path in self.config.data_dir.glob(f"{self.path(0).name}*"):
             path.unlink(missing_ok=True)
         if not self._exports.exists():
@@ -140,10 +154,10 @@ class ReceivedBackup:
             raise self.explain(error, size) from None
 
     def _refuse(self, size: RestoreSize | None) -> StorageFull:
-        """Delete the uploaded files, and return the error for a lack of disk space.
+        """Delete the uploaded backup files, and return an error that reports too little disk space.
 
-        They are deleted first, so that the message has the free space that the next attempt will
-        find.
+        The files are deleted first, so that the message states the space available for the next
+        attempt.
         """
         self.remove()
         directory = self.config.data_dir

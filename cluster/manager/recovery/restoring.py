@@ -1,19 +1,21 @@
-"""`strongroom backup restore`: a backup becomes the store of an empty manager.
+"""Restores a backup onto a manager that has no data yet (`strongroom backup restore`).
 
     step                                     a crash afterwards leaves
     1 backup received, digest checked        an empty manager; its start deletes the file
-    2 mark set, engine started               the same; the next `init`, `join` or restore deletes
+    2 marker file created, engine started    the same; the next `init`, `join` or restore deletes
     3 records opened, copied and compared    the engine's data
     4 audit verified, members shut out,      the same
       new incarnation
     5 seal file written                      the restored cluster, locked
 
-The store begins a new incarnation, by the code of migrations and recoveries. It admits nobody from
-the backup: certificates may be newer than it, and members may have been evicted since. Managers,
-operators and join tokens are removed. Nodes lose their serials, so their agents are refused but not
-told to wipe, and keep their files until an operator admits them (`control.operations.enrolment`).
-Other rights are suspended (`control.rules.rights.waiting_rights`). The root key is new, because a
-key that opens the backup may have been removed since.
+The restored store begins a new incarnation, as after a migration or a quorum recovery. No identity
+in the backup is trusted automatically, because certificates may have been renewed and members
+evicted since the backup was taken. Managers, operators and join tokens are removed.
+
+The serial numbers of node certificates are cleared. Agents are therefore rejected, but keep their
+secret files while they wait for an operator to admit their nodes (`control.operations.enrolment`).
+Other access rights are suspended (`control.rules.rights.waiting_rights`). The root key is replaced,
+because a key that decrypts the backup may have been revoked since the backup was taken.
 """
 
 import asyncio
@@ -76,7 +78,7 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class RestoredStore:
-    """The result of a restore. It includes the open store, because reopening that is slow."""
+    """The result of a restore, including the store, which stays open as reopening is slow."""
 
     contents: SealFileContents
     seal_key: SealKey
@@ -93,7 +95,7 @@ class Restorer:
     clock: Clock
     entropy: Entropy
     unlock_key: UnlockKey
-    """Unlocks the restored cluster."""
+    """The unlock key of the restored cluster."""
     operator: str
     csr: bytes
     measured: Callable[[Engine], Engine]
@@ -102,9 +104,10 @@ class Restorer:
     async def run(
         self, backup: OpenBackup, engine: engine_start.EngineKind
     ) -> AsyncGenerator[str | RestoredStore, None]:
-        """Restore, and yield the steps and the result. After an error the manager is empty.
+        """Restore `backup`, yielding progress messages and finally a `RestoredStore`.
 
-        Raises IntegrityError for a backup that is not intact, and the engine's errors.
+        If the restore fails, the manager is left without data. Raises IntegrityError if the backup
+        is damaged. Errors of the storage engine propagate.
         """
         check_name(self.operator)
         request = Request.of(self.csr)
@@ -165,9 +168,9 @@ class Restorer:
     async def _begin_incarnation(
         self, store: SealedStore, new: NewIncarnation, manager: ManagerRecord, request: Request
     ) -> tuple[FirstOperator, list[Right]]:
-        """Admit this manager and one operator alone, and begin the new incarnation.
+        """Start the restored store's new incarnation, with access for only `manager` and one admin.
 
-        Returns the operator's certificate, and the rights that wait for admission.
+        Returns the admin's certificate, and the access rights that are suspended until admitted.
         """
         await commit_in_batches(store, removals(store.view))
         await renew_authorities(store, LOCAL_ROOT, self.clock, self.entropy)
@@ -202,14 +205,17 @@ class Restorer:
         return reply, rights
 
     async def _retain_root_key(self, store: SealedStore, key: SecretBytes) -> None:
-        """Store the backup's root key, which opens the audit archives of its time."""
+        """Store the backup's root key, which is needed to decrypt older audit log exports."""
         if store.view.format >= FORMAT_2:
             now_s = self.clock.now_s()
             former = RootKeyRecord(id=root_key_id(key), key=key, replaced_at=now_s)
             await store.commit(Write((Create(former),)))
 
     def _choose_unlock_key_entry(self, view: View) -> UnlockKeyEntry | None:
-        """Return the entry of the restored cluster's key; None if the store has no list of keys."""
+        """Return the existing or a new `UnlockKeyEntry` for the restored cluster's unlock key.
+
+        Returns None if the store's format is too old to have a list of unlock keys.
+        """
         if view.format < FORMAT_2:
             return None
         half = self.unlock_key.half
@@ -249,7 +255,7 @@ def _list_members(view: View) -> tuple[list[RestoredNode], list[RestoredOperator
 
 
 def removals(view: View) -> Iterator[Step]:
-    """Yield the steps after which no certificate and no join token of the backup is accepted."""
+    """Yield the store changes that invalidate all certificates and join tokens from a backup."""
     replaced = msgspec.structs.replace
     for token in view.join_tokens.values():
         yield Remove(token)

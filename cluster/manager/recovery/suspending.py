@@ -1,7 +1,7 @@
-"""Suspends the rights in a copy of the store that does not serve yet: a restore's or a recovery's.
+"""Suspends access rights in the new store that a restore or a quorum recovery is building.
 
-Nobody else reads or writes the copy, and after a crash it is deleted, so the steps need not share a
-transaction. `control.rules.rights.waiting_rights` decides them.
+The changes need not be in a single transaction, because nothing else uses the new store yet, and it
+is deleted after a crash. `control.rules.rights.waiting_rights` determines the changes.
 """
 
 from collections.abc import Iterable
@@ -18,7 +18,7 @@ BATCH: Final = 40
 
 
 async def commit_in_batches(store: SealedStore, steps: Iterable[Step]) -> None:
-    """Commit steps in as many transactions as they need."""
+    """Commit the record changes `steps` to `store`, with at most `BATCH` per transaction."""
     remaining = iter(steps)
     while batch := tuple(islice(remaining, BATCH)):
         await store.commit(Write(batch))
@@ -27,6 +27,9 @@ async def commit_in_batches(store: SealedStore, steps: Iterable[Step]) -> None:
 async def suspend_and_list_rights(
     store: SealedStore, now_s: float, unlock_key: UnlockKeyEntry | None
 ) -> list[Right]:
-    """Suspend all rights except `unlock_key`, and return them with the commands to admit them."""
+    """Suspend all access rights in `store`, leaving only `unlock_key` valid.
+
+    Returns the suspended rights, each with the command that reinstates it.
+    """
     await commit_in_batches(store, waiting_rights.suspend_rights(store.view, now_s, unlock_key))
     return waiting_rights.list_all(store.view)

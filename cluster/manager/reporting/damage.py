@@ -1,8 +1,9 @@
-"""Reports damaged records: to the other managers, and in `strongroom status`.
+"""Reports damaged store records to the other managers and in `strongroom status`.
 
-A manager with a damaged record holds a campaign that says so. The others then report it too, and
-if one of them is intact, it takes over the duties. The store cannot carry this news: the damaged
-record may be the one to write. Source: docs/how-to/audit.md#integrity.
+A manager announces damage by holding a leased key (a campaign) in the storage engine. The other
+managers then report the damage too, and an undamaged manager, if there is any, takes over the
+duties. The announcement cannot be an ordinary store record, because that very record might be
+damaged. Source: docs/how-to/audit.md#integrity.
 """
 
 import asyncio
@@ -37,14 +38,17 @@ _WITH_NAME_ENTRY: Final = (Kind.SECRET, Kind.CONFIG, Kind.SERVICE, Kind.NODE, Ki
 
 @dataclass(frozen=True, slots=True)
 class DamageAnnouncer:
-    """Tells the other managers that this one has a damaged record, and finds an intact one."""
+    """Notifies the other managers when this manager has found a damaged store record.
+
+    It also tracks whether any running manager is free of damage.
+    """
 
     engine: Engine
     view: View
     manager_id: ManagerId
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Poll for damaged store records and announce them to other managers, until cancelled."""
         while True:
             if self.view.faults:
                 try:
@@ -54,7 +58,10 @@ class DamageAnnouncer:
             await asyncio.sleep(POLL_S)
 
     async def _announce(self) -> None:
-        """Hold the campaign that announces the damage, and watch for an intact manager."""
+        """Hold the storage engine key that marks this manager as having damaged records.
+
+        Meanwhile, keep checking whether another running manager is free of damage.
+        """
         name = DAMAGED_PREFIX + self.manager_id
         leadership = await self.engine.campaign(name, self.manager_id, CAMPAIGN_TTL_S)
         try:
@@ -69,14 +76,21 @@ class DamageAnnouncer:
 
 
 def damaged_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
-    """Return the managers that report a damaged record, by the holders of the campaigns."""
+    """Return the ids of the managers that have announced a damaged store record.
+
+    `holders` is the result of `Engine.holders`, which maps each campaign to its winner.
+    """
     return campaigning_managers(holders, DAMAGED_PREFIX)
 
 
 def damage_findings(
     view: View, principal: Principal, holders: Mapping[str, str], own_id: ManagerId
 ) -> Iterator[Finding]:
-    """Yield this manager's damaged kinds, what it has suspended, and the other damaged managers."""
+    """Yield the problems that `strongroom status` reports about damaged store records.
+
+    The problems name the record types that are damaged on this manager, the background work
+    suspended as a result, and the other managers that report damage.
+    """
     # The labels of a damaged record are unknown, so no team may learn its name.
     may_see_names = sees_all(principal) or principal.role is Role.LOCAL_ROOT
     step = "run `strongroom audit verify`" if may_see_names else "tell an admin"
@@ -113,7 +127,7 @@ def _is_wholly_damaged(view: View, kind: str) -> bool:
 
 
 def _damaged_names(view: View, kind: str) -> Iterator[str]:
-    """Yield the names of a kind's damaged records, where intact records reveal those names."""
+    """Yield the names of the damaged records of type `kind`, as far as intact records show them."""
     with suppress(IntegrityError):
         if _is_wholly_damaged(view, kind):
             yield "no record of this kind is trusted"

@@ -16,7 +16,7 @@ from strongroom.cluster.protocol.finding_codes import Code
 
 
 def version_findings(name: str, version: str, cluster_version: Minor | None) -> Iterator[Finding]:
-    """Yield the weaknesses of the etcd that the manager `name` runs."""
+    """Yield status warnings about `version`, the etcd version that the manager `name` runs."""
 
     def finding(code: Code, what: str) -> Finding:
         problem = f"{name} runs etcd {version}, {what}"

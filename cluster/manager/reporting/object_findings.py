@@ -1,12 +1,15 @@
-"""What `strongroom status` reports about services, secrets, rollouts and nodes. Pure.
+"""Pure functions that find problems with services, secrets, rollouts and nodes.
 
-Each problem is a *finding*: a code, a sentence, the objects that it is about, and often *fixes*,
-which are commands that can be copied. Two things limit what it may say. Teams share a cluster, so
-an object is named only to a caller who may see it, and its fixes go only to one who may change it.
-And one failure can affect thousands of objects, so only the first `MAX_NAMED` are named.
+`strongroom status` shows each problem as a *finding*: a code, a message, the affected objects, and
+often *fixes*, which are commands that the user can copy.
 
-Whatever is not named is still counted (`_count_rest`), so that the cluster never looks healthier
-than it is. Each public function covers one kind of problem, and `manager.status` calls them all.
+Teams share a cluster, so a finding names an object only if the caller may see the object, and
+includes fixes only if the caller may change the object. One failure can affect thousands of
+objects, so only the first `MAX_NAMED` objects are named. The remaining objects are still counted
+(`_count_rest`), so that the cluster never looks healthier than it is.
+
+Each public function covers one type of problem, and `reporting.status` calls all of these
+functions.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -43,11 +46,14 @@ from strongroom.cluster.store.records.services import ServiceRecord, TaskStatusR
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10
-"""The most objects that each kind of finding names."""
+"""The maximum number of objects that the status report names for each type of problem."""
 MAX_NODES: Final = 3
-"""The most nodes that a finding names for one service."""
+"""The maximum number of nodes that the status report names for one service's problem."""
 MAX_EXPOSED: Final = 1000
-"""The most exposed secrets that the status lists; a theft can expose every secret."""
+"""The maximum number of exposed secrets that the status report lists.
+
+The limit is needed because a single theft can expose every secret.
+"""
 _ADMIT: Final = "read docs/how-to/backup.md#restore, then run `strongroom node admit NAME`"
 _TRUST: Final = (
     "read docs/how-to/disasters.md#restore-after-a-theft, then run "
@@ -67,7 +73,7 @@ _CHECK_AGENT: Final[list[Fix]] = [
 
 
 def failing_services(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the services with tasks that lack their files or fail their health check."""
+    """Yield status findings for services whose tasks lack their files or fail a health check."""
     counted = "tasks whose files or health check failed"
     return _list_task_findings(
         view, principal, Code.SERVICE_FAILING, responses.failure_of, "fails", counted
@@ -75,7 +81,7 @@ def failing_services(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def services_not_notified(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the services whose programs were not notified of new files, or not restarted."""
+    """Yield status findings for services not notified or restarted after their files changed."""
     counted = "tasks that run on with old files because on-change failed"
     code, named = Code.NOTIFICATION_FAILED, "lacks current files"
     yield from _list_task_findings(view, principal, code, _on_change_failure_of, named, counted)
@@ -93,7 +99,11 @@ def _on_change_failure_of(status: TaskStatusRecord) -> str:
 
 
 def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
-    """Warn that renewals restart the caller's containers, until the lifetime has been raised."""
+    """Yield a warning if service certificate renewals restart containers.
+
+    Only services that `principal` may see are considered. There is no warning if the lifetime of
+    service certificates has been raised above the default.
+    """
     service_ids = frozenset(
         task.record.service_id
         for status in view.task_statuses.intact()
@@ -113,14 +123,14 @@ def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def services_without_room(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the services whose next versions will not fit beside the present ones."""
+    """Yield status findings for services whose tmpfs cannot hold both old and new versions."""
     counted = "tasks whose tmpfs is too small for the next versions"
     code, named = Code.TMPFS_TOO_SMALL, "has no room for its next versions"
     return _list_task_findings(view, principal, code, lambda status: status.warning, named, counted)
 
 
 def exposed_secrets(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the secrets with a version in use that is exposed."""
+    """Yield status findings for secrets that still have an exposed version in use."""
     visible, total = _list_exposed(view, principal)
     named = visible[:MAX_NAMED]
     yield from (_describe_exposure(view, principal, secret) for secret in named)
@@ -136,9 +146,10 @@ def exposed_secrets(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def group_exposed_secrets(view: View, principal: Principal) -> Exposure | None:
-    """Return the secrets of `exposed_secrets`, grouped by their reason and remedy.
+    """Return the exposed secrets that `principal` may see, grouped by cause and remedy.
 
-    After a theft there are too many for a finding each. None: the caller may see none of them.
+    After a theft, there are too many exposed secrets to report individually. Returns None if
+    `principal` can see no exposed secret.
     """
     visible, total = _list_exposed(view, principal)
     groups: dict[tuple[str, ...], ExposedSecrets] = {}
@@ -155,14 +166,17 @@ def group_exposed_secrets(view: View, principal: Principal) -> Exposure | None:
 
 
 def _list_exposed(view: View, principal: Principal) -> tuple[list[SecretRecord], int]:
-    """Return the exposed secrets that the caller may see, sorted, and the count of all exposed."""
+    """Return the exposed secrets that `principal` may see, sorted by name, and a total.
+
+    The total counts all exposed secrets, including the secrets hidden from `principal`.
+    """
     exposed = [stored.record for stored in view.secrets_exposed() if must_rotate(stored.record)]
     visible = (secret for secret in exposed if in_reach(principal, secret.labels))
     return sorted(visible, key=lambda secret: secret.name), len(exposed)
 
 
 def revoked_pins(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the services that pin a version whose credential a hook has revoked."""
+    """Yield status findings for services that are pinned to a revoked secret version."""
     pins = list(_find_revoked_pins(view))
     visible = sorted(
         (service.name, secret, number)
@@ -197,7 +211,7 @@ def _find_revoked_pins(view: View) -> Iterator[tuple[ServiceRecord, str, int]]:
 
 
 def failed_rotations(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield one finding for the secrets whose latest rotation failed or is refused."""
+    """Yield a single status finding for all secrets whose latest rotation failed or is refused."""
     failing = responses.secrets_failing_rotation(view)
     if not failing:
         return
@@ -219,7 +233,10 @@ def failed_rotations(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _list_rotation_fixes(view: View, secret: SecretRecord) -> list[Fix]:
-    """Return the commands that clear a failed rotation. Setting a value manually does not."""
+    """Return the commands to suggest after a rotation of `secret` has failed.
+
+    Setting a value manually is not suggested, because that does not clear the failure.
+    """
     rotation = rotation_rules.get_latest(view, SecretId(secret.id))
     fixes = [findings.fix("Find the cause", "secret", "rotation", secret.name)]
     rotate = "secret", "rotate", secret.name
@@ -239,7 +256,7 @@ def _list_rotation_fixes(view: View, secret: SecretRecord) -> list[Fix]:
 
 
 def paused_rollouts(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the rollouts that wait for an operator's decision."""
+    """Yield status findings for paused rollouts, which an operator must resume or roll back."""
     paused = [
         (stored.record, rollout_resource(view, stored.record))
         for stored in view.rollouts.values()
@@ -290,7 +307,7 @@ def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
 
 
 def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Finding]:
-    """Yield one finding for the nodes that are down, and one for those that are not admitted."""
+    """Yield up to two status findings: nodes that are down, and nodes awaiting admission."""
     nodes = (stored.record for stored in view.nodes.values() if stored.record.revoked_at is None)
     # A node that waits because it is ahead of the store has its own finding, in `backup.lost`.
     down = [node for node in nodes if _is_absent(view, node) and not get_open_report(view, node)]
@@ -349,10 +366,11 @@ def _list_task_findings(
     named_as: str,
     counted_as: str,
 ) -> Iterator[Finding]:
-    """Yield a finding for each service that has tasks with a problem, then the count of the rest.
+    """Yield status findings for the services whose tasks have a certain problem.
 
-    `problem_of` returns a task's problem, or "". `named_as`: the words after a service's name, such
-    as "fails". `counted_as`: the words before the count.
+    `problem_of` returns a task's problem, or "". `named_as` is the text that follows a service's
+    name in the message, such as "fails". Affected tasks of services that are not named are counted
+    in a final finding, whose message starts with `counted_as`.
     """
     total = 0
     visible: dict[str, dict[str, str]] = {}  # service -> node -> problem
@@ -392,7 +410,7 @@ def _list_task_findings(
 def _with_undo(
     view: View, finding: Finding, principal: Principal, service: ServiceRecord
 ) -> Finding:
-    """Return a service's finding with the rollback of the change that may have caused it."""
+    """Return `finding` with a rollback command, if a change to `service` may be the cause."""
     if finding["code"] == Code.NOTIFICATION_FAILED and service.spec.on_change is None:
         return finding  # it is a volume's notification, which no setting of the service affects
     suspect = undo_advice.find_suspect(view, service)
@@ -413,7 +431,10 @@ def _with_undo(
 
 
 def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -> Finding:
-    """Return the finding of an exposed secret. It has a fix only if the primary is exposed."""
+    """Return the status finding for the exposed `secret`.
+
+    The finding suggests a command only if the secret's primary version is exposed.
+    """
     is_primary_exposed = any(
         version.state is VersionState.PRIMARY and version.exposed_at is not None
         for version in secret.versions
@@ -443,7 +464,7 @@ def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -
 def _with_fixes(
     finding: Finding, principal: Principal, labels: Mapping[str, str], fixes: list[Fix]
 ) -> Finding:
-    """Return the finding with its fixes, if the caller may change an object with these labels."""
+    """Return `finding`, adding `fixes` only if `principal` may change objects with `labels`."""
     may_fix = fixes and in_reach(principal, labels, Level.CONTROL)
     return {**finding, "fixes": fixes} if may_fix else finding
 
@@ -451,9 +472,10 @@ def _with_fixes(
 def _count_rest(
     code: Code, what: str, counts: tuple[int, int, int], kind: str
 ) -> Iterator[Finding]:
-    """Yield a finding with the number of objects that were not named, if there are any.
+    """Yield a status finding that counts the affected objects not reported by name, if any.
 
-    `counts`: of all objects, of those that the caller may see, and of those that were named.
+    `counts` has three numbers: all affected objects, the objects visible to the requesting
+    operator, and the objects already reported by name.
     """
     total, visible, named = counts
     if total > named:

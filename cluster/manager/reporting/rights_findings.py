@@ -1,6 +1,7 @@
-"""The findings of `strongroom status` about rights and keys that need an admin's decision. Pure.
+"""Pure functions that find problems with access rights and unlock keys for `strongroom status`.
 
-Only admins, auditors and local root get them: they name operators and teams.
+These findings name operators and teams, so they are shown only to admins, auditors and the root
+user on the admin socket.
 """
 
 import shlex
@@ -21,7 +22,7 @@ from strongroom.cluster.store.view import View
 
 
 def rights_that_wait(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the rights that a restore or a recovery has suspended."""
+    """Yield a status finding if access rights are still suspended after a restore or recovery."""
     if _sees_rights(principal) and (rights := waiting_rights.list_all(view)):
         kinds = Counter(right["kind"] for right in rights)
         counts = ", ".join(f"{kind}: {number}" for kind, number in kinds.items())
@@ -35,7 +36,7 @@ def rights_that_wait(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def leftovers(view: View, principal: Principal, now_s: float) -> Iterator[Finding]:
-    """Yield findings for things that removed operators created and that still give access."""
+    """Yield status findings for access that removed operators left behind, such as join tokens."""
     if not _sees_rights(principal):
         return
     grouped = defaultdict[str, list[Leftover]](list)
@@ -83,7 +84,7 @@ def lost_policies(principal: Principal, reports: LostReports) -> Iterator[Findin
 
 
 def managers_that_would_stay_locked(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the managers that unlock themselves with a key that is no longer valid."""
+    """Yield a status finding for each manager whose automatic unlock uses an invalid key."""
     for manager in list_self_unlocking(view) if _sees_rights(principal) else ():
         if manager["valid"] is False:
             yield unhealthy(

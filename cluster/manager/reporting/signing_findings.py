@@ -1,6 +1,6 @@
-"""The findings of `strongroom status` about signed images. Pure.
+"""Pure functions that find problems with container image signing for `strongroom status`.
 
-Each names only what the caller may see: their own teams, and the policies of their objects.
+The findings mention only the teams and signing policies that the requesting operator may see.
 """
 
 from collections import Counter
@@ -18,7 +18,7 @@ from strongroom.cluster.store.view import View
 
 
 def signers_who_left(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield the signers whose signatures count for a team that they are no longer in."""
+    """Yield a status finding for each signer who left a team but has valid signatures for it."""
     if not view.image_signatures.rows:
         return
     is_root = principal.role is Role.LOCAL_ROOT
@@ -48,7 +48,11 @@ def signers_who_left(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def policies_to_review(view: View, principal: Principal) -> Iterator[Finding]:
-    """Report policies that predate a restore, or whose team is removed or has signed nothing."""
+    """Yield status findings for the image signing policies that need review.
+
+    A policy needs review if it predates a restore, or if it requires signatures from a team that
+    was removed or has signed no image.
+    """
     policies = sorted(
         (stored.record for stored in view.signing_policies.intact()), key=lambda p: p.id
     )

@@ -1,4 +1,7 @@
-"""Explains slow test writes for `strongroom status`, by measuring this manager's own disk."""
+"""Detects slow writes to the store, and checks whether this manager's disk is the cause.
+
+The timings come from the manager's periodic test writes. `strongroom status` shows the result.
+"""
 
 import asyncio
 import os
@@ -10,13 +13,16 @@ from typing import Final
 from strongroom.cluster.host.system import Clock
 
 TESTS: Final = 3
-"""How many test writes in a row must be slow to be reported; an election delays only one."""
+"""The number of consecutive slow test writes after which the store is reported as slow.
+
+A leader election delays only a single write, so it does not cause a report.
+"""
 SLOW_WRITE_S: Final = 0.5
 SLOW_SYNC_S: Final = 0.2
 
 
 class SlowWrites:
-    """Tracks the durations of the last test writes, and explains them if they are slow."""
+    """Tracks how long the latest test writes to the store took, and diagnoses slowness."""
 
     def __init__(self, manager: str, directory: Path, clock: Clock) -> None:
         self.finding = ""
@@ -28,7 +34,7 @@ class SlowWrites:
         self._syncs_s = deque([0.0], TESTS)
 
     async def note(self, took_s: float, *, is_written: bool) -> None:
-        """Record a test write, and measure the disk if it was slow."""
+        """Record a test write's duration. If the write was slow, also time a local disk sync."""
         is_slow = took_s >= SLOW_WRITE_S
         self._writes_s.append(took_s if is_written else 0.0)
         self._syncs_s.append(await asyncio.to_thread(self._measure_sync) if is_slow else 0.0)
@@ -49,7 +55,10 @@ class SlowWrites:
         return ""
 
     def _measure_sync(self) -> float:
-        """Return how long one sync takes; 0 if the disk refuses, which is another finding."""
+        """Return how many seconds one `fdatasync` call takes on this manager's disk.
+
+        Returns 0 after an OSError, because disk errors are reported elsewhere.
+        """
         try:
             with tempfile.TemporaryFile(dir=self._directory, buffering=0) as file:
                 file.write(b"\0")

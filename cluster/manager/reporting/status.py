@@ -1,6 +1,6 @@
-"""The content of `strongroom status`: managers, engine, nodes, and findings with their reason.
+"""Builds the report that `strongroom status` shows, without changing the store.
 
-Read-only.
+The report covers the managers, the storage engine, the nodes and any detected problems (findings).
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -50,13 +50,16 @@ from strongroom.cluster.store.view import View
 
 T = TypeVar("T")
 FindingSource = Callable[[View, policy.Principal], Iterable[Finding]]
-"""A generator function that yields the findings that a caller may see."""
+"""A generator function that yields the status findings (problems) visible to a principal."""
 
 QUOTA_WARNING: Final = 0.75
 UNLOCKING_PAGE: Final = "docs/how-to/managers.md#unlock-without-a-person"
 SECOND_LIFE_PAGE: Final = "docs/how-to/disasters.md#the-lost-cluster-comes-back"
 TWO: Final = 2
-"""The number of managers that gets its own warning: two lose their quorum if either fails."""
+"""The number of managers that triggers a warning to add or remove a manager.
+
+A cluster of two managers loses its quorum if either manager fails.
+"""
 _CLUSTER: Final = about("cluster")
 _CHECK_MANAGERS: Final = fix("As root, check each manager's machine", "status", "--admin-socket")
 _CHECK_MACHINE: Final = fix(
@@ -66,7 +69,7 @@ _CHECK_MACHINE: Final = fix(
 
 @dataclass(slots=True)
 class ClusterStatus:
-    """The status as one manager sees it, from its view and its engine."""
+    """Builds the cluster's status report from this manager's records and storage engine."""
 
     config: Config
     store: SealedStore
@@ -74,9 +77,9 @@ class ClusterStatus:
     requests: Requests
     presence: Presence
     why_unwritable: Callable[[], str] = str
-    """Returns why no record can be written, "" while one can."""
+    """Returns the reason why writes to the store fail, or "" if they succeed."""
     why_slow: Callable[[], str] = str
-    """Returns why writes are slow, "" while they are not."""
+    """Returns the reason why writes to the store are slow, or "" if they are fast."""
     feature_findings: Sequence[FindingSource] = ()
     lacks_key_file: Callable[[], bool] = bool
     clock_findings: Callable[[], Iterable[Finding]] = tuple
@@ -87,7 +90,7 @@ class ClusterStatus:
         self.requests.check(principal, policy.Action.STATUS_READ, policy.Resource("cluster"))
 
     async def read(self, principal: policy.Principal) -> Status:
-        """Return the whole status, for an operator."""
+        """Return the full cluster status, limited to what the operator `principal` may see."""
         self.check(principal)
         if self._withholds_records(principal):
             return {**await self.summary(principal), "expiring": [], "advice": []}  # type: ignore[typeddict-item]  # `exposed` is optional
@@ -103,10 +106,10 @@ class ClusterStatus:
     async def summary(
         self, principal: policy.Principal = LOCAL_ROOT, more: Iterable[Finding] = ()
     ) -> ClusterSummary:
-        """Return the cluster's summary, with `more` added to its findings.
+        """Return a summary of the cluster's status, appending `more` to its list of problems.
 
-        Checks no permissions: the caller has done that, or is local root. A field that depends on a
-        damaged record is None.
+        This method does not authorize `principal`. The calling code must do so, except for the root
+        user on the admin socket. A field of the summary is None if it depends on a damaged record.
         """
         engine = await self.started.engine.status()
         holders = await self._fetch_holders()
@@ -143,7 +146,10 @@ class ClusterStatus:
         }
 
     async def _find_outdated_address(self) -> list[Finding]:
-        """Report a manager on etcd that has not reached its advertised address since its start."""
+        """Return a status finding if this manager cannot reach its own advertised etcd address.
+
+        After one successful connection, the check is skipped until the next restart.
+        """
         if self.started.member is None or self._has_reached_itself:
             return []
         address = self.started.member.settings.peer_advertise
@@ -155,9 +161,9 @@ class ClusterStatus:
         return [unhealthy(Code.MANAGER_MOVED, problem, _CLUSTER, step=step)]
 
     def _withholds_records(self, principal: policy.Principal) -> bool:
-        """Return whether to show only this manager's own state.
+        """Return whether the status for `principal` must be limited to this manager's own state.
 
-        Without a majority, the manager cannot know whether the caller has been removed.
+        A manager that cannot reach a majority cannot know whether `principal` has lost access.
         """
         return self.store.majority.is_lost and principal.role is not policy.Role.LOCAL_ROOT
 
@@ -229,7 +235,11 @@ class ClusterStatus:
         }
 
     def _key_source(self, record: ManagerRecord) -> str:
-        """Return the source of a manager's unlock key; "" for other managers in store format 1."""
+        """Return where the manager described by `record` gets its unlock key.
+
+        Store format 1 does not record the source, so the result is then "" except for the local
+        manager.
+        """
         if record.id == self.presence.manager_id:
             return key_source(self.config, lacks_file=self.lacks_key_file()).value
         if self.store.view.format < FORMAT_2:
@@ -251,7 +261,7 @@ class ClusterStatus:
         holders: Mapping[str, str],
         etcd_version: Minor | None,
     ) -> Iterable[Finding]:
-        """Yield the findings: what is unhealthy or weak, and why."""
+        """Yield all problems and warnings that the status report shows to `principal`."""
         view = self.store.view
         if reason := self.why_unwritable():
             problem = f"nothing can be changed or issued: {reason}"
@@ -514,7 +524,7 @@ class ClusterStatus:
 
 
 def _unless_damaged(read: Callable[[], T]) -> T | None:
-    """Return what `read` returns, or None if it needs a damaged record."""
+    """Return `read()`, or None if the call fails because a store record is damaged."""
     with suppress(IntegrityError):
         return read()
     return None

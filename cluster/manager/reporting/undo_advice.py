@@ -1,11 +1,12 @@
-"""Chooses the rollback that `strongroom status` offers for a service with a problem. Pure.
+"""Pure functions that choose the rollback that `strongroom status` suggests for a service.
 
-A service's files change by an update of the service, or by a rotation of one of its secrets. Each
-has its own rollback, and the wrong one does harm: after a bad rotation, `service rollback` leaves
-the wrong value in place, and may remove the health check that reported it.
+A service's files change when the service is updated or one of its secrets is rotated. The two types
+of change have different rollback commands, and the wrong command does harm. For example, after a
+bad rotation, `service rollback` leaves the bad value in place, and may remove the health check that
+detected the problem.
 
-So `find_suspect` picks one change from the rollouts, and `propose_undo` returns the command for
-that change. In doubt nothing is offered.
+`find_suspect` therefore picks the rollout that most likely caused the problem, and `propose_undo`
+returns the command that undoes that rollout. When in doubt, no command is suggested.
 """
 
 from operator import attrgetter
@@ -20,7 +21,11 @@ from strongroom.cluster.store.view import View
 
 
 def find_suspect(view: View, service: ServiceRecord) -> RolloutRecord | None:
-    """Return the change that the service first failed with, or else its latest known change."""
+    """Return the rollout that most likely caused a problem of `service`, or None.
+
+    This is the oldest paused rollout in which the service failed, or otherwise the latest rollout
+    that affected the service.
+    """
     changes = [
         rollout
         for rollout in (stored.record for stored in view.rollouts.intact())
@@ -41,7 +46,10 @@ def list_failed_services(rollout: RolloutRecord) -> set[str]:
 
 
 def propose_undo(view: View, rollout: RolloutRecord) -> Fix | None:
-    """Return the command that undoes a change; None if it is undone, or no way back is safe."""
+    """Return the command that undoes `rollout`.
+
+    Returns None if the rollout is already undone or superseded, or cannot be undone safely.
+    """
     if rollout.secret_id is not None:
         return _undo_rotation(view, rollout)
     return _undo_update(view, rollout)
@@ -75,7 +83,11 @@ def _undo_update(view: View, rollout: RolloutRecord) -> Fix | None:
 
 
 def would_hide_failure(view: View, rollout: RolloutRecord) -> bool:
-    """Return whether a rollback would remove a health check or notification, and change no file."""
+    """Return whether undoing `rollout` would only hide a service's failure instead of fixing it.
+
+    That is the case if the rollback changes no secret file, but removes the service's health check
+    or on-change notification.
+    """
     stored = view.services.get_intact(rollout.service_id or "")
     if stored is None:
         return False

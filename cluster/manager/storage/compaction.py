@@ -1,9 +1,9 @@
-"""Removes the engine's history by age, so that replaced and removed records do not stay in it.
+"""Discards the storage engine's old revisions, so that replaced and deleted records disappear.
 
-Engines keep their last 1,000 revisions, and an idle cluster takes days to write that many. They do
-not record when a revision was written. So each manager rewrites a key of its own at a fixed
-interval, and the earlier revisions of that key tell the age: across restarts, and whatever the wall
-clock does.
+By itself, a storage engine retains its last 1,000 revisions, which span days in an idle cluster.
+The engine does not record when a revision was written. Each manager therefore overwrites its own
+marker key at a fixed interval, and uses that key's earlier revisions as a timeline. This works
+across restarts and does not depend on the wall clock.
 """
 
 import asyncio
@@ -21,17 +21,17 @@ from strongroom.cluster.protocol.errors import ClusterError, Compacted
 log = structlog.get_logger(__name__)
 
 HISTORY_S: Final = 3_000.0
-"""How long a single manager retains history; with several, it is divided by their number.
+"""How long old store revisions are retained in a cluster with one manager.
 
-In that time the test writes of busy managers fill 1,000 revisions. Clients of `events` may rely on
-that much history.
+With N managers, the retention time is `HISTORY_S / N`, in which the periodic test writes of busy
+managers produce 1,000 revisions. Clients of the event stream may rely on that much history.
 """
 LONGEST_PERIOD_S: Final = 300.0
 
 
 @dataclass(slots=True)
 class Compaction:
-    """Periodically removes the engine's old history. Every manager runs one."""
+    """Periodically discards the storage engine's old revisions. Runs on every manager."""
 
     engine: Engine
     key: bytes
@@ -52,7 +52,10 @@ class Compaction:
                 log.info("store.not_compacted", code=error.code)
 
     async def compact(self, periods: int) -> None:
-        """Mark the end of a period, and remove the history before the last `periods`."""
+        """Discard the revisions that are older than the last `periods` compaction intervals.
+
+        Each call first writes a marker to the storage engine, which ends the current interval.
+        """
         request_id = self.entropy.token(REQUEST_ID_SIZE)
         outcome = await self.engine.transact(request_id, (), (Put(self.key, b"\0"),))
         if not isinstance(outcome, Committed):

@@ -1,15 +1,15 @@
-"""Starts a manager's storage engine, and checks that the manager may serve from it.
+"""Starts a manager's storage engine, and checks that the engine is safe to use.
 
-etcd cannot read an encrypted key. Its certificate and key are therefore issued at every start into
-a memfd that only etcd inherits, and never written to a disk. They are signed by the engine CA,
-which issues no certificates to agents or services.
+etcd cannot read an encrypted private key. A new certificate and private key are therefore created
+at every start and passed in a memfd that only etcd inherits, so they never reach a disk. The
+certificate is signed by the engine CA, which issues no certificates to agents or services.
 
-The checks: is there a quorum, and was the cluster recovered without it? After a recovery from a
-lost quorum, the survivor's engine has the same address but another cluster id. A manager of the old
-cluster that returns with its disk sees that id and does not serve. Otherwise two clusters would
-continue from the same data and issue the same secrets under different rules. Only members with a
-certificate of the engine CA are trusted. Other members may fail to respond, but this manager's own
-must. Source: ADR 0015.
+Before serving, a manager checks that there is a quorum, and that no quorum recovery has replaced
+its cluster. After such a recovery, the surviving manager's etcd has the same address but a new
+cluster id. A manager that returns with its old data sees the new id and refuses to serve. Otherwise
+two clusters would continue from the same data and issue the same secrets under different rules. The
+check trusts only etcd members with a certificate from the engine CA. Unreachable peers are skipped,
+but the local etcd member must respond. Source: ADR 0015.
 """
 
 import asyncio
@@ -60,15 +60,15 @@ UNREADABLE_KEYRING: Final = (
 )
 KEYRING_POLL_S: Final = 0.2
 OWN_VIEW_S: Final = 30.0
-"""How long to wait for this manager's own member, which is slow only under overload."""
+"""The timeout for a response from the local etcd member, which is slow only when overloaded."""
 POLL_S: Final = 0.2
 UNKNOWN: Final = frozenset({"", "0"})
-"""The cluster ids of a member that does not respond, or does not know its cluster yet."""
+"""The placeholder cluster ids for an etcd member that is unreachable or has no cluster id yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class StartedEngine:
-    """A running engine, and its etcd process if it has one."""
+    """A running storage engine, including the child process in the case of etcd."""
 
     engine: Engine
     etcd: ReplicatedEngine | None = None
@@ -95,21 +95,25 @@ class StartedEngine:
             )
 
     async def reachable(self) -> tuple[int, int]:
-        """Return the number of voters whose peer listener responds, and the number of voters."""
+        """Return how many voting etcd members are reachable, and how many there are in total."""
         voters = await self.voters()
         return len(await find_reachable(voters)), len(voters)
 
     async def voters(self) -> tuple[str, ...]:
-        """Return host:port of every voter. Raises Unavailable.
+        """Return the peer address (host:port) of every voting etcd member.
 
-        Reads them from this member's peer listener, which also responds without a quorum.
+        The list is read from the local etcd's peer port, which works even without a quorum. Raises
+        Unavailable if that port does not respond.
         """
         if self.member is None:
             return ()
         return (await self.view_of(self.member.settings.own_peer_address)).voters
 
     async def view_of(self, peer_address: str) -> PeerView:
-        """Return the cluster as the member at host:port sees it. Raises Unavailable."""
+        """Ask the etcd member at `peer_address` for its cluster id and list of voters.
+
+        Raises Unavailable if the member does not respond.
+        """
         if self.member is None:
             raise errors.Unavailable("SQLite has no members")
         settings = self.member.settings
@@ -156,31 +160,35 @@ def has_engine_data(config: Config) -> bool:
 
 
 def has_engine_log(config: Config) -> bool:
-    """Return whether an engine has written data here.
+    """Return whether this manager has an active SQLite store or an etcd write-ahead log.
 
-    An etcd member that was killed before it wrote its log does not belong to a cluster yet. If it
-    were started, it would create a new one.
+    An etcd member that was killed before writing its log belongs to no cluster yet, and would
+    create a new cluster if it were started.
     """
     return engine_kind(config) == "sqlite" or has_member_log(config)
 
 
 def has_member_log(config: Config) -> bool:
-    """Return whether an etcd member has written its log here."""
+    """Return whether this manager's data directory contains an etcd write-ahead log."""
     log_dir = config.engine_dir / MEMBER_DIR / "member" / "wal"
     return any(log_dir.glob("*.wal"))
 
 
 def engine_kind(config: Config) -> EngineKind:
-    """Return the kind of engine that this manager runs on.
+    """Return which storage engine this manager uses, "sqlite" or "etcd".
 
-    A complete migration leaves the SQLite file with a tombstone; the engine is then etcd.
+    A completed migration leaves the SQLite file in place, marked as migrated. The result is then
+    "etcd".
     """
     path = config.engine_dir / SQLITE_FILE
     return "sqlite" if path.exists() and tombstone_of(path) is None else "etcd"
 
 
 async def check_etcd(config: Config) -> str:
-    """Return the version of this manager's etcd. Raises Unavailable if it is missing or refused."""
+    """Return the version of the etcd executable that this manager uses.
+
+    Raises Unavailable if the executable is missing or its version is not supported.
+    """
     return await etcd_member.check_version(
         etcd_member.find_etcd(config.etcd), config.allow_untested_etcd or ""
     )
@@ -197,10 +205,11 @@ async def start_engine(
     state: etcd_member.ClusterState = "new",
     cluster_token: str = "",
 ) -> StartedEngine:
-    """Start the engine and return it; it may not have a quorum yet.
+    """Start the storage engine and return it, without waiting for a quorum.
 
-    For a first start, ignored if there are data: `initial_cluster`: member name -> host:port;
-    `cluster_token`: determines etcd's cluster id (default: the cluster's id).
+    `initial_cluster` maps each etcd member's name to its host:port. `cluster_token` determines
+    etcd's cluster id, and defaults to the Strongroom cluster's id. Both parameters are ignored if
+    etcd already has data.
     """
     config.engine_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     if kind == "sqlite":
@@ -257,7 +266,7 @@ def _build_relay(
 
 @dataclass(frozen=True, slots=True)
 class Engines:
-    """The functions that start and check an engine; the simulated cluster replaces them."""
+    """The functions that start and check a storage engine, which simulation tests can replace."""
 
     start: Callable[..., Awaitable[StartedEngine]] = start_engine
     check_etcd: Callable[[Config], Awaitable[str]] = check_etcd
@@ -274,9 +283,9 @@ async def start_private(
 ) -> StartedEngine:
     """Start an etcd member that other members cannot reach.
 
-    `name`: the name of its data and run directories, next to those of the manager's own member.
-    `cluster_token`: for a member without data; etcd derives the id of a new cluster from this and
-    the first member's address. `alone`: removes all other members from its data.
+    `name` is the name of the subdirectories for the member's data and runtime files. If the member
+    has no data yet, etcd derives a new cluster id from `cluster_token` and the member's address. If
+    `alone` is true, all other members are removed from the stored member list.
     """
     program = etcd_member.find_etcd(config.etcd)
     nowhere = Path(os.devnull)
@@ -344,14 +353,20 @@ def _write_memory_file(name: str, content: bytes) -> int:
 
 
 def _path_of(fd: int) -> Path:
-    """Return the path by which a child process opens an inherited file, from its beginning."""
+    """Return a path with which a child process can reopen the inherited file descriptor `fd`.
+
+    Each time the path is opened, reading starts at the beginning of the file.
+    """
     return Path(f"/proc/self/fd/{fd}")
 
 
 async def wait_for_keyring(
     started: StartedEngine, contents: SealFileContents, report: Callable[[str], None]
 ) -> tuple[Keyring, SealFileContents]:
-    """Wait for a quorum, and return the result of `open_keyring`; send progress to `report`.
+    """Wait for a quorum, then read and decrypt the store's keyring.
+
+    Returns the keyring and the seal file's possibly updated contents. `report` receives progress
+    messages.
 
     Raises IntegrityError if the keyring is missing or cannot be opened, and PermissionDenied if the
     cluster was recovered without this manager.
@@ -373,9 +388,11 @@ async def wait_for_keyring(
 
 
 def open_keyring(contents: SealFileContents, wrapped: bytes) -> tuple[Keyring, SealFileContents]:
-    """Return the keyring of a store, and the seal file's contents with the root key that opens it.
+    """Decrypt the keyring `wrapped` with a root key from the seal file's `contents`.
 
-    They change if the manager was killed during a rotation of the root key. Raises OpenFailed.
+    Returns the keyring, and `contents` updated so that the root key that worked is the current root
+    key. The update matters if the manager was killed during a root key rotation. Raises OpenFailed
+    if decryption fails.
     """
     try:
         root_key, keyring = unwrap_with_either(contents.root_key, contents.next_root_key, wrapped)
@@ -413,11 +430,11 @@ async def _waiting(started: StartedEngine) -> str:
 
 
 async def require_not_superseded(started: StartedEngine, patience_s: float = OWN_VIEW_S) -> None:
-    """Raise PermissionDenied if the cluster was recovered without this manager.
+    """Raise PermissionDenied if a quorum recovery has excluded this manager from the cluster.
 
-    That is so if a voter known to this manager's engine reports another cluster id. Takes a few
-    seconds if a voter's machine does not respond. Raises Unavailable if this manager's own member
-    does not name the voters within `patience_s`, because the question is then open.
+    A recovery is detected when another voting etcd member reports a different cluster id. The check
+    takes a few seconds if a member is unreachable. Raises Unavailable if the local etcd does not
+    return its member list within `patience_s` seconds, because the check is then impossible.
     """
     if started.member is None:
         return
@@ -439,10 +456,10 @@ async def require_not_superseded(started: StartedEngine, patience_s: float = OWN
 
 
 async def look_for_successor(started: StartedEngine) -> None:
-    """Raise PermissionDenied if the cluster was recovered without this manager.
+    """Raise PermissionDenied if a quorum recovery has excluded this manager from the cluster.
 
-    Unlike `require_not_superseded`, it checks nothing if this manager's own member does not
-    respond, so call it repeatedly.
+    Unlike `require_not_superseded`, this function silently skips the check if the local etcd does
+    not respond, so call it repeatedly.
     """
     if started.member is None:
         return

@@ -1,8 +1,9 @@
-"""Begins a new incarnation in a copied store, and checks at each start what a migration left.
+"""Starts a new incarnation in a copy of the store, and checks a migration's files at startup.
 
-`NewIncarnation` serves migration, recovery and restore. Revisions start again in a copy, so the
-incarnation is raised: agents and commands follow the higher one and never return to a lower one
-(ADR 0006). It first checks that the copy matches its audit; the caller adds its own changes.
+Migration, quorum recovery and restore all copy the store, and revision numbers restart in the copy.
+`NewIncarnation` therefore increases the incarnation number, after verifying the copy against its
+audit log. Agents and the command line accept a higher incarnation, but never return to a lower
+incarnation (ADR 0006). The calling code can add its own changes to the same write.
 """
 
 import asyncio
@@ -46,13 +47,16 @@ class NewIncarnation:
 
     contents: SealFileContents
     peer_address: str
-    """host:port of this manager's engine member in the new incarnation."""
+    """This manager's etcd peer address (host:port) in the new incarnation."""
     clock: Clock
     entropy: Entropy
     is_complete: bool = True
-    """Whether the copy has every write. If not, nodes may have versions that it does not know."""
+    """Whether the copy of the store contains every write made to the original.
+
+    If not, nodes may have secret versions that the copy lacks.
+    """
     pauses_rotations: bool = False
-    """Whether to pause rotations, because the original cluster may still be running.
+    """Whether to pause secret rotations, because the backed-up cluster may still be running.
 
     See `control.rules.recovery.restored`.
     """
@@ -60,10 +64,10 @@ class NewIncarnation:
     async def begin(
         self, engine: Engine, keyring: Keyring, write: Callable[[View, list[Step]], Write]
     ) -> Incarnation:
-        """Write the new incarnation into a copy and return it.
+        """Start a new incarnation in the copied store in `engine`, and return the incarnation.
 
-        `write` receives the steps that every new incarnation needs, and returns the whole write.
-        Raises IntegrityError if the copy does not match its audit.
+        The callback `write` receives the required record changes, may add more, and returns the
+        `Write` to commit. Raises IntegrityError if the copied store does not match its audit log.
         """
         store = await self.open(engine, keyring)
         try:
@@ -74,7 +78,11 @@ class NewIncarnation:
     async def begin_in(
         self, store: SealedStore, write: Callable[[View, list[Step]], Write]
     ) -> Incarnation:
-        """Like `begin`, in a store from `open`. The store must contain this manager's record."""
+        """Start a new incarnation in `store`, and return the incarnation.
+
+        `store` must come from the method `open`, and must contain this manager's record. The
+        callback `write` turns the required record changes into the `Write` to commit.
+        """
         if not self.is_complete:
             resets = self._reset_outdated(store.view)
             while steps := tuple(islice(resets, STEPS_PER_WRITE)):
@@ -85,8 +93,10 @@ class NewIncarnation:
         return store.incarnation
 
     async def open(self, engine: Engine, keyring: Keyring) -> SealedStore:
-        """Open a copy for this manager's changes; the caller closes it. Raises IntegrityError if it
-        does not match its audit."""
+        """Open the copied store in `engine` for writing. The calling code must close the store.
+
+        Raises IntegrityError if the store does not match its audit log.
+        """
         store = await SealedStore.open(
             engine,
             keyring,
@@ -104,10 +114,11 @@ class NewIncarnation:
         return store
 
     def _reset_outdated(self, view: View) -> Iterator[Step]:
-        """Yield the steps that reset the nodes' states and, if requested, pause rotations.
+        """Yield the record changes for a copy of the store that may lack recent writes.
 
-        In store format 1 they also make each secret skip the numbers of lost versions, because the
-        cluster record has no field for that.
+        Every node's state becomes unknown, and secret rotations are paused if `pauses_rotations` is
+        set. In store format 1, each secret's next version number is also raised past any lost
+        versions. Newer formats store that number once, in the cluster's record.
         """
         now_s, replaced = self.clock.now_s(), msgspec.structs.replace
         for status in list(view.node_statuses.values()):
@@ -157,7 +168,7 @@ async def _require_intact(store: SealedStore) -> None:
 
 
 class Tombstone(msgspec.Struct, frozen=True):
-    """The note in SQLite that its store has moved, and to which etcd cluster."""
+    """A marker in the SQLite file that names the etcd cluster to which the store was migrated."""
 
     engine_cluster: str
     """etcd's cluster id, in hex."""
@@ -168,9 +179,10 @@ class Tombstone(msgspec.Struct, frozen=True):
 
 
 def clean_up_migration(config: Config) -> None:
-    """Clean the engine's directory up after the last migration. Blocking.
+    """Delete the temporary files of a finished or interrupted migration from SQLite to etcd.
 
-    Raises Conflict if there are data of both engines that no migration left.
+    Raises Conflict if both SQLite and etcd data exist without any sign of a migration. This call
+    blocks.
     """
     mark = config.engine_dir / IMPORT_MARK
     sqlite = config.engine_dir / engine_start.SQLITE_FILE
@@ -190,7 +202,7 @@ def clean_up_migration(config: Config) -> None:
 
 
 def parse_tombstone(text: str) -> Tombstone:
-    """Parse a tombstone. Raises IntegrityError."""
+    """Parse the JSON marker that a migration left in SQLite. Raises IntegrityError if invalid."""
     try:
         return msgspec.json.decode(text, type=Tombstone)
     except UNDECODABLE:
@@ -201,7 +213,7 @@ def parse_tombstone(text: str) -> Tombstone:
 
 
 async def check_migrated_to(config: Config, started: engine_start.StartedEngine) -> None:
-    """Raise IntegrityError if this is not the etcd cluster that the store was migrated to."""
+    """Raise IntegrityError if the store was migrated to a different etcd cluster than `started`."""
     text = await asyncio.to_thread(tombstone_of, config.engine_dir / engine_start.SQLITE_FILE)
     if text is None or started.etcd is None:
         return

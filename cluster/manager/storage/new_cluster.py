@@ -4,9 +4,10 @@
 first operator's certificate in memory. `create_store` then starts the engine, writes the first
 records and writes the seal file, in this order.
 
-A mark file exists in the data directory while a cluster is being founded, so an interrupted
-founding can be repeated and a complete one cannot. With the mark, the engine's data were never
-acknowledged to a client and may be deleted. Without it, they must not be.
+A marker file exists in the data directory while the cluster is being created, so that `init` can be
+repeated after an interruption but not after success. If the marker exists, no write was ever
+acknowledged to a client, so the storage engine's data may be deleted. Otherwise those data must
+never be deleted.
 """
 
 import asyncio
@@ -56,7 +57,7 @@ _SERVICE_IDS: Final = IdRange()
 
 @dataclass(frozen=True, slots=True)
 class DataDirectory:
-    """The data directory of one manager. Blocking: run methods that write in a thread."""
+    """A manager's data directory. Methods that modify it block, so call them in a thread."""
 
     config: Config
 
@@ -81,14 +82,18 @@ class DataDirectory:
             self._mark.unlink()
 
     def begin_founding(self) -> None:
-        """Delete the data of an interrupted `init`, and create the marker file for a new one."""
+        """Create the marker file that shows that a cluster is being created.
+
+        Any data left by an interrupted `strongroom init` are deleted first.
+        """
         self.remove_unfounded()
         self._mark.touch(mode=0o600)
 
     def end_founding(self) -> None:
-        """Remove the mark once there is a seal file; may be repeated.
+        """Remove the marker file that shows that a cluster is being created, if it exists.
 
-        If it stayed, a later `init` would delete the data of a cluster whose seal file was lost.
+        Call this once the seal file exists. If the marker remained and the seal file were lost, a
+        later `strongroom init` would delete the cluster's data.
         """
         self._mark.unlink(missing_ok=True)
 

@@ -1,6 +1,6 @@
-"""The interface that pauses a manager while a migration, recovery or backup uses its engine.
+"""The interface for pausing a manager during a migration, a quorum recovery or a backup.
 
-`lifecycle.py` implements this, and starts that work.
+`Lifecycle` in `lifecycle.py` implements the interface, and also starts those operations.
 """
 
 from typing import Protocol
@@ -22,23 +22,30 @@ class PausableManager(Protocol):
     state: State
 
     def engine(self) -> StartedEngine:
-        """Return the running engine. Raises Locked, Unavailable."""
+        """Return the storage engine. Raises Locked or Unavailable if it is not running."""
         ...
 
     def require_intact(self) -> None:
-        """Raise an error unless the manager serves and its records passed their checks."""
+        """Raise an error if the manager is not serving or a record failed its integrity check."""
         ...
 
     async def pause(self, state: State) -> tuple[SealFileContents, SealKey]:
-        """Stop serving and hand over the running engine, with the seal file's contents and key."""
+        """Stop serving requests and enter `state`, but leave the storage engine running.
+
+        The calling code becomes responsible for the engine. Returns the seal file's contents and
+        the key that encrypts the file.
+        """
         ...
 
     async def resume(
         self, contents: SealFileContents, seal_key: SealKey, started: StartedEngine, *, wait: bool
     ) -> None:
-        """Serve from an engine. `wait`: return only once the manager serves."""
+        """Start serving requests again, using the storage engine `started`.
+
+        If `wait` is true, return only when the manager is serving.
+        """
         ...
 
     def give_up(self, failure: BaseException) -> None:
-        """End the process, because there is no engine to serve from."""
+        """Make the manager process exit, because `failure` left it without a storage engine."""
         ...
