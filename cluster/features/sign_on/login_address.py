@@ -1,7 +1,7 @@
-"""Where people sign on: `HOST:7444@sha256:DIGEST`.
+"""The manager address that `strongroom operator login` takes: `HOST:7444@sha256:DIGEST`.
 
-The digest is that of the cluster's root certificate, so the address proves the cluster to a machine
-that has no context yet. It is no secret, but must come from an admin.
+DIGEST is the hash of the cluster's root certificate. It lets a machine authenticate the cluster on
+first contact. The address is not secret, but users must get it from an admin whom they trust.
 """
 
 import re
@@ -14,10 +14,10 @@ _FORM: Final = re.compile(r"([^@]+)@sha256:([0-9a-f]{64})")
 
 
 class LoginAddress(NamedTuple):
-    """A manager's join address, with the digest that authenticates its cluster."""
+    """A manager's address for logins, with the digest of the cluster's root certificate."""
 
     address: str
-    """host:port."""
+    """The `HOST:PORT` at which the manager accepts joins and logins."""
     root_digest: str
     """Hex SHA-256 of the root certificate's DER."""
 

@@ -34,10 +34,10 @@ def login(
     device: bool,
     opens_browser: bool,
 ) -> context_files.Context:
-    """Sign on, write the context and return it.
+    """Log in through single sign-on, save the certificate in a context, and return the context.
 
-    `addresses`: empty to sign on again in an existing context. `name`: of the context. `user`:
-    the person's name at a directory.
+    `addresses` lists the managers to contact. If it is empty, the addresses in the existing context
+    are used. `name` is the context's name. `user` is the person's LDAP user name.
     """
     files = context_files.ContextFiles(context_files.read_settings())
     place = _given_place(addresses) if addresses else _known_place(files, name)
@@ -99,7 +99,10 @@ def _known_place(files: context_files.ContextFiles, name: str | None) -> context
 def _choose_context(
     files: context_files.ContextFiles, place: context_files.SignOnPlace, name: str | None
 ) -> tuple[str, str]:
-    """Return the name of the context to write, and its operator if it exists."""
+    """Return the name of the context in which to save a login, and that context's operator.
+
+    The operator is "" if the context does not exist yet.
+    """
     wanted = check_name(name or DEFAULT_NAME)
     if not files.exists(wanted):
         return wanted, ""

@@ -1,7 +1,8 @@
 """The part of `strongroom operator login` that signs a person on at an OpenID Connect provider.
 
-With a public client, this machine exchanges the provider's code for tokens, and sends them to a
-manager. If the cluster has a client secret, this machine sends the code instead.
+If the OAuth client has no secret, this machine exchanges the authorisation code for tokens and
+sends the tokens to a manager. Otherwise this machine sends the code to a manager, which knows the
+client secret and performs the exchange.
 """
 
 import webbrowser
@@ -24,7 +25,7 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import InvalidRequest, OutcomeUnknown, PayloadTooLarge
 
 TRIES: Final = 3
-"""The number of attempts if a response is lost. A retry gets the same response."""
+"""How many times to send a login request whose response gets lost. Retrying is safe."""
 
 R = TypeVar("R")
 
@@ -32,7 +33,7 @@ R = TypeVar("R")
 def sign_on_at_provider(
     cluster: ProvenCluster, offer: api.LoginOffer, csr: bytes, *, device: bool, opens_browser: bool
 ) -> api.LoginEnrolment:
-    """Return the manager's reply, with the certificate for `csr`."""
+    """Log in through OpenID Connect, and return the manager's reply with the new certificate."""
     if device and offer.get("device_codes") is not True:
         raise InvalidRequest(api.NO_DEVICE_CODES)
     clock, entropy = Clock(), Entropy()
@@ -57,7 +58,7 @@ def sign_on_at_provider(
 
 @dataclass(eq=False, repr=False)
 class _Exchange:
-    """Turns the provider's codes into a certificate."""
+    """Exchanges an OAuth authorisation code or device code for an operator certificate."""
 
     cluster: ProvenCluster
     offer: api.LoginOffer
@@ -71,7 +72,10 @@ class _Exchange:
         return self._send(api.start_device_login(body=body))
 
     def redeem(self, grant: Mapping[str, str]) -> api.LoginEnrolment | str:
-        """Redeem a grant. Returns the enrolment, or the provider's error code while pending."""
+        """Exchange an OAuth `grant` for a certificate, and return the manager's reply.
+
+        If the user has not entered the device code, the provider's error code is returned instead.
+        """
         if self.offer.get("has_client_secret"):
             body = api.CodeLogin(
                 csr=self.csr,

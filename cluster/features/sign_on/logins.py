@@ -1,9 +1,11 @@
-"""Checks the people who sign on at an OpenID Connect provider, and has them admitted.
+"""The manager's side of an OpenID Connect login: verifies the person and issues a certificate.
 
-With a public client, a person's machine gets the tokens and sends them here. With a client secret,
-it sends the code, and the manager gets the tokens. Anybody can send a code, so the manager is no
-general relay: it builds each request to the provider itself, makes only a few at a time, and
-returns no token, only a certificate for the key that the sign-on was started with.
+If the OAuth client has no secret, the person's machine obtains the tokens and sends them to the
+manager. Otherwise the machine sends an authorisation code, which the manager exchanges for tokens.
+
+Anybody can send a code, so the manager must not become an open relay to the identity provider. The
+manager builds each request itself, limits the number of concurrent requests, and never returns a
+token. It returns only a certificate for the public key with which the login was started.
 """
 
 import asyncio
@@ -46,9 +48,9 @@ CALLS_AT_ONCE: Final = 4
 They form a separate pool, so that a slow provider delays no other work.
 """
 LONGEST_WAIT_S: Final = 25.0
-"""The timeout for a call to the provider, including the wait for a thread.
+"""The timeout for a call to the identity provider, including the wait for a free thread.
 
-It is shorter than the client's timeout for the manager.
+It is shorter than the time for which the CLI waits for the manager's response.
 """
 
 T = TypeVar("T")
@@ -79,22 +81,27 @@ class Logins:
             raise errors.InvalidRequest(error.message) from None
 
     async def login(self, peer_ip: str, body: api.Login) -> api.LoginEnrolment:
-        """Give a certificate to the person whom an ID token names.
+        """Verify an ID token, and issue a certificate to the person whom it identifies.
 
-        A repeated request gets the same reply. Raises PermissionDenied with the reason, which the
-        audit has too, NotFound without a provider, and Unavailable if it does not respond.
+        A repeated request gets the same reply. A refusal is audited and raised as PermissionDenied.
+        Raises NotFound if no identity provider is configured, and Unavailable if the provider does
+        not respond.
         """
         tokens = TokenResponse(id_token=body.id_token, access_token=body.access_token)
         return await self._admit(self._get(has_secret=False), tokens, Request.of(body.csr), peer_ip)
 
     async def start_device(self, body: api.DeviceLogin) -> api.DeviceCode:
-        """Get a device code with the client secret."""
+        """Request an OAuth device code for a user, authenticating with the client secret."""
         sign_on = self._get(has_secret=True, for_device=True).record
         client = await self._client(sign_on, Request.of(body.csr).digest)
         return await self._call(lambda: client.start_device(body.code_challenge))
 
     async def redeem(self, peer_ip: str, body: api.CodeLogin) -> api.LoginProgress:
-        """Exchange a code with the client secret, and admit the person; errors as for `login`."""
+        """Exchange an OAuth code for tokens, and issue a certificate to the person.
+
+        The manager authenticates to the identity provider with the client secret. Raises the same
+        errors as `login`.
+        """
         request, is_device = Request.of(body.csr), body.port is None
         stored = self._get(has_secret=True, for_device=is_device)
         proof = hashlib.sha256(f"{body.code} {body.code_verifier}".encode()).hexdigest()
@@ -149,9 +156,10 @@ class Logins:
         peer_ip: str,
         proof: str = "",
     ) -> api.LoginEnrolment:
-        """Verify the tokens and issue the person's certificate.
+        """Verify the identity provider's `tokens`, and issue the person's certificate.
 
-        `proof`, if given, replaces the ID token's digest as the way to recognise a retry.
+        `proof` is a digest that identifies this login, so that a retry can be recognised. It
+        defaults to the digest of the ID token.
         """
         try:
             token = await self._keys.read(tokens.id_token, stored.record, request.digest)
@@ -166,7 +174,10 @@ class Logins:
     async def _add_userinfo(
         self, token: claims.IdToken, access_token: str, sign_on: SignOnRecord
     ) -> tuple[claims.IdToken, str]:
-        """Return the token with the claims of userinfo, and a warning if they are missing."""
+        """Fill in the ID token's missing claims from the provider's userinfo endpoint.
+
+        Returns the resulting token and a warning, which is "" unless userinfo could not be read.
+        """
         if not access_token or not claims.lacks_claims(token, sign_on):
             return token, ""
         client = await self._client(sign_on, "")
@@ -211,7 +222,7 @@ class Logins:
 
 
 def list_claims(sign_on: SignOnRecord) -> list[str]:
-    """Return the claims to request."""
+    """Return the names of the ID token claims to request from the identity provider."""
     needs_email = sign_on.required_domains and sign_on.name_claim != "email"
     return [sign_on.name_claim, sign_on.groups_claim, *(["email"] if needs_email else [])]
 

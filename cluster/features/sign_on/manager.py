@@ -1,4 +1,4 @@
-"""Attaches single sign-on to a manager: its routes, and the check against the directory."""
+"""Adds single sign-on to a manager: the API routes and the periodic check of LDAP accounts."""
 
 import asyncio
 from typing import Final
@@ -22,7 +22,10 @@ FINDINGS: Final = (directory_findings,)
 
 
 async def check_directory(holder: DutyHolder) -> None:
-    """Run the periodic directory check, importing its code only when it is needed."""
+    """Run the periodic check of operators' LDAP accounts, once LDAP sign-on is configured.
+
+    The check's code is imported only when it is needed.
+    """
     await _wait_for_directory(holder.store.view)
     from strongroom.cluster.features.sign_on.ldap.check import DirectoryDuty
 
@@ -30,7 +33,7 @@ async def check_directory(holder: DutyHolder) -> None:
 
 
 async def _wait_for_directory(view: View) -> None:
-    """Wait until a directory is connected, or an earlier one has left counts of failed logins."""
+    """Wait until LDAP sign-on is configured, or there are failed-login counters to clean up."""
     changed, concerns = asyncio.Event(), changes_of(Kind.SIGN_ON, Kind.FAILED_LOGINS)
     unsubscribe = view.subscribe(lambda change: changed.set() if concerns(change) else None)
     try:

@@ -34,7 +34,7 @@ from strongroom.cluster.store.view import View
 SHORTEST_TTL_S: Final = 300.0
 LONGEST_TTL_S: Final = 24 * 3600.0
 DEMOTIONS_PER_WRITE: Final = 10
-"""How many admins one transaction demotes.
+"""The maximum number of admins demoted per transaction after the admin group changes.
 
 The number is small because the record of a person with many groups is large.
 """
@@ -54,7 +54,10 @@ class SignOn:
     async def set(
         self, context: RequestContext, sign_on: SignOnRecord, *, dry_run: bool = False
     ) -> Result[api.SignOnSettings]:
-        """Connect a provider, or replace the present one, if this manager reaches it."""
+        """Test an OpenID Connect provider's settings, and store them for sign-on.
+
+        Any earlier settings are replaced. Nothing is stored if the provider is unreachable.
+        """
         self._requests.check(context.principal, Action.SIGN_ON_SET, _RESOURCE)
         known = self._requests.get_stored_response(context)
         if known is not None:
@@ -97,9 +100,10 @@ class SignOn:
         return result
 
     async def _finish_demotions(self, principal: Principal) -> None:
-        """Demote the remaining admins who are outside the new admin group.
+        """Demote any remaining sign-on admins who are not in the newly set admin group.
 
-        They did not fit into the first transaction, or signed on just before it.
+        The transaction that changes the admin group demotes only a limited number of admins, and
+        can miss an admin who signs on at the same moment.
         """
 
         def decide(view: View) -> Decision[dict[str, bool]]:
@@ -113,7 +117,7 @@ class SignOn:
             progress = await self._requests.admit(principal, Action.SIGN_ON_SET, _RESOURCE, decide)
 
     async def remove(self, context: RequestContext) -> Result[api.RemovedSignOn]:
-        """Disconnect the provider: nobody signs on any more. Certificates stay valid."""
+        """Delete the sign-on settings, which stops new logins. Certificates stay valid."""
 
         def decide(view: View) -> Decision[api.RemovedSignOn]:
             stored = view.sign_on.get(WAITING_SIGN_ON_ID) or get_sign_on(view)
@@ -122,7 +126,7 @@ class SignOn:
         return await self._requests.run_once(context, Action.SIGN_ON_REMOVE, _RESOURCE, decide)
 
     def show(self, principal: Principal) -> api.SignOnSettings:
-        """Return the settings, and the addresses at which people sign on. Raises NotFound."""
+        """Return the sign-on settings and login addresses. Raises NotFound if there are none."""
         self._requests.check(principal, Action.SIGN_ON_READ, _RESOURCE)
         view = self._requests.store.view
         return _settings_response(view, get_sign_on(view).record)
@@ -147,10 +151,12 @@ class SignOn:
     async def admit(
         self, context: RequestContext, name: str, *, subject: str = ""
     ) -> Result[api.AdmittedOperator]:
-        """Let a removed operator sign on again. Their name is free until they do.
+        """Allow the operator `name` to sign on again. The effect depends on their state.
 
-        After a restore, a person retains their record, so that nobody else gets their name and the
-        memberships that are admitted for it. An operator who is not removed is handed over.
+        - A removed operator's record is deleted, which frees the name for the next login.
+        - An operator who was suspended by a restore is reactivated. Their record is retained, so
+          that nobody else can take their name and inherit their team memberships.
+        - An active operator's account is transferred to a new identity; see `hand_over`.
         """
 
         def decide(view: View) -> Decision[api.AdmittedOperator]:

@@ -28,7 +28,10 @@ _TEXT: Final = re.compile(r"[!-~]{1,500}")
 _PERMANENT: Final = re.compile(
     r"does not verify|\[SSL|not known|too large|not (an )?HTTP|status 4|must read|malformed"
 )
-"""Matches failures that a retry cannot fix: of TLS, host name, response or proxy."""
+"""Matches the messages of HTTPS errors that a retry cannot fix.
+
+Examples are an untrusted certificate, an unknown host, a malformed response and a bad proxy URL.
+"""
 
 T = TypeVar("T")
 
@@ -48,15 +51,21 @@ class Provider(msgspec.Struct, frozen=True):
 
 
 class Web:
-    """Requests to a provider's servers."""
+    """A blocking HTTPS client for an identity provider's JSON endpoints."""
 
     def __init__(self, authorities: str, clock: Clock) -> None:
-        """Trust the PEM certificates in `authorities`, or the system's if it is empty."""
+        """Create a client that trusts the PEM certificates in `authorities`.
+
+        If `authorities` is empty, the system's CA certificates are trusted.
+        """
         self._authorities = authorities
         self._clock = clock
 
     def find(self, issuer: str) -> Provider:
-        """Fetch the discovery document. Raises InvalidRequest if it names another issuer."""
+        """Fetch the OpenID Connect discovery document of `issuer`.
+
+        Raises InvalidRequest if the document names a different issuer.
+        """
         found = self.get(issuer.rstrip("/") + _WELL_KNOWN, Provider)
         if found.issuer != issuer:
             # Its ID tokens would be refused; and another issuer must not pass for this one.
@@ -67,7 +76,7 @@ class Web:
         return found
 
     def get(self, url: str, shape: type[T], headers: Mapping[str, str] | None = None) -> T:
-        """Return the document at an address."""
+        """Fetch the JSON document at `url`, and decode it as the type `shape`."""
         status, body = self._call("GET", url, None, headers or {})
         if status != _OK:
             advice = "the client's scopes" if headers else "the issuer's URL"
@@ -112,7 +121,10 @@ class Web:
     def _connect(
         self, address: str, wait: https_client.Deadline, reasons: list[str]
     ) -> socket.socket:
-        """Connect through the proxy or else directly. A proxy failure is added to `reasons`."""
+        """Open a TLS connection to `address`, through the HTTPS proxy if one is configured.
+
+        If the proxy fails, its error is appended to `reasons` and a direct connection is tried.
+        """
         # urllib takes memory, which managers without single sign-on do not need.
         from strongroom.cluster.features.sign_on.proxy import find_proxy, open_tunnel
 

@@ -1,7 +1,8 @@
 """Caches the identity provider's discovery document and signing keys on a manager.
 
-They are fetched in a thread, one fetch at a time, and seldom: whoever sends tokens with invented
-keys must not make a manager call the provider each time, nor hold up its other work.
+Fetches run in a thread, one at a time, and are rate-limited. An attacker who sends ID tokens with
+made-up key ids therefore can neither make the manager flood the provider nor block the manager's
+other work.
 """
 
 import asyncio
@@ -20,19 +21,22 @@ if TYPE_CHECKING:
     from joserfc.jwk import KeySet
 
 CACHE_TTL_S: Final = 3600.0
-"""How long keys are cached, and so how long a withdrawn key is still accepted."""
+"""How long the identity provider's signing keys are cached.
+
+A key that the provider withdraws may still be accepted for this long.
+"""
 PAUSE_S: Final = 10.0
-"""The least time between two fetches, also after one that failed."""
+"""The minimum interval between attempts to fetch the identity provider's signing keys."""
 
 
 class _Document(msgspec.Struct, frozen=True):
-    """A provider's keys (RFC 7517)."""
+    """An identity provider's JSON Web Key Set (RFC 7517)."""
 
     keys: Sequence[Mapping[str, object]]
 
 
 class ProviderKeys:
-    """Reads ID tokens with the provider's current keys."""
+    """Caches an identity provider's signing keys, and verifies ID tokens with them."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -44,7 +48,11 @@ class ProviderKeys:
         self._fetched_s = 0.0
 
     async def read(self, id_token: str, sign_on: SignOnRecord, key_digest: str) -> IdToken:
-        """Return a checked token. Raises PermissionDenied, and Unavailable without the provider."""
+        """Verify an ID token, refreshing the provider's signing keys if necessary.
+
+        Raises PermissionDenied if the token is invalid, and Unavailable if the keys cannot be
+        fetched.
+        """
         # joserfc takes memory, which managers without single sign-on do not need.
         from strongroom.cluster.features.sign_on.id_token import (
             CHECK_KEYS,
@@ -67,14 +75,15 @@ class ProviderKeys:
         )
 
     async def current(self, sign_on: SignOnRecord, oldest_s: float = 0.0) -> "KeySet":
-        """Return the keys, fetching them if they are older than `oldest_s`.
+        """Return the identity provider's signing keys.
 
-        Raises Unavailable.
+        The keys are fetched again if the cache is at least `oldest_s` seconds old. Raises
+        Unavailable if that fails.
         """
         return (await self._get(sign_on, oldest_s))[1]
 
     async def describe(self, sign_on: SignOnRecord) -> Provider:
-        """Return the provider's description. Raises Unavailable."""
+        """Return the provider's discovery document. Raises Unavailable if the fetch fails."""
         return (await self._get(sign_on, CACHE_TTL_S))[0]
 
     async def _get(self, sign_on: SignOnRecord, oldest_s: float) -> "tuple[Provider, KeySet]":

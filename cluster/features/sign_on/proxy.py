@@ -1,7 +1,7 @@
 """Opens a TLS connection through the proxy in `HTTPS_PROXY`, honouring `NO_PROXY`.
 
-TLS ends at the server, so the proxy learns its name and nothing else. Errors never contain the
-proxy's URL, which may have a password. Blocking. Source: RFC 9110 section 9.3.6.
+TLS is end-to-end, so the proxy learns only the name of the destination server. Errors never contain
+the proxy's URL, which may include a password. All calls block. Source: RFC 9110 section 9.3.6.
 """
 
 import re
@@ -28,7 +28,10 @@ def find_proxy(address: str) -> str:
 def open_tunnel(
     proxy: str, address: str, context: ssl.SSLContext, timeout_s: float
 ) -> ssl.SSLSocket:
-    """Return a verified connection to `HOST:PORT`. Raises Unavailable with only the reason."""
+    """Open a verified TLS connection to `address` (`HOST:PORT`) through an HTTP proxy.
+
+    On failure, raises Unavailable with a short reason that never includes the proxy's URL.
+    """
     host, port = Address.parse(address, 0)
     connection, headers = _read_proxy(proxy, timeout_s)
     try:

@@ -1,4 +1,4 @@
-"""`/v1/sign-on` connects a provider or directory; `/v1/login` gives its people certificates."""
+"""The API routes of single sign-on: `/v1/sign-on` for settings, and `/v1/login` for logins."""
 
 from fastapi import Request
 
@@ -16,7 +16,10 @@ from strongroom.cluster.store.records.cluster import SIGN_ON_ID, SignOnRecord
 
 
 def create_routers(parts: ManagerParts) -> Routers:
-    """Return the routes of all listeners, which share their limits and cached keys."""
+    """Return the sign-on routes for the manager's API port, join port and admin socket.
+
+    All three share the same concurrency limits and the same cache of the provider's signing keys.
+    """
     edge, requests = parts.cases.edge, parts.cases.requests
     issuer = Issuer(requests.clock, edge.entropy)
     sign_on = SignOn(requests, issuer)

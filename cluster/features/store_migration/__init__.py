@@ -1,4 +1,5 @@
 """`strongroom store migrate`: moves a single manager's store from SQLite to etcd.
 
-The core checks at each start what a migration left. It needs no other feature.
+Cleaning up after an interrupted migration is part of the manager's normal startup, outside this
+package. This feature depends on no other feature.
 """

@@ -1,8 +1,11 @@
-"""Turns the id of an entry into the subject that identifies a person, and back. Pure.
+"""Converts between an LDAP entry's id and the *subject*, the string that identifies a person.
 
-The preset's UUID is the subject itself. Values of two other attributes, or of one attribute below
-two bases, can be equal for different people. So such a subject names its attribute, and unless the
-value is a UUID, its base: a change of settings then gives new subjects, never another person's.
+By default the subject is simply the entry's UUID. A custom `--id-attribute` is less safe: after an
+admin changes that attribute or the search base, the same value could belong to a different person.
+The subject then also includes the attribute's name and, unless the value is a UUID, a digest of the
+search base. As a result, changing the settings never gives anybody another person's subject.
+
+This module does no I/O.
 """
 
 import hashlib
@@ -20,7 +23,10 @@ _UUID: Final = re.compile(rb"(-?[0-9A-Fa-f]){32}")
 
 
 def make_subject(settings: Directory, value: bytes) -> str:
-    """Return the subject for a value of the id attribute. Raises ValueError."""
+    """Return the subject (stable user id) of the person whose LDAP id attribute is `value`.
+
+    Raises ValueError if `value` is empty, too long or malformed.
+    """
     if not settings.id_attribute:
         is_binary = PRESETS[settings.preset].has_binary_id
         return str(UUID(bytes_le=value) if is_binary else UUID(value.decode()))
@@ -31,7 +37,10 @@ def make_subject(settings: Directory, value: bytes) -> str:
 
 
 def read_subject(settings: Directory, subject: str) -> bytes | None:
-    """Return the value of the id attribute; None for a subject that these settings never give."""
+    """Convert a subject (stable user id) back to the value of the LDAP id attribute.
+
+    Returns None if `make_subject` could not have produced `subject` with these `settings`.
+    """
     try:
         if not settings.id_attribute and PRESETS[settings.preset].has_binary_id:
             return UUID(subject).bytes_le

@@ -24,14 +24,17 @@ _DEFAULT_MAX_FAILURES: Final = 3
 
 
 class Ds389:
-    """The policies of a server."""
+    """Checks accounts against the account and password policies of a 389 Directory Server."""
 
     def __init__(self, entries: Entries, now_s: float) -> None:
         self._entries = entries
         self._now_s = now_s
 
     async def fetch_why_ended(self, entry: Entry) -> str:
-        """Return why the Account Policy plug-in has ended an account."""
+        """Return a message if the account has been inactive for too long, otherwise "".
+
+        The limit comes from the Account Policy plug-in of 389 Directory Server.
+        """
         plugin = await self._entries.fetch(
             _PLUGIN, ("nsslapd-pluginEnabled", "nsslapd-pluginConfigArea")
         )
@@ -63,7 +66,7 @@ class Ds389:
         return since_s + limit_s < self._now_s
 
     async def fetch_why_blocked(self, dn: str) -> str:
-        """Return why the server would refuse the right password."""
+        """Return why the account `dn` cannot log in even with the correct password, or ""."""
         entry = await self._entries.fetch(dn, _PASSWORD)
         failures = values.read_number(entry, "passwordRetryCount")
         # The times 0 and 1 mark a password that was reset, which the server accepts.

@@ -1,7 +1,8 @@
-"""Reads accounts and policies, and tells an absent attribute from a hidden one.
+"""Reads LDAP entries, and distinguishes absent attributes from hidden attributes.
 
-A server omits both alike. But the filter `(!(name=*))` matches only if the reader may search the
-attribute, and the server knows it (RFC 4511 §4.5.1.7).
+A server omits an attribute from its response both when the attribute is absent and when access
+controls hide it. The filter `(!(name=*))` shows the difference: it matches only if the attribute is
+absent, is searchable by this client, and is defined in the schema (RFC 4511 §4.5.1.7).
 """
 
 from collections.abc import Sequence
@@ -24,7 +25,10 @@ class Entries:
         self._unknown: set[str] = set()
 
     async def fetch_visible(self, dn: str, attributes: Sequence[str]) -> Entry:
-        """Return what the reader sees of an entry, which may be nothing."""
+        """Return the readable `attributes` of the LDAP entry `dn`.
+
+        If the entry is missing or hidden, the result has no attributes.
+        """
         key = (dn, *attributes)
         if key not in self._visible:
             found = await self.connection.search(
@@ -38,7 +42,10 @@ class Entries:
         return await self.fetch_visible("", ("vendorName", "namingContexts", "subschemaSubentry"))
 
     async def fetch(self, dn: str, attributes: Sequence[str]) -> Entry:
-        """Return an entry. Raises SearchFailed if it, or one of the attributes, is hidden."""
+        """Return the LDAP entry `dn` with the requested `attributes`.
+
+        Raises SearchFailed if the entry is not readable, or if access controls hide an attribute.
+        """
         entry = await self.fetch_visible(dn, attributes)
         if not entry.attributes:
             raise SearchFailed(f"the reader cannot read {dn}")
@@ -46,7 +53,7 @@ class Entries:
         return entry
 
     async def check_complete(self, entry: Entry, attributes: Sequence[str]) -> None:
-        """Raise SearchFailed if one of the attributes was omitted because it is hidden."""
+        """Raise SearchFailed if access controls hide any of the `attributes` of `entry`."""
         omitted = [
             name for name in attributes if not entry.get_values(name) and name not in self._unknown
         ]
@@ -68,7 +75,7 @@ class Entries:
         return self._lacking[key]
 
     async def _may_exist(self, attribute: str) -> bool:
-        """Return False only if the server's schema is readable and lacks the attribute."""
+        """Return whether the LDAP schema defines `attribute`; True if the schema is hidden."""
         dn = read_text(await self.fetch_root(), "subschemaSubentry")
         types = (await self.fetch_visible(dn, ["attributeTypes"])).get_values("attributeTypes")
         if types and f"'{attribute}'".lower().encode() not in b" ".join(types).lower():

@@ -1,6 +1,8 @@
-"""Detects a disabled or expired account by its attributes, except in Active Directory. Pure.
+"""Detects a disabled or expired LDAP account from attributes such as `shadowExpire`.
 
-The attributes count even if the server does not enforce them: RFC 2307 leaves that to clients.
+These attributes are honoured even if the server does not enforce them, because RFC 2307 leaves
+enforcement to clients. Active Directory is handled in `active_directory.py`. This module does no
+I/O.
 """
 
 from typing import Final
@@ -23,7 +25,7 @@ _DAY_S: Final = 86_400
 
 
 def why_ended(entry: Entry, now_s: float) -> str:
-    """Return the reason if the entry shows a disabled or invalid account, or ""."""
+    """Return a message if an LDAP account is disabled, expired or not yet valid, otherwise ""."""
     # Wrong passwords set the present time; only an admin sets the time zero.
     is_locked_by_admin = read_time(entry, "pwdAccountLockedTime") <= 0
     if is_locked_by_admin or read_text(entry, "nsAccountLock").lower() == "true":
@@ -39,7 +41,10 @@ def why_ended(entry: Entry, now_s: float) -> str:
 
 
 def _why_ended_by_shadow(entry: Entry, today: int) -> str:
-    """Apply shadow(5). Tools write both 0 and -1 for "never"."""
+    """Return a message if the shadow(5) attributes show an expired or inactive account, or "".
+
+    `today` is in days since 1970. An expiry of 0 or -1 means "never", because tools write both.
+    """
     if 0 < read_number(entry, "shadowExpire") <= today:
         return reasons.EXPIRED
     changed, max_age = read_number(entry, "shadowLastChange"), read_number(entry, "shadowMax")

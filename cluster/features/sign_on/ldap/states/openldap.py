@@ -18,7 +18,10 @@ _POLICY: Final = (
 )  # fmt: skip
 
 Rule = Callable[[Entry, Entry, float], str]
-"""Takes an account, a policy and the time; returns why the account is refused."""
+"""A function that checks an LDAP account against a password policy at a given time.
+
+It returns the reason for refusing the account, or "".
+"""
 
 
 def _why_idle(entry: Entry, policy: Entry, now_s: float) -> str:
@@ -47,7 +50,7 @@ def _why_blocked(entry: Entry, policy: Entry, now_s: float) -> str:
 
 
 class OpenLdap:
-    """The password policies of the database that has `base`."""
+    """Checks accounts against the password policies of one OpenLDAP database."""
 
     def __init__(self, entries: Entries, root: Entry, base: str, now_s: float) -> None:
         self._entries = entries
@@ -60,12 +63,12 @@ class OpenLdap:
         self._defaults: list[str] | None = None
 
     async def fetch_why_ended(self, entry: Entry) -> str:
-        """Return why a policy has ended an account."""
+        """Return a message if the account is past its policy's inactivity limit, or ""."""
         await self._entries.check_complete(entry, (*marks.PPOLICY, *ATTRIBUTES))
         return await self._apply(_why_idle, entry) if entry.get_values("pwdLastSuccess") else ""
 
     async def fetch_why_blocked(self, dn: str) -> str:
-        """Return why the server would refuse the right password."""
+        """Return why the account `dn` cannot log in even with the correct password, or ""."""
         entry = await self._entries.fetch(dn, (*_PASSWORD, "pwdLastSuccess"))
         if not any(map(entry.get_values, _BLOCKING_TIMES)):
             return ""
@@ -99,10 +102,11 @@ class OpenLdap:
         return self._policies
 
     async def _fetch_defaults(self) -> list[str]:
-        """Return the policies that may be the default.
+        """Return the DNs of the password policies that could be OpenLDAP's default policy.
 
-        Few readers may read the server's configuration. Without it, a policy that no entry names
-        can have no other purpose.
+        The default is set in the server's configuration, which is usually not readable. In that
+        case, the candidates are the policies that no entry refers to, since such a policy is useful
+        only as the default.
         """
         if self._defaults is None:
             policies = await self._fetch_policies()

@@ -1,7 +1,8 @@
-"""Reads the state of accounts with the rules of the server at hand.
+"""Determines whether an LDAP account is usable, with the rules of the detected server product.
 
-A login needs only `why_ended`, because the server applies its policies to the bind. The periodic
-check and `sign-on test` have no password, so they compute what the policies would do.
+A login only needs to check the account's own attributes (`why_ended`), because the server enforces
+its policies during the bind. The periodic account check and `sign-on test` have no password to bind
+with, so they evaluate the server's policies themselves.
 """
 
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -28,19 +29,22 @@ class AccountState(NamedTuple):
 
 
 class Policies(Protocol):
-    """The rules of a kind of server. Raises SearchFailed where the reader cannot tell."""
+    """The interface for evaluating the account policies of one LDAP server product.
+
+    The methods raise SearchFailed if data that they need is not readable.
+    """
 
     async def fetch_why_ended(self, entry: Entry) -> str:
-        """Return why a policy has ended an account."""
+        """Return why a server policy has deactivated the LDAP account, or "" if none has."""
 
     async def fetch_why_blocked(self, dn: str) -> str:
-        """Return why the server would refuse the right password."""
+        """Return why the account `dn` cannot log in even with the correct password, or ""."""
 
 
 class StateReader:
-    """Reads account states over one connection.
+    """Determines whether LDAP accounts are disabled, expired or locked out.
 
-    Entries passed to its methods must have been fetched with `self.attributes`.
+    Each entry passed to a method must include the LDAP attributes listed in `self.attributes`.
     """
 
     def __init__(self, connection: "Connection", settings: Directory, now_s: float) -> None:
@@ -55,12 +59,18 @@ class StateReader:
             self.attributes = active_directory.ATTRIBUTES
 
     def why_ended(self, entry: Entry) -> str:
-        """Return why an account has ended, as far as its entry says. Raises SearchFailed."""
+        """Return a message if `entry` marks its account as disabled or expired, or "".
+
+        Server policies are not consulted. Raises SearchFailed if an attribute cannot be read.
+        """
         rule = active_directory.why_ended if self._is_ad else marks.why_ended
         return rule(entry, self._now_s)
 
     async def fetch_end(self, entry: Entry) -> AccountState:
-        """Return whether an account has ended, by its entry or by a policy."""
+        """Check whether an LDAP account is disabled, expired or inactive.
+
+        Both the account's own attributes and the server's policies are considered.
+        """
         if reason := self.why_ended(entry):
             return AccountState(reason)
         try:
@@ -74,7 +84,7 @@ class StateReader:
         return AccountState()
 
     async def fetch_refusal(self, entry: Entry) -> AccountState:
-        """Return whether a login with the right password would be refused."""
+        """Check whether and why a login to this account would fail with the right password."""
         end = await self.fetch_end(entry)
         if end.reason or self._policies is None:
             return end

@@ -1,4 +1,4 @@
-"""Why an account cannot be used, in the same words for every kind of server."""
+"""The messages that explain why an LDAP account is unusable, shared by all server products."""
 
 from typing import Final
 

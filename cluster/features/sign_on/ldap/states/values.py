@@ -1,4 +1,4 @@
-"""Reads the numbers, switches and times of an entry (RFC 4517 §3.3). Pure."""
+"""Parses LDAP attribute values as text, booleans, integers and times (RFC 4517 §3.3)."""
 
 import re
 from datetime import datetime
@@ -11,17 +11,20 @@ _TIME: Final = re.compile(r"(\d{8})(\d\d)(\d\d)?(\d\d)?(?:[.,](\d+))?(Z|[+-]\d\d
 
 
 def read_text(entry: Entry, attribute: str) -> str:
-    """Return the first value; empty without one."""
+    """Return the first value of an LDAP attribute as text, or "" if the attribute is absent."""
     return next(iter(entry.get_values(attribute)), b"").decode(errors="replace").strip()
 
 
 def is_on(entry: Entry, attribute: str) -> bool:
-    """Return whether a switch of a policy is present and on."""
+    """Return whether a boolean LDAP attribute is present and true."""
     return read_text(entry, attribute).lower() in {"true", "on", "yes", "1"}
 
 
 def read_number(entry: Entry, attribute: str, default: int = 0) -> int:
-    """Return an integer. Raises SearchFailed."""
+    """Return an LDAP attribute as an integer, or `default` if the attribute is absent.
+
+    Raises SearchFailed if the value is not a number.
+    """
     text = read_text(entry, attribute)
     if text and not _NUMBER.fullmatch(text):
         raise SearchFailed(f"{attribute} is not a number")
@@ -29,7 +32,10 @@ def read_number(entry: Entry, attribute: str, default: int = 0) -> int:
 
 
 def read_time(entry: Entry, attribute: str, default: float = float("inf")) -> float:
-    """Return a generalized time in Unix seconds; "never" if absent. Raises SearchFailed."""
+    """Return an LDAP GeneralizedTime attribute in Unix seconds, or `default` if it is absent.
+
+    Raises SearchFailed if the value is malformed.
+    """
     text = read_text(entry, attribute)
     if not text:
         return default
