@@ -1,4 +1,4 @@
-"""The use cases of an unlocked manager, created once and shared by its listeners."""
+"""Creates the objects that implement a manager's API operations, shared by all listeners."""
 
 from dataclasses import dataclass
 from typing import Self
@@ -35,14 +35,15 @@ from strongroom.cluster.store.sealed_store import SealedStore
 
 @dataclass(frozen=True, slots=True)
 class UseCases:
-    """The operations that operators, agents and other managers can request.
+    """The objects that implement the operations requested by operators, agents and managers.
 
-    A class that needs only `requests` is usually created where its routes are.
+    An operation class that depends only on the `requests` attribute is usually not listed here, but
+    instantiated in the module that defines its routes.
     """
 
     manager_id: ManagerId
     own: Principal
-    """This manager's own identity, for what it does without a request."""
+    """The identity under which this manager performs its own background work."""
     edge: Edge
     refusals: Refusals
     requests: Requests
@@ -80,9 +81,9 @@ class UseCases:
         admits_managers: bool,
         hooks: HookDirectory | None = None,
     ) -> Self:
-        """Return the use cases on an open store.
+        """Create all objects that implement API operations on the open `store`.
 
-        `admits_managers`: the engine allows more than one manager.
+        `admits_managers` says whether the storage engine supports more than one manager.
         """
         own_id = ManagerId(manager_id)
         identity = SpiffeId(trust_domain, Kind.MANAGER, manager_id)

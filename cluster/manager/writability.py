@@ -1,14 +1,14 @@
-"""Finds out whether this manager can write to the store, for its readiness and its duties.
+"""Checks every few seconds whether this manager can write to the store.
 
-`Writability` tests every few seconds whether this manager can write to the store. A barrier is not
-enough, because reads still work when the disk is full. So a test commits a small record and waits
-until the view is up to date, as every delivery of a secret has to. Such writes would wear out the
-memory card of an idle manager, which therefore leaves most of them out: as long as the barrier
-succeeds, the disk has room, and the last test was good and fast.
+A read is not a sufficient check, because reads still work when the disk is full. A check therefore
+commits a small test write and waits until the view is up to date, just as every delivery of a
+secret does. Frequent writes would wear out flash storage such as an SD card. An idle manager
+therefore skips most test writes, as long as reads succeed, the disk has free space, and the
+previous check succeeded quickly.
 
-Readiness follows the last result at once. The duties are given up only after several seconds of
-failure, so that a short delay does not move them. A slow test has not failed while the engine has a
-leader.
+The manager's readiness reflects the latest result immediately. The manager gives up the duties only
+after several seconds of failure, so that a short delay does not move the duties to another manager.
+A slow test write gets more time while the storage engine has a leader.
 """
 
 import asyncio
@@ -31,17 +31,23 @@ from strongroom.cluster.store.sealed_store import SealedStore
 log = structlog.get_logger(__name__)
 
 WRITE_TEST_S: Final = 3.0
-"""The pause between two write tests, and the timeout of a test while there is no leader."""
-IDLE_WRITE_S: Final = 120.0
-"""The time between two real test writes of an idle manager."""
-TESTS_PER_FILLER: Final = 2.4
-"""How many skipped test writes one padding compare replaces in etcd's log (`_take_filler`)."""
-SLOW_TEST_S: Final = 15.0
-"""The time limit of a test while there is a leader."""
-GIVE_UP_S: Final = 8.0
-"""How long writes must fail before this manager resigns its duties.
+"""The interval between checks that the store is writable.
 
-It is longer than one failed test without a leader, together with the pause before that test.
+It is also the timeout of a check while the storage engine has no leader.
+"""
+IDLE_WRITE_S: Final = 120.0
+"""The interval between test writes to the store while the manager is idle."""
+TESTS_PER_FILLER: Final = 2.4
+"""The number of test writes that fill as much of etcd's log as one dummy condition does.
+
+`_take_filler` pads a transaction with such conditions to make up for skipped test writes.
+"""
+SLOW_TEST_S: Final = 15.0
+"""The timeout of a test write to the store while the storage engine has a leader."""
+GIVE_UP_S: Final = 8.0
+"""How long writes must fail before this manager gives up the duties.
+
+The value is large enough that a single test write that fails for lack of a leader is tolerated.
 """
 NO_QUORUM: Final = "the record cannot be written: no quorum"
 FULL: Final = "the record cannot be written: the engine is full"
@@ -50,7 +56,7 @@ BEHIND: Final = "the record cannot be written: this manager does not see what it
 ALARM: Final = "the record cannot be written: the engine raised an alarm"
 FAULTY: Final = "the record cannot be written: the engine refuses"
 _NO_SPACE: Final = ("NOSPACE", "no space")
-"""Texts in the engines' alarms that mean a full engine."""
+"""Substrings of a storage engine's alarm that mean that the engine is out of space."""
 
 
 @dataclass(slots=True)
@@ -65,21 +71,24 @@ class Writability:
     directory: Path
     """The directory with the engine's files."""
     reason: str = ""
-    """Why no record can be written; empty while one can."""
+    """The reason why writes to the store fail, or empty if they succeed."""
     _last_success_s: float = field(init=False)
     _key: bytes = field(init=False)
     _write_due_s: float = -math.inf
     _moment: int = 0
-    """`SealedStore.moment()` at the last test write, to detect later transactions, even failed."""
+    """The value of `SealedStore.moment()` at the last test write.
+
+    A different current value means that a transaction, successful or not, has happened since.
+    """
     _left_out: int = 0
-    """How many test writes were skipped since the last real one."""
+    """The number of test writes skipped since a test write was last sent to the store."""
 
     def __post_init__(self) -> None:
         self._last_success_s = self.clock.monotonic_s()
         self._key = self.store.stream_key(f"writable/{self.manager_id}", 0)
 
     async def run(self, slow_writes: SlowWrites) -> None:
-        """Test repeatedly until cancelled."""
+        """Check periodically whether the store is writable, until cancelled."""
         while True:
             began_s = self.clock.monotonic_s()
             await self.check_once()
@@ -87,7 +96,7 @@ class Writability:
             await asyncio.sleep(WRITE_TEST_S)
 
     async def check_once(self) -> None:
-        """Test once, and log a changed result."""
+        """Check once whether the store is writable, and log the result if it changed."""
         began_s = self.clock.monotonic_s()
         reason = await self._run_test()
         # etcd ends on a full disk, which looks like a lost quorum.
@@ -157,10 +166,10 @@ class Writability:
         return ""
 
     def _take_filler(self) -> list[interface.Absent]:
-        """Return padding compares that take as much of etcd's log as the skipped test writes.
+        """Return dummy transaction conditions that are as large as the skipped test writes.
 
-        Only newer entries push superseded ciphertext out of that log. Compares are written nowhere
-        else.
+        Old ciphertext leaves etcd's write-ahead log only when newer entries displace it, so the log
+        must keep growing. Conditions suit this purpose because etcd writes them only to that log.
         """
         count, self._left_out = math.ceil(self._left_out / TESTS_PER_FILLER), 0
         return [interface.Absent(self._key.ljust(interface.MAX_KEY_BYTES, b"\0"))] * min(
@@ -168,7 +177,7 @@ class Writability:
         )
 
     async def _is_idle_and_healthy(self) -> bool:
-        """Return whether a test needs no write."""
+        """Return whether the test write can be skipped because the manager is idle and healthy."""
         if self.clock.monotonic_s() >= self._write_due_s or self.store.moment() != self._moment:
             return False
         try:

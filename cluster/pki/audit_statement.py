@@ -1,10 +1,12 @@
-"""Signed audit checkpoints: the last audit record of every audit chain at one revision.
+"""Creates and verifies signed audit checkpoint files.
 
-Writes and verifies the file; `strongroom audit verify` compares it with the present chains. The
-file is a DSSE envelope. Its signature covers the exact payload and its type, so a check encodes
-nothing again, and a signature that a manager makes for TLS cannot pass as a checkpoint. To verify
-it, only the cluster's control authorities are needed, no secret. Source: DSSE 1.0.2
-(secure-systems-lab), ADR 0011.
+A checkpoint identifies the last record of every audit chain at one revision. `strongroom audit
+verify` compares a checkpoint with the current chains.
+
+The file is a DSSE (Dead Simple Signing Envelope). The signature covers the exact payload bytes, so
+verification needs no re-encoding. The signature also covers the payload's type, so a signature that
+a manager makes for TLS cannot pass as a checkpoint. Verification needs only the public certificates
+of the cluster's control authorities. Source: DSSE 1.0.2 (secure-systems-lab), ADR 0011.
 """
 
 from collections.abc import Iterable
@@ -51,14 +53,14 @@ class AuditStatement(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     trust_domain: _Text
     manager_id: _Text
     at: Annotated[float, Meta(ge=0, le=253_402_300_799)]
-    """Unix seconds, by the manager's clock."""
+    """When the checkpoint was created, in Unix seconds according to the signing manager."""
     incarnation_counter: _Count
     incarnation_unique: _Text
     revision: _Count
     checkpoint: _Count
-    """The number of the store's last trim of the audit; 0 if it was never trimmed."""
+    """The sequence number of the latest trimming of the audit log, or 0 if never trimmed."""
     chains: tuple[StatedHead, ...]
-    """All chains in the store, sorted by name."""
+    """The last record of each audit chain in the store, sorted by the chain's name."""
 
     @property
     def incarnation(self) -> Incarnation:
@@ -68,9 +70,9 @@ class AuditStatement(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
 class _Signature(msgspec.Struct, frozen=True):
     sig: bytes
-    """ECDSA on P-256 with SHA-256, DER."""
+    """The DER-encoded ECDSA signature (P-256 with SHA-256)."""
     certificates: tuple[bytes, ...]
-    """DER: the manager's leaf, then its authorities."""
+    """The signing manager's certificate, followed by its CA certificates, all in DER."""
 
 
 class _Envelope(msgspec.Struct, frozen=True):
@@ -93,12 +95,13 @@ def sign(statement: AuditStatement, key_pem: bytes, chain_pem: bytes, root_der: 
 
 
 def verify_statement(file: bytes, control: Iterable[bytes], trust_domain: str) -> AuditStatement:
-    """Return the statement in a file after checking that a manager of this cluster signed it.
+    """Verify that a manager of this cluster signed the checkpoint `file`, and return its content.
 
-    `control`: DER of the trusted control authorities; those in the file are not trusted. The
-    certificate must have been valid at the time in the statement, because it expires long before
-    the statement loses its use. Raises InvalidRequest for an unreadable file, and PermissionDenied
-    if the signature is not one of a manager of this cluster.
+    `control` contains the DER certificates of the trusted control authorities. CA certificates
+    inside the file are ignored. The signer's certificate only has to have been valid at the
+    checkpoint's time, because checkpoints are used long after certificates expire.
+
+    Raises InvalidRequest if the file is malformed, and PermissionDenied if verification fails.
     """
     envelope = _decode_envelope(file)
     (signature,) = envelope.signatures
@@ -166,7 +169,10 @@ def _signed_bytes(payload: bytes) -> bytes:
 
 
 def encode_for_dsse(payload_type: str, payload: bytes) -> bytes:
-    """Return DSSE's pre-authentication encoding, in which lengths separate type and payload."""
+    """Return the bytes that a DSSE signature covers: length-prefixed type and payload.
+
+    The DSSE (Dead Simple Signing Envelope) specification calls this pre-authentication encoding.
+    """
     return b"DSSEv1 %d %b %d %b" % (
         len(payload_type), payload_type.encode(), len(payload), payload,
     )  # fmt: skip

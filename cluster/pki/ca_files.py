@@ -1,9 +1,9 @@
-"""Reads the CA files of servers outside the cluster, and builds the TLS context that verifies them.
+"""Reads CA files, and builds TLS client contexts that verify servers outside the cluster.
 
-Directories, identity providers and hooks share both. The rule is curl's: every certificate in the
-file is a trust anchor, also an issuing CA without its root, and names and dates are always checked.
-Only certificates are copied from a file, so a private key in it goes no further.
-Source: RFC 7468, RFC 2315.
+Connections to LDAP servers, identity providers and the servers of hooks all use this module. As in
+curl, every certificate in a CA file is a trust anchor, even an intermediate CA whose root is
+missing. Host names and validity dates are always checked. Only certificates are extracted from a
+file, so any private key in the file is discarded. Source: RFC 7468, RFC 2315.
 """
 
 import codecs
@@ -20,24 +20,33 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 CA_FILE_BYTES: Final = 4 * 1024 * 1024
 _PLAIN: Final = "CERTIFICATE"
 _TRUSTED: Final = "TRUSTED CERTIFICATE"
-"""OpenSSL's form: a certificate, followed by the uses for which it is trusted or rejected."""
+"""OpenSSL's PEM label for a certificate that includes a list of trusted and rejected uses."""
 _TRUSTED_FOR_SERVERS: Final = bytes.fromhex("300c 300a 0608 2b06010505070301")
 _SIGNED_DATA: Final = re.compile(
     rb"\x30.{1,5}\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02", re.DOTALL
 )
-"""Matches the start of PKCS #7 data. The PEM label is no guide: Windows writes CERTIFICATE."""
+"""Matches the start of binary PKCS #7 data.
+
+The PEM label cannot identify PKCS #7, because Windows labels such data as CERTIFICATE.
+"""
 _DER_STARTS: Final = (b"\x30\x80", b"\x30\x81", b"\x30\x82", b"\x30\x83")
 _BLOCK: Final = re.compile(
     r"(?:^|(?<=[\r\n])|(?<=-----))[ \t\ufeff]*"
     r"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE|PKCS7|PKCS #7 SIGNED DATA|CMS)-----"
     r"([^-]*)(-----END \1-----)?"
 )
-"""Matches a PEM block that starts a line or follows another, but not a commented-out block."""
+"""Matches a PEM certificate block at the start of a line or directly after another block.
+
+A commented-out block does not match.
+"""
 _ADVICE: Final = "give the certificate of the server's CA as PEM, DER or PKCS #7"
 
 
 def read_authorities(content: bytes, what: str) -> str:
-    """Return the certificates in a CA file as PEM. Raises InvalidRequest, which names `what`."""
+    """Extract the certificates from a CA file's `content`, and return them as PEM.
+
+    Raises InvalidRequest if the file is unusable. `what` describes the file in the error message.
+    """
     if not content.strip():
         raise InvalidRequest(f"{what} is empty; {_ADVICE}")
     if len(content) > CA_FILE_BYTES:
@@ -54,9 +63,10 @@ def read_authorities(content: bytes, what: str) -> str:
 
 
 def tls_context(authorities: str) -> ssl.SSLContext:
-    """Return a client context that trusts these PEM certificates, or for "" those of the system.
+    """Return a TLS client context that trusts the PEM certificates in `authorities`.
 
-    Raises InvalidRequest.
+    If `authorities` is empty, the system's default CAs are trusted. Raises InvalidRequest if the
+    certificates cannot be read.
     """
     # The flags of `ssl.create_default_context` depend on the version of Python.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -75,10 +85,12 @@ def tls_context(authorities: str) -> ssl.SSLContext:
 
 
 def mark_trust_anchors(authorities: str) -> bytes:
-    """Return a CA file that makes programs such as psql trust an issuing CA without its root.
+    """Return a CA file that makes programs such as psql trust an intermediate CA without its root.
 
-    Such programs accept a chain without its root only if it ends at a certificate that is marked as
-    trusted. OpenSSL uses the first copy of a certificate, and other libraries skip the marked one.
+    Such programs accept an incomplete chain only if it ends at a certificate marked as trusted. The
+    file therefore starts with a TRUSTED CERTIFICATE copy of each such CA, followed by
+    `authorities`. OpenSSL uses the marked copy because it comes first. Other TLS libraries skip the
+    marked copy.
     """
     context = tls_context(authorities)
     try:
@@ -111,7 +123,10 @@ def _read_pem(content: bytes) -> str:
 
 
 def _find_blocks(text: str) -> Iterator[tuple[str, bytes]]:
-    """Yield label and content of each PEM block with certificates. Raises ValueError."""
+    """Yield the label and decoded bytes of each PEM certificate block in `text`.
+
+    Raises ValueError if a block is malformed.
+    """
     for label, body, end in _BLOCK.findall(text):
         if not end:
             raise ValueError("a block has no end")
@@ -119,7 +134,7 @@ def _find_blocks(text: str) -> Iterator[tuple[str, bytes]]:
 
 
 def _read_der(der: bytes) -> str:
-    """Return one certificate, or those in PKCS #7, as PEM. Raises ValueError."""
+    """Convert a DER certificate or PKCS #7 bundle to PEM. Raises ValueError if it is invalid."""
     # Slow to import, and most files are PEM.
     from cryptography import x509  # noqa: PLC0415
     from cryptography.exceptions import InternalError, UnsupportedAlgorithm  # noqa: PLC0415

@@ -1,9 +1,10 @@
-"""Image signatures by `cosign sign --key KEY --bundle FILE`, from cosign 3 on.
+"""Verifies image signatures made by `cosign sign --key KEY --bundle FILE` (cosign 3 or later).
 
-The bundle holds a DSSE envelope around an in-toto statement. `cosign attest` writes the same
-envelope with the same key, for example about a scan that failed: only the predicate type tells an
-approval from such a statement. Timestamps and log entries in a bundle are ignored.
-Source: Sigstore's bundle format 0.3, DSSE 1.0.2, in-toto's Statement v1.
+The bundle file contains an in-toto statement in a signed DSSE envelope. `cosign attest` uses the
+same format and key for statements that do not approve an image, such as a report of a failed scan.
+Only the statement's predicate type distinguishes the two cases. Timestamps and transparency log
+entries in a bundle are ignored. Source: Sigstore's bundle format 0.3, DSSE 1.0.2, in-toto's
+Statement v1.
 """
 
 import base64
@@ -38,7 +39,7 @@ _COSIGN_2_FIELDS: Final = frozenset({"critical", "Critical", "base64Signature", 
 
 class _Signature(msgspec.Struct, frozen=True):
     sig: bytes
-    """ECDSA on P-256 with SHA-256, DER."""
+    """The DER-encoded ECDSA signature (P-256 with SHA-256)."""
 
 
 class _Envelope(msgspec.Struct, frozen=True, rename="camel"):
@@ -49,7 +50,10 @@ class _Envelope(msgspec.Struct, frozen=True, rename="camel"):
 
 class _KeyHint(msgspec.Struct, frozen=True):
     hint: str = ""
-    """SHA-256 of the key's DER, base64. It is not signed, so it only chooses between errors."""
+    """The base64 SHA-256 digest of the signer's DER public key.
+
+    The hint is not signed, so it is used only to choose the error message when verification fails.
+    """
 
 
 class _Material(msgspec.Struct, frozen=True, rename="camel"):
@@ -75,9 +79,10 @@ class _Statement(msgspec.Struct, frozen=True, rename="camel"):
 def verify_cosign_bundle(
     document: bytes, keys: Iterable[SigningKey]
 ) -> tuple[SigningKey, list[str]]:
-    """Return the key that signed the bundle, and the signed digests.
+    """Verify the cosign bundle `document`, and return its signing key and signed image digests.
 
-    Raises MalformedSignature or ForeignSignature.
+    Raises MalformedSignature if the bundle is invalid, and ForeignSignature if none of `keys`
+    signed it.
     """
     envelope, hint = _read_bundle(document)
     digests = _read_statement(envelope.payload)
@@ -141,7 +146,11 @@ def _decode(data: bytes, shape: type[T]) -> T:
 
 
 def _unique_fields(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    """Refuse a repeated field: readers disagree on whether the first or the last one counts."""
+    """Build a dict from a JSON object's `pairs`, raising MalformedSignature for a duplicate key.
+
+    Duplicates are rejected because JSON parsers disagree on whether the first or last value
+    applies.
+    """
     fields = dict(pairs)
     if len(fields) != len(pairs):
         raise MalformedSignature(f"the bundle has a JSON field twice; {_HOW}")

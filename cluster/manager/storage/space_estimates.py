@@ -1,8 +1,8 @@
-"""How much disk space an engine needs: to go on writing, and while a store is copied into it.
+"""Estimates the disk space that a storage engine needs to run, or to receive a copied store.
 
-A restore and a migration refuse to begin with less: an engine that finds its disk full stops, and
-so may everything else on that disk. The figures are for the worst mix of large values, small
-records and audit records.
+A restore or migration refuses to start without enough space, because a full disk stops the engine
+and possibly every other program that uses the disk. The estimates assume the worst mix of large
+values, small records and audit records.
 """
 
 from pathlib import Path
@@ -13,7 +13,10 @@ from strongroom.cluster.host.disk_space import MIB, describe_shortage, free_byte
 from strongroom.cluster.protocol.errors import Conflict
 
 ROOM_BYTES: Final = 64 * MIB
-"""With less free disk space, any write may fail: etcd extends its log by this much at a time."""
+"""The free disk space below which any write to the store may fail.
+
+etcd extends its write-ahead log by this many bytes at a time.
+"""
 
 
 class _Need(NamedTuple):
@@ -31,7 +34,7 @@ _NEEDS: Final = {
 
 
 def is_nearly_full(directory: Path) -> bool:
-    """Return whether a running engine may lack space in a directory. Blocking."""
+    """Return whether `directory` has less than `ROOM_BYTES` of free space. This call blocks."""
     try:
         return free_bytes(directory) < ROOM_BYTES
     except OSError:
@@ -39,13 +42,16 @@ def is_nearly_full(directory: Path) -> bool:
 
 
 def estimate_engine_bytes(engine: str, content_bytes: int) -> int:
-    """Return the space for sealed records of this size; for an unknown engine, that of SQLite."""
+    """Estimate the disk space that `engine` needs to store `content_bytes` of encrypted records.
+
+    An unknown engine name is treated as SQLite.
+    """
     need = _NEEDS.get(engine, _NEEDS["sqlite"])
     return int(need.factor * content_bytes) + need.fixed_bytes
 
 
 async def measure_content(engine: Engine) -> int:
-    """Return the size of all that an engine stores now; its file may be much larger."""
+    """Return the total bytes of all keys and values in `engine`. Its file may be much larger."""
     size = 0
     async for entry in list_entries(engine, b""):
         size += len(entry.key) + len(entry.value)
@@ -53,7 +59,10 @@ async def measure_content(engine: Engine) -> int:
 
 
 def require_free_space(what: str, needed_bytes: int, directory: Path) -> None:
-    """Raise Conflict if a directory has less free space than `what` needs. Blocking."""
+    """Raise Conflict if `directory` has less than `needed_bytes` of free space.
+
+    `what` names the operation in the error message. This call blocks.
+    """
     if free_bytes(directory) < needed_bytes:
         shortage = describe_shortage(what, needed_bytes, directory)
         raise Conflict(f"{shortage}; nothing was changed: free disk space first")

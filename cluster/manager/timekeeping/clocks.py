@@ -1,17 +1,19 @@
-"""Gives a manager the majority's time if its machine's clock is wrong.
+"""Makes a manager whose system clock is wrong use the time of the majority of managers.
 
-Any manager dates certificates, tokens and overlaps, and another one reads those dates. So a single
-wrong clock would issue expired certificates, or end an overlap at once. Therefore each manager asks
-the others for their machines' time, and all its code reads the time from a `ClusterClock`:
+One manager sets the expiry times of certificates, tokens and overlaps, and another manager may
+check those times. A single wrong clock could thus produce certificates that are already expired, or
+end an overlap immediately. Each manager therefore asks the other managers for their system time,
+and reads the time only through a `ClusterClock`:
 
     the machine's clock                     the manager uses
     agrees with a majority                  the machine's clock
     differs from a majority that agrees     the majority's time
-    has jumped since the last comparison    the time from before the jump, until the next one
+    has jumped since the last comparison    the time without the jump, until the next comparison
     no majority agrees                      the machine's clock
 
-Clocks are compared by their *origin*: what they would have shown when this machine booted. Unlike
-the time itself, the origin stays the same until somebody sets the clock. Source: ADR 0035.
+Clocks are compared by their *origin*: the time that a clock would have shown when this machine
+booted. Unlike the current time, the origin stays constant until somebody sets the clock. Source:
+ADR 0035.
 """
 
 import asyncio
@@ -37,24 +39,34 @@ log = structlog.get_logger(__name__)
 TOLERANCE_S: Final = 10.0
 """The largest difference at which two clocks count as agreeing."""
 TIMEOUT_S: Final = 2.0
-"""The timeout of a request for another manager's time, which also limits the reading's error."""
+"""The timeout for asking another manager for the time, and thus the maximum measuring error."""
 COMPARE_S: Final = 10.0
 RETRY_S: Final = 1.0
-"""Replaces `COMPARE_S` while no majority confirms this machine's clock."""
+"""The interval between clock comparisons while no majority agrees with the local clock."""
 REMEMBER_S: Final = 900.0
-"""How long the last reading of an unreachable manager's clock counts, to bridge its restart."""
+"""How long the last reading of an unreachable manager's clock remains in use.
+
+This lets a manager that is restarting still count toward the majority's time.
+"""
 START_S: Final = 15.0
-"""How long the duties wait for a majority of clocks, because managers never start all at once."""
+"""How long a starting manager delays the duties while no majority agrees on the time.
+
+The delay is needed because managers never all start at the same moment.
+"""
 FEWEST_TO_OUTVOTE: Final = 3
 
 
 def agree(first_s: float, second_s: float) -> bool:
-    """Return whether two times, or two origins, count as equal."""
+    """Return whether two timestamps differ by at most `TOLERANCE_S`."""
     return abs(first_s - second_s) <= TOLERANCE_S
 
 
 def find_majority(origins_s: Sequence[float], managers: int) -> float | None:
-    """Return the first origin with which more than half of the managers agree, or None."""
+    """Return the first value in `origins_s` on which a majority of managers agrees, or None.
+
+    Each value is this machine's boot time according to one manager's clock. `managers` is the total
+    number of managers.
+    """
     for origin_s in origins_s:
         if 2 * sum(agree(origin_s, other_s) for other_s in origins_s) > managers:
             return origin_s
@@ -67,7 +79,10 @@ class ClusterClock(Clock):
 
     machine: Clock
     origin_s: float | None = None
-    """The agreed Unix time of this machine's boot; None to use the machine's clock unchanged."""
+    """This machine's boot time in Unix seconds, according to the managers' agreed time.
+
+    If None, the system clock is used without correction.
+    """
 
     def now_s(self) -> float:
         """Return the cluster's time in Unix seconds."""
@@ -75,15 +90,15 @@ class ClusterClock(Clock):
         return machine_s - self._compute_skew_s(machine_s)
 
     def skew_s(self) -> float:
-        """See `Clock.skew_s`."""
+        """Return how many seconds the system clock is ahead of the cluster's time."""
         return self._compute_skew_s(self.machine.now_s())
 
     def monotonic_s(self) -> float:
-        """See `Clock.monotonic_s`."""
+        """Return the value of this machine's monotonic clock, in seconds."""
         return self.machine.monotonic_s()
 
     def boottime_s(self) -> float:
-        """See `Clock.boottime_s`."""
+        """Return the number of seconds since this machine booted."""
         return self.machine.boottime_s()
 
     def _compute_skew_s(self, machine_s: float) -> float:
@@ -107,7 +122,7 @@ class ClockWatch:
     view: View
     manager_id: str
     is_outvoted: bool = False
-    """Whether a majority agrees on another time than this machine's."""
+    """Whether a majority of managers agrees on a time that differs from the local clock."""
     _readings: dict[str, _Reading] = field(default_factory=dict)
     """The last reading of each manager's clock, including this manager's, by manager id."""
     _has_majority: bool = False
@@ -117,7 +132,10 @@ class ClockWatch:
     _comparing: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def run(self, on_change: Callable[[], None]) -> None:
-        """Compare until cancelled. Calls `on_change` when this machine's skew has changed."""
+        """Compare the managers' clocks periodically, until cancelled.
+
+        Calls `on_change` when the offset between the system clock and the cluster's time changes.
+        """
         reported_s = 0.0
         while True:
             is_confirmed = self._has_majority and not (self.is_outvoted or self._is_in_doubt())
@@ -149,16 +167,18 @@ class ClockWatch:
             self._choose_time()
 
     def allows_duties(self) -> bool:
-        """Return whether this manager should hold the duties.
+        """Return whether the system clock is reliable enough for this manager to run the duties.
 
-        Hooks, and TLS to directories and databases, would use the machine's clock.
+        The duties run hooks and open TLS connections to LDAP servers and databases, all of which
+        use the uncorrected system clock.
         """
         return not self.is_outvoted and self.clock.boottime_s() >= self._starts_until_s
 
     def wrap(self, app: ASGIApp) -> ASGIApp:
-        """Return `app` with the machine's time added to the responses of `/healthz`.
+        """Wrap `app` in middleware that adds the system time to responses from `/healthz`.
 
-        If the clock has jumped or is unconfirmed, other requests first wait for a comparison.
+        If the system clock has jumped or has not been verified yet, the middleware delays all other
+        requests until the managers' clocks have been compared.
         """
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
@@ -171,7 +191,7 @@ class ClockWatch:
         return serve
 
     def findings(self) -> Iterator[Finding]:
-        """Yield a finding for each manager whose clock differs."""
+        """Yield a status warning for each manager whose clock differs from the cluster's time."""
         names = {manager.id: manager.name for manager in self._managers}
         used_s = self._reading_of(self.clock.now_s()).origin_s
         reference = "the majority's"
@@ -195,7 +215,7 @@ class ClockWatch:
         return [record for record in records if record.state is ManagerState.ACTIVE]
 
     def _is_in_doubt(self) -> bool:
-        """Return whether the machine's clock has jumped, or has not been confirmed yet."""
+        """Return whether the system clock has jumped, or is not yet verified against peers."""
         if self.clock.boottime_s() < self._starts_until_s:
             return True
         current = self._reading_of(self.clock.machine.now_s())
@@ -206,7 +226,11 @@ class ClockWatch:
         return _Reading(time_s - at_s, at_s)
 
     async def _read(self, manager: ManagerRecord) -> _Reading | None:
-        """Read a manager's clock. If that fails, return its last reading if recent and correct."""
+        """Ask `manager` for its time, and return the reading.
+
+        If the request fails, return the previous reading, provided that it is recent and agrees
+        with the cluster's time. Otherwise return None.
+        """
         asked_at_s = self.clock.boottime_s()
         with suppress(*time_requests.FAILURES):
             async with asyncio.timeout(TIMEOUT_S):

@@ -1,7 +1,8 @@
-"""How a manager learns the time of another manager's machine: from a response to `/healthz`.
+"""Reads another manager's system time from the headers of a response from `/healthz`.
 
-Every release sends a `Date` header there. That header is renewed only once a second, so it is wrong
-just after a jump or a pause. Newer releases therefore add the exact time. Source: ADR 0035.
+Managers of all releases send a `Date` header. That header is updated only once a second, so it is
+wrong just after the clock jumps or the process is paused. Newer releases therefore add a header
+with the exact time. Source: ADR 0035.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ _NO_CHECK_TIME: Final = 0x200000
 
 
 def add_time(send: Send, machine: Clock) -> Send:
-    """Return a `send` that adds the machine's time to a response."""
+    """Wrap the ASGI callable `send` to add a response header with the current system time."""
 
     async def send_with_time(message: Message) -> None:
         if message["type"] == "http.response.start":
@@ -42,7 +43,10 @@ def add_time(send: Send, machine: Clock) -> Send:
 
 
 async def fetch_time_s(view: View, manager: ManagerRecord) -> float:
-    """Return the time of a manager's machine. Raises `FAILURES`; the caller limits the wait."""
+    """Ask `manager` for its system time, and return the time in Unix seconds.
+
+    May raise any exception in `FAILURES`. There is no timeout, so the calling code must set one.
+    """
     context = client_context(trust_bundle(view).control)
     # A wrong clock would refuse the very certificates that can correct it. The signature and the
     # identity are still checked, and this connection carries nothing but the time.
@@ -70,6 +74,9 @@ async def fetch_time_s(view: View, manager: ManagerRecord) -> float:
 
 
 def require_identity(server: SpiffeId, manager: ManagerRecord) -> None:
-    """Raise PermissionDenied unless `server` is `manager`, so that each key has only one vote."""
+    """Raise PermissionDenied unless the TLS identity `server` belongs to `manager`.
+
+    This prevents one manager from being counted several times when clocks are compared.
+    """
     if server.subject != manager.id:
         raise PermissionDenied
