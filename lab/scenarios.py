@@ -1,4 +1,4 @@
-"""The lab's scenarios and their steps, in the order that `--list` shows."""
+"""The lab's scenarios and their steps, in the order that `strongroom lab --list` shows."""
 
 from dataclasses import dataclass
 
@@ -41,14 +41,17 @@ class Scenario:
     tutorial: str
     """The scenario's section in the manual, as a path from the checkout's root."""
     summary: str
-    """One line for `--list`."""
+    """A one-line description of the scenario, which `strongroom lab --list` prints."""
     steps: tuple[Step, ...]
     managers: tuple[str, ...] = MANAGERS
-    """The managers to start. Scenarios that need only one use one, which starts faster."""
+    """The names of the managers to start. A single manager makes the scenario start faster."""
     init_options: tuple[str, ...] = ()
     """Extra flags for `strongroom init`."""
     cast: str = ""
-    """The introduction's list of what runs in this scenario; empty for the usual cluster."""
+    """A phrase for the scenario's introduction that lists the components that will run.
+
+    If it is empty, the introduction describes the lab's standard cluster.
+    """
     needs_etcd: bool = False
     """Whether the scenario cannot run on SQLite at all."""
     condensed: bool = False

@@ -1,6 +1,7 @@
-"""Which storage engine the lab's managers use: etcd if there is a usable one, otherwise SQLite.
+"""Chooses the lab's storage engine: etcd if a usable etcd is installed, otherwise SQLite.
 
-SQLite allows one manager only. Steps that need three are then reported as not shown.
+SQLite supports only one manager. On SQLite, the lab skips the steps that need three managers, and
+marks them as NOT SHOWN.
 """
 
 import asyncio
@@ -28,9 +29,13 @@ class Storage:
     etcd: Path | None = None
     """The path of etcd; None on SQLite, or if the managers locate etcd themselves."""
     why_sqlite: str = ""
-    """Advice on how to use etcd instead, printed after "To run it, ". Empty on etcd."""
+    """A message that tells the user how to run the lab on etcd instead of SQLite.
+
+    It completes a sentence that starts with "To run it, ". It is empty if the lab already uses
+    etcd.
+    """
     untested_minor: str = ""
-    """The minor version of etcd, such as "3.7", if it is newer than the tested ones."""
+    """etcd's minor version, such as "3.7", if newer than all tested versions; otherwise empty."""
 
     @property
     def manager_flags(self) -> tuple[str, ...]:
@@ -40,14 +45,15 @@ class Storage:
         return ("--etcd", str(self.etcd)) if self.etcd else ()
 
     def limit_managers(self, managers: tuple[str, ...]) -> tuple[str, ...]:
-        """Return only the first manager on SQLite, and all of them on etcd."""
+        """Return the managers to start: all of `managers` with etcd, only the first with SQLite."""
         return managers[:1] if self.engine == "sqlite" else managers
 
 
 def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
-    """Choose the storage engine; raise LabError if `wanted` is etcd and none is usable.
+    """Choose the lab's storage engine, preferring etcd unless `wanted` is `sqlite`.
 
-    The lab holds no real secrets, so it takes a newer etcd if there is no tested one.
+    If no tested etcd version is installed, a newer version is accepted, because the lab holds no
+    real secrets. Raises LabError if `wanted` is `etcd` and no usable etcd is found.
     """
     if wanted == "sqlite":
         return Storage("sqlite", why_sqlite="leave out `--engine sqlite`")
@@ -71,7 +77,10 @@ def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
 
 
 def _find_etcd_programs(checkout: Path | None) -> list[Path]:
-    """Return the etcd on PATH, then those that `make tools` unpacked."""
+    """Return the paths of the available etcd programs, in order of preference.
+
+    The system's etcd comes first, followed by the copies that `make tools` unpacked in `checkout`.
+    """
     # openSUSE installs it into /usr/sbin, which is not on an ordinary account's PATH.
     on_path = shutil.which("etcd") or shutil.which("/usr/sbin/etcd")
     unpacked = sorted((checkout / ".tools").glob("etcd-*/usr/bin/etcd")) if checkout else []

@@ -121,7 +121,7 @@ def _list_healthy_nodes(lab: Lab) -> list[str]:
 
 
 def _list_released_nodes(done: Done) -> list[str]:
-    """Return the nodes that received the change, in order, from a rotation's output."""
+    """Parse the output of `secret rotate`; return the nodes that got the new value, in order."""
     end = " (service twitter): released"
     found = [line.removesuffix(end) for line in done.stdout.splitlines() if line.endswith(end)]
     if not found:
@@ -130,7 +130,10 @@ def _list_released_nodes(done: Done) -> list[str]:
 
 
 def _read_api_statuses(lab: Lab) -> dict[str, list[str]]:
-    """Return twitter's output on each node: one line for each change of the API's status."""
+    """Return the output lines of the example service `twitter`, by node.
+
+    The service prints a line whenever the HTTP status that it gets from the third party changes.
+    """
     return {node: output_of(lab, process) for node, process in _PROCESSES.items()}
 
 

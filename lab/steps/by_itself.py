@@ -1,4 +1,4 @@
-"""The scenario `by-itself`: the cluster rotates twitter's credential automatically with a hook."""
+"""The scenario `by-itself`: the cluster uses a hook to rotate a credential automatically."""
 
 from strongroom.lab.machine.layout import LAB_PYTHON, NODES, PYTHON
 from strongroom.lab.runtime.stage import TWITTER, Lab, Step
@@ -99,7 +99,7 @@ def _observe_never_refused(lab: Lab) -> None:
 
 
 def rotation(lab: Lab) -> dict[str, object]:
-    """Return the state of the latest rotation of twitter's credential."""
+    """Return the state of the latest rotation of the `twitter` service's credential."""
     found: dict[str, object] = lab.shell.ask("strongroom", "secret", "rotation", TWITTER.secret)[
         "rotation"
     ]

@@ -1,4 +1,7 @@
-"""The scenario `compromise`: an attacker is root on node2, so it is evicted and secrets rotate."""
+"""The scenario `compromise`: an attacker gains root access to node2.
+
+The operator evicts the node, and the exposed secrets are rotated.
+"""
 
 import shutil
 

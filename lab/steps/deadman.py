@@ -1,4 +1,8 @@
-"""The scenario `deadman`: node2 is disconnected, wipes only its leased file, and later recovers."""
+"""The scenario `deadman`: node2 loses its connection to the manager.
+
+The node wipes a secret file whose lease expires, but retains the files that have no lease. When the
+connection returns, the wiped file is delivered again.
+"""
 
 import signal
 import time
@@ -116,7 +120,10 @@ def _plug_in_again(lab: Lab) -> None:
 
 
 def _is_back(lab: Lab, before: int) -> bool:
-    """Return whether the agent has applied its assignments since line `before` of its log."""
+    """Return whether node2's agent logged `assignments.applied` after log line `before`.
+
+    This event shows that the agent has reconnected to the manager.
+    """
     return any("assignments.applied" in line for line in output_of(lab, _NODE)[before:])
 
 

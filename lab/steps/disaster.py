@@ -1,4 +1,8 @@
-"""A whole site is lost, its last backup is restored elsewhere, and then the first site returns."""
+"""The scenario `disaster`: the site (data centre) that hosts the cluster is lost.
+
+The cluster's last backup is restored at a second site. Then the first site unexpectedly comes back
+online.
+"""
 
 import time
 from pathlib import Path
@@ -11,9 +15,9 @@ from strongroom.lab.steps.unlocking import start_locked, unlock_words
 from strongroom.lab.terminal.shell import Done
 
 _FIRST, _SECOND = MANAGERS[:2]
-"""The manager of each site."""
+"""The names of the original manager, and of the manager on which the backup is restored."""
 _MOVES, _LOST = NODES
-"""The node that can reach both sites, and the node that is lost with the first site."""
+"""The node that survives the simulated disaster, and the node that goes down with the manager."""
 _CONTEXT = "second"
 _LATE = "invoice-key"
 _STILL_WAITING = 4
@@ -155,7 +159,7 @@ def _run_with_short_timeout(lab: Lab, *words: str) -> Done:
 
 
 def _move(lab: Lab, node: str, manager: str) -> None:
-    """Start a node's agent again, with the address of one site."""
+    """Restart the agent of `node` so that it connects to `manager`."""
     lab.processes.stop(node)
     _start(lab, node, manager)
 
@@ -167,7 +171,7 @@ def _start(lab: Lab, node: str, manager: str) -> None:
 
 
 def _admit(lab: Lab, node: str) -> None:
-    """Admit a node once it has called the restored manager."""
+    """Admit `node` to the restored cluster, retrying until the node has contacted the manager."""
     words = (*_WORDS, "node", "admit", node)
     lab.wait_until(f"{node} is admitted", lambda: lab.shell.look(*words).code == 0, node)
     lab.narrator.command(words)
@@ -183,7 +187,10 @@ def _list_ready_nodes(lab: Lab, *words: str) -> set[str]:
 
 
 def _fetch_restore_finding(lab: Lab) -> str:
-    """Return the first site's finding that the cluster was restored elsewhere, or ""."""
+    """Return the original cluster's `status` warning that its backup was restored elsewhere.
+
+    Return an empty string if there is no such warning.
+    """
     findings: list[dict[str, Any]] = lab.status()["findings"]
     return " ".join(
         finding["why"] for finding in findings if finding["code"] == "later_incarnation"

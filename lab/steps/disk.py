@@ -22,7 +22,10 @@ def _run(lab: Lab) -> None:
 
 
 def _grep_disks(lab: Lab) -> None:
-    """Search the disks with `grep -l`, which prints file names and never a value."""
+    """Use `grep -l` to show that an example password is not in the lab's data directories.
+
+    With `-l`, grep prints only file names, so the password cannot appear on the screen.
+    """
     state, password = str(lab.layout.state), lab.value_file(RED.secret)
     _plant_value(lab, lab.layout.state, "decoy")  # it stays, so that learners can search again
     with lab.narrator.highlight():
@@ -34,7 +37,10 @@ def _grep_disks(lab: Lab) -> None:
 
 
 def _plant_value(lab: Lab, directory: Path, name: str) -> Path:
-    """Write a random value below `directory` as text, hex and base64; return that file."""
+    """Create a file under `directory` that a disk search must find, and return its path.
+
+    The file contains a random value as text, hex and base64.
+    """
     value = secrets.token_urlsafe(24).encode()
     lab.value_file(name).touch(0o600)
     lab.value_file(name).write_bytes(value)
@@ -47,10 +53,11 @@ def _plant_value(lab: Lab, directory: Path, name: str) -> Path:
 def search_disks(
     lab: Lab, needles: Sequence[Path], directory: Path, *, control: bool = True
 ) -> None:
-    """Check that a directory contains none of the values in the files `needles`.
+    """Check that no file under `directory` contains the content of a file in `needles`.
 
-    A planted value proves that the search works. With `control`, the search is repeated without
-    that value, and must then report that it proves nothing.
+    To prove that the search works, a random test value is first written under `directory`, and must
+    be found. If `control` is true, the search is repeated after the test value has been deleted.
+    This second search must report that its result is inconclusive.
     """
     copy, planted = _plant_value(lab, directory, "planted"), lab.value_file("planted")
     words = [LAB_PYTHON, "-m", "strongroom.lab.probes.disk_search", "--planted", str(planted)]

@@ -1,4 +1,4 @@
-"""The leader is killed; secrets stay readable and a rotation succeeds."""
+"""The tour step that kills the leader, and shows that secrets can still be read and rotated."""
 
 import threading
 import time
@@ -19,11 +19,14 @@ _STILL_ROTATES = "a rotation reached blue without the old leader"
 
 
 class FileWatch:
-    """A context manager that polls a service's file, and records when it has a given value."""
+    """A context manager that measures when a new value arrives in a service's secret file.
+
+    A background thread polls the file.
+    """
 
     def __init__(self, lab: Lab, service: Service, wanted: bytes) -> None:
         self.seen_at: float | None = None
-        """The monotonic time at which the file first contained `wanted`."""
+        """The monotonic time at which the watched file first had the expected value, or None."""
         self._path: Path | None = None
         if service.node in lab.processes:
             root = Path(f"/proc/{lab.processes[service.node].popen.pid}/root")
@@ -90,14 +93,14 @@ def _show_leader(lab: Lab) -> None:
 
 
 def kill_manager(lab: Lab, name: str) -> None:
-    """Kill a manager as a power cut would, and show the command."""
+    """Kill a manager with SIGKILL to simulate a power cut, and print the `kill` command."""
     with lab.narrator.highlight():
         lab.narrator.command(["kill", "-9", str(lab.processes[name].popen.pid)], f"  # {name}")
     lab.processes.kill(name)
 
 
 def show_red_reads(lab: Lab) -> None:
-    """Show that red's file still holds its first value."""
+    """Show that the service `red` can still read the original value of its secret."""
     if lab.capabilities.delivery:
         lab.narrator.not_shown("secrets stay readable", lab.capabilities.delivery)
         return

@@ -1,6 +1,8 @@
-"""The steps in which another service, and a thief with a node's key, try to read red's secret.
+"""The tour steps in which attackers try to read the secret of the service `red`.
 
-Each attack is repeated with the necessary rights, to prove that it would otherwise succeed.
+The attackers are another service on the same node, and a thief with another node's private key.
+Each attack is repeated with the necessary rights, to prove that only the missing rights made it
+fail.
 """
 
 from dataclasses import dataclass
@@ -11,13 +13,13 @@ from strongroom.lab.runtime.stage import BLUE, RED, TWITTER, Idea, Lab, Question
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """A control experiment: the same attack, run by a user for whom it must succeed."""
+    """A control experiment, which repeats a blocked attack as a user who has access."""
 
     who: str
     prefix: tuple[str, ...]
     """The command that wraps the attack, such as `setpriv` with the victim's uid."""
     words: tuple[str, ...] = ()
-    """The attack's arguments, if they differ outside the sandbox."""
+    """The attack's arguments for the control experiment; empty to reuse the original arguments."""
 
 
 ROOT = Control("root", ())
@@ -41,9 +43,10 @@ def _attack_neighbours(lab: Lab) -> None:
 
 
 def _show_file_protection(lab: Lab) -> None:
-    """Show that blue cannot read red's file, from inside its sandbox or from outside.
+    """Show that the service `blue` cannot read the secret file of the service `red`.
 
-    The reader is `wc`, which never prints a value.
+    The read is tried both inside and outside the sandbox of `blue`. It uses `wc`, so the secret
+    value is never printed.
     """
     read = ("wc", "-c", str(lab.mount_of(RED) / RED.target))
     with lab.narrator.highlight():
@@ -57,7 +60,10 @@ def _show_file_protection(lab: Lab) -> None:
 
 
 def try_neighbour(lab: Lab, attacker: Service, victim: Service) -> None:
-    """Run four attacks by one service on the secret of another on the same node."""
+    """Run four attacks in which `attacker` tries to read the secret of `victim`.
+
+    Both services must be on the same node.
+    """
     mount = lab.mount_of(victim) / victim.target
     pid = lab.program_pid(victim)
     socket = _workload_socket(lab, victim)
@@ -81,7 +87,11 @@ def as_uid_of(service: Service) -> tuple[str, ...]:
 
 
 def attempt(lab: Lab, attacker: Service, way: str, words: list[str], control: Control) -> None:
-    """Check that an attack fails in a service's sandbox, and succeeds as the control."""
+    """Check that an attack fails in the sandbox of `attacker`, but works with enough rights.
+
+    `words` are the arguments for `attacker.py`, and `way` describes the attack in the output.
+    `control` specifies the user for whom the attack must succeed.
+    """
     program = [PYTHON, "-I", lab.app("attacker.py")]
     done = lab.shell.attempt(*lab.exec_words(attacker, *program, *words))
     is_blocked = done.code == 1 and done.stdout.startswith("kept out")

@@ -1,4 +1,4 @@
-"""The step that shows the chain of keys, from the unlock key to the secrets' values."""
+"""The tour step that shows the chain of encryption keys, which starts with the unlock key."""
 
 from pathlib import Path
 

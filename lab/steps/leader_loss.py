@@ -1,4 +1,7 @@
-"""Kills the leader while rotations run, then the next one, and brings both back."""
+"""The scenario `failover`: two leading managers are killed in turn, and then restarted.
+
+The first leader is killed while secrets are being rotated.
+"""
 
 import re
 import time

@@ -1,4 +1,7 @@
-"""A second manager is killed: the files stay, and a write is refused."""
+"""The tour step that kills a second manager of three, so that the cluster loses its majority.
+
+Services can still read their secret files, but writes are refused.
+"""
 
 from strongroom.lab.machine.layout import MANAGERS, NODES
 from strongroom.lab.runtime.stage import RED, Idea, Lab, Question, Step, output_of
@@ -30,7 +33,7 @@ def _run(lab: Lab) -> None:
 
 
 def rotate_red(lab: Lab) -> Done:
-    """Show an attempt to give red's secret a new value."""
+    """Try to rotate the secret of the service `red`, printing the command and its output."""
     new = f"{RED.secret}.2"
     make_value(lab, new)
     with lab.narrator.highlight():

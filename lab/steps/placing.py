@@ -1,4 +1,7 @@
-"""The step that creates secrets and services, and shows that each node gets only its own."""
+"""The tour step that creates secrets and services, and places the services on nodes.
+
+It shows that each node receives only the secrets that its services use.
+"""
 
 import secrets
 

@@ -14,7 +14,10 @@ from strongroom.lab.steps.unlocking import missing, show_all_ready, start_locked
 _EXIT_UNAVAILABLE = 5
 _THIEF = "thief"
 _THIEFS_PORT = 6
-"""The offset of the three spare ports that the thief's manager uses."""
+"""The port offset for the manager that a simulated thief starts from a stolen disk.
+
+That manager uses three spare ports, starting at this offset.
+"""
 
 
 def _cut_power(lab: Lab) -> None:

@@ -46,7 +46,7 @@ def _split(lab: Lab) -> None:
 
 
 def judge_split(narrator: Narrator, table: Table) -> None:
-    """Compare the partition check's table with the expected results."""
+    """Verify that raftos acknowledged writes in both halves of a partition, and etcd in neither."""
     _names, sides, gone, after = table.values()
     narrator.observe("raftos: sides that acknowledge", seen=int(sides["raftos"]), expected=2)
     narrator.observe(
@@ -67,7 +67,7 @@ def _vote(lab: Lab) -> None:
 
 
 def judge_votes(narrator: Narrator, table: Table) -> None:
-    """Compare the voting check's table with the expected results."""
+    """Verify that a restarted raftos node voted twice in one Raft term, and etcd only once."""
     before, after = table.values()
     check = "control: without a restart, both vote once in a term"
     narrator.observe(check, seen=(before["raftos"], before["etcd"]), expected=("1", "1"))
@@ -85,7 +85,7 @@ def _is_installed(lab: Lab) -> bool:
 
 
 def _run_check(lab: Lab, check: str) -> Table:
-    """Run a check against each kind of cluster, and return its table by row and column."""
+    """Run `check` against raftos and etcd; return results by observation and implementation."""
     python = str(Library(lab.layout.repository, lab.layout.state).python)
     places = ["--python", python, "--etcd", str(lab.storage.etcd)]
     places += ["--directory", str(_scratch(lab, check))]

@@ -34,7 +34,7 @@ def _write_needle(lab: Lab, kind: str, text: str) -> None:
 
 
 def _needles(lab: Lab) -> list[Path]:
-    """Return the files that hold the names and values to search for."""
+    """Return the files with the secret names, labels and values that must not leak."""
     return [
         lab.value_file(name) for name in ("a-secret-name", "a-label", _NAME, *_service_values())
     ]

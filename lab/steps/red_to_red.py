@@ -1,4 +1,8 @@
-"""The scenario `red-to-red`: two copies of red use mutual TLS across renewals, and refuse blue."""
+"""The scenario `red-to-red`: two instances of the service `red` communicate over mutual TLS.
+
+Their requests keep succeeding while their certificates are renewed. Connections from the service
+`blue` are refused.
+"""
 
 from strongroom.lab.machine.layout import NODES, PYTHON
 from strongroom.lab.runtime.stage import (
@@ -108,7 +112,7 @@ def _ends() -> tuple[str, str]:
 
 
 def _list_failed_requests(lab: Lab) -> list[str]:
-    """Return the client's log lines for requests that got no response from red."""
+    """Return the TLS client's log lines for requests that got no response from the `red` server."""
     wanted = f"{_RED} "
     return [
         line
@@ -118,7 +122,10 @@ def _list_failed_requests(lab: Lab) -> list[str]:
 
 
 def _serials(lab: Lab, end: str) -> list[str]:
-    """Return the serial numbers that one copy of red saw from the other, in order."""
+    """Return the serial numbers of the peer certificates that the process `end` saw, in order.
+
+    `end` names the client instance or the server instance of the service `red`.
+    """
     met = [line.split()[1] for line in output_of(lab, end) if line.startswith(f"{_RED} ")]
     # Red on node1 has called itself once, as a control.
     own = _serials(lab, _CLIENT) if end == _SERVER else []

@@ -1,4 +1,4 @@
-"""The step that rotates twitter's credential without restarting any process."""
+"""The tour step that rotates the `twitter` service's credential without restarting any process."""
 
 from strongroom.lab.machine.layout import LAB_PYTHON, MANAGERS, NODES
 from strongroom.lab.runtime.stage import SERVICES, TWITTER, Lab, Question, Step

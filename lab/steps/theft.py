@@ -1,4 +1,7 @@
-"""The scenario `stolen-worker`: what a node's stolen key can get, before and after its eviction."""
+"""The scenario `stolen-worker`: a thief requests secrets with a node's stolen private key.
+
+It shows which secrets the thief gets before and after the node is evicted.
+"""
 
 import shutil
 from pathlib import Path

@@ -1,6 +1,7 @@
-"""The scenario `two-teams`: red's operator attacks team blue, with which it shares a node.
+"""The scenario `two-teams`: the operator of team red attacks team blue on a shared node.
 
-Each attack has a control experiment, which shows that it would succeed without the protection.
+Each attack has a control experiment, which shows that the attack would succeed without Strongroom's
+protection.
 """
 
 import os
@@ -18,14 +19,20 @@ from strongroom.lab.terminal.shell import Done
 _INVOLVED = ("m1", *NODES)
 _HERE = ("--constraint", f"node.name=={NODES[0]}")
 _ACCOUNT = "daemon"
-"""An existing system account, which represents a valuable one such as postgres."""
+"""The system account whose uid the attacking team tries to use for its service.
+
+It stands in for an account with valuable files, such as postgres.
+"""
 _NOT_SHOWN = "teams that share a node"
 _LEFT_S = 5.0
-"""How long to wait for the on-change commands of red's removed service to finish."""
+"""How long to wait for a service's on-change commands to finish after the service is removed."""
 _SLOW = 9
-"""The number of hanging health checks that red creates: more than a node starts at once."""
+"""The number of hanging health checks that the attacking team creates.
+
+This exceeds the number of health checks that a node starts at the same time.
+"""
 _CROWD = 150
-"""The number of connections that red opens: more than a manager allows one operator."""
+"""The number of connections that the attacker opens, which exceeds the limit per operator."""
 
 
 def _create_teams(lab: Lab) -> None:
@@ -230,7 +237,7 @@ def _shared_directory(lab: Lab) -> Path:
 
 
 def _attempt_as(lab: Lab, team: str, *words: str) -> Done:
-    """Run a command as a team's operator; it may fail."""
+    """Run a `strongroom` command as the operator of `team`, without raising if it fails."""
     return lab.shell.attempt("strongroom", *words, "--context", team)
 
 

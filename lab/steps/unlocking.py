@@ -1,4 +1,4 @@
-"""A manager that starts again is locked until its operator unlocks it."""
+"""The tour step which shows that a restarted manager stays locked until an operator unlocks it."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -29,7 +29,7 @@ def _run(lab: Lab) -> None:
 
 
 def missing(lab: Lab) -> list[str]:
-    """Return the managers that are not running; raise LabError if there are none."""
+    """Return the managers that are not running; raise LabError if all managers are running."""
     found = [name for name in lab.managers if name not in lab.processes]
     if not found:
         raise LabError("a manager should be down, but all are running")
@@ -50,15 +50,16 @@ def _socket(lab: Lab, name: str) -> Path:
 
 
 def unlock_words(lab: Lab, name: str) -> list[str]:
-    """Return the command that unlocks a manager, without the flag for the key."""
+    """Return the `strongroom unlock` command for a manager, without `--unlock-key-file`."""
     return ["strongroom", "unlock", "--admin-socket", str(_socket(lab, name))]
 
 
 def show_all_ready(lab: Lab) -> None:
     """Wait until every manager is ready, and print the status; raise LabError on a timeout.
 
-    A restarted manager can appear ready because of its old process's liveness lease, which may
-    expire before the new process takes it over. So this waits again after printing the status.
+    This function waits a second time after printing, because a restarted manager can be reported as
+    ready too early. Its previous process's liveness lease in the storage engine may still exist,
+    and may expire before the new process takes the lease over.
     """
     everyone = list(lab.managers)
     ready: list[str] = []

@@ -1,4 +1,8 @@
-"""The scenario `hostile-app`: a compromised blue attacks red, its sandbox and the manager."""
+"""The scenario `hostile-app`: an attacker controls the service `blue`.
+
+The attacker tries to read another service's secret, to escape from the sandbox, and to call a
+manager's API.
+"""
 
 from strongroom.lab.machine.layout import MANAGERS, NODES, PYTHON
 from strongroom.lab.runtime.stage import BLUE, RED, Lab, Step

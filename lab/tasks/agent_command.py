@@ -18,7 +18,10 @@ from strongroom.lab.machine.layout import NODES, Layout
 
 
 def main(runtime: str, program: str, *words: str) -> int:
-    """Execute the real `strongroom-agent`; return an exit code only if no node has the service."""
+    """Replace this process with the real `strongroom-agent`, adding `--run-dir` if needed.
+
+    If no node of the lab has the service named by `--service`, return an error exit code instead.
+    """
     service = _service_without_run_dir(words)
     if service is not None:
         run_dir = _find_run_dir(Path(runtime), service)

@@ -1,12 +1,13 @@
-"""The board: a web server where students report their progress, and the trainer sees it.
+"""The class's scoreboard: a web server that collects and displays the students' progress.
 
     who                   needs                     gets
-    anybody               nothing                   names, solved tasks, the form for result lines
-    a new student         the class's code          a key, for a name that is free
-    a student's lab       a proof made of that key  to report its own progress and flags
-    the trainer           a secret address          who is stuck, the code, the switch for solutions
+    anybody               nothing                   the scoreboard, and a form to submit results
+    a new student         the class's join code     a student key, if the chosen name is unused
+    a student's lab       the student key           to report that student's progress and CTF flags
+    the trainer           a secret URL              the trainer's page
 
-It is plain HTTP, and holds nothing but a class's progress.
+The trainer's page shows the join code and the students who are stuck, and lets the trainer allow or
+forbid reading the solutions. The server uses plain HTTP, and stores only the class's progress.
 """
 
 import hmac
@@ -43,7 +44,10 @@ _EVERY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104  # compared, not bound
 
 
 def write(group: Class, out: TextIO) -> None:
-    """Write the board as a table; the columns are numbered, and a legend names their tasks."""
+    """Write a text table that shows which student has solved which exercise.
+
+    The exercise columns are numbered, and a legend below the table gives the exercises' names.
+    """
     width = max((len(name) for name in group.students), default=0)
     numbers = " ".join(f"{number:>2}" for number in range(1, len(TASKS) + 1))
     out.write(f"{'':<{width}}  {numbers}\n")
@@ -61,7 +65,7 @@ def write(group: Class, out: TextIO) -> None:
 
 
 class Board:
-    """The board's request handlers, for the class that is stored in `file`."""
+    """The HTTP request handlers of the scoreboard for one class of students."""
 
     def __init__(self, file: Path, address: str) -> None:
         self._file = file
@@ -79,7 +83,7 @@ class Board:
         return self._render("board.html", group=Class.load(self._file))
 
     async def hand_in(self, request: Request) -> Response:
-        """Show the form for submitting a result line, or record a submitted line."""
+        """Show the form for submitting a solved exercise (GET), or record a submission (POST)."""
         if request.method != "POST":
             return self._render("hand_in.html")
         line = _read_field(await _read_body(request), "line")
@@ -91,7 +95,7 @@ class Board:
         return self._render("hand_in.html", told=f"Recorded: {name} solved {task}.")
 
     async def join(self, request: Request) -> Response:
-        """Add a student to the class, and respond with their key."""
+        """Add a student to the class, and respond with the key that authenticates the student."""
         try:
             joining = msgspec.json.decode(await _read_body(request), type=progress.Joining)
             with Class.changing(self._file) as group:
@@ -101,7 +105,7 @@ class Board:
         return _respond(progress.Response(key=student.key, solutions=group.solutions))
 
     async def report(self, request: Request) -> Response:
-        """Record a student's progress and flags."""
+        """Record a student's progress, including the CTF flags of solved exercises."""
         try:
             report = msgspec.json.decode(await _read_body(request), type=progress.Report)
             with Class.changing(self._file) as group:
@@ -111,7 +115,10 @@ class Board:
         return _respond(progress.Response(solutions=group.solutions))
 
     async def show_to_trainer(self, request: Request) -> Response:
-        """Show who is stuck, or turn solutions on or off."""
+        """Serve the trainer's page, which shows the students who are stuck.
+
+        A POST request sets whether students may read the exercises' solutions.
+        """
         group = Class.load(self._file)
         if not is_trainer(group, request.path_params["token"]):
             told = "this is not the trainer's address; `class page` prints it\n"
@@ -136,7 +143,10 @@ def is_trainer(group: Class, token: str) -> bool:
 
 
 def application(file: Path, address: str = "ADDRESS") -> Starlette:
-    """Build the board's web application; `address` is where students reach it."""
+    """Build the scoreboard's web application for the class of students stored in `file`.
+
+    `address` is the server address that students are told to connect to.
+    """
     board = Board(file, address)
     return Starlette(
         routes=[
@@ -152,7 +162,7 @@ def application(file: Path, address: str = "ADDRESS") -> Starlette:
 
 
 async def _read_body(request: Request) -> bytes:
-    """Return a request's body, or nothing if it is too large."""
+    """Return a request's body, or empty bytes if the body exceeds `BODY_LIMIT`."""
     body = b""
     async for part in request.stream():
         body += part
@@ -180,9 +190,10 @@ def _format_invitation(group: Class, address: str) -> str:
 
 
 def serve(file: Path, address: str, port: int, advertised: str, out: TextIO) -> None:
-    """Serve the page until Ctrl-C; raise LabError if it cannot listen there.
+    """Serve the class's scoreboard on `address` and `port` until Ctrl-C.
 
-    `advertised`: the host name or address of this machine for students, if it is known.
+    `advertised` is the host name or address that students should connect to; it is empty if
+    unknown. Raises LabError if the port cannot be opened.
     """
     group = Class.load(file)
     family = socket.AF_INET6 if ":" in address else socket.AF_INET

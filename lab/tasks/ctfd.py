@@ -1,6 +1,8 @@
-"""Exports the exercises as a CSV file of CTFd challenges, for Config > Backup > Import CSV.
+"""Exports the exercises as a CSV file of challenges for the capture-the-flag platform CTFd.
 
-CTFd accepts any student's flag from anybody. Its list of submissions shows whose flag it was.
+Import the file in CTFd under Config > Backup > Import CSV. Each student has a personal flag for
+each exercise, but CTFd accepts any of these flags from any student. To detect a copied flag, the
+trainer can inspect CTFd's list of submissions.
 """
 
 import csv
@@ -20,7 +22,7 @@ _POINTS = {Difficulty.EASY: 100, Difficulty.MEDIUM: 200, Difficulty.HARD: 300}
 
 
 def write(group: Class, out: TextIO) -> None:
-    """Write a CSV row for each exercise, with the flags of all students."""
+    """Write a CSV row for each exercise, which includes every student's CTF flag for it."""
     table = csv.DictWriter(out, COLUMNS)
     table.writeheader()
     for task in TASKS:
@@ -48,7 +50,7 @@ def _challenge(group: Class, task: Task) -> dict[str, object]:
 
 
 def _describe(task: Task) -> str:
-    """Return the task's whole text in Markdown."""
+    """Return the exercise's introduction, steps and commands as Markdown."""
     steps = [f"{at}. {_line(step.text)}" for at, step in enumerate(task.steps, 1) if step.text]
     commands = [f"- `{name}` {use}" for name, use in task.all_commands.items()]
     parts = (

@@ -1,6 +1,7 @@
-"""What a learner reads after solving a task. Each task has one in `debriefs/NAME.toml`.
+"""Loads debriefs: the background texts that a learner reads after solving an exercise.
 
-The ids and titles of the entries are MITRE's; docs/design/lab.md#debriefs has their sources.
+Each exercise has a debrief in `debriefs/NAME.toml`. A debrief cites entries of MITRE's CWE and
+ATT&CK catalogues by their official ids and titles; docs/design/lab.md#debriefs lists the sources.
 """
 
 from pathlib import Path
@@ -11,7 +12,7 @@ _DIRECTORY = Path(__file__).parent / "debriefs"
 
 
 class Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A weakness in CWE, or an attacker's technique in ATT&CK."""
+    """A reference to a weakness in MITRE's CWE, or to an attack technique in MITRE ATT&CK."""
 
     id: str
     """The id in MITRE's catalogue, such as CWE-532 or T1552.001."""
@@ -21,7 +22,7 @@ class Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def name(self) -> str:
-        """The catalogue, the id and the title."""
+        """The entry's display name, in the form `MITRE CWE-532: TITLE`."""
         catalogue = "MITRE" if self.id.startswith("CWE-") else "MITRE ATT&CK"
         return f"{catalogue} {self.id}: {self.title}"
 
@@ -34,7 +35,11 @@ class Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Debrief(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The text shown after an exercise: its real-world causes, prevention and limits."""
+    """The background text that a learner reads after solving an exercise.
+
+    It explains why the problem occurs in practice, how to prevent it, and what a secrets manager
+    does not solve.
+    """
 
     why: str
     prevention: str
@@ -43,7 +48,7 @@ class Debrief(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def sections(self) -> dict[str, str]:
-        """The paragraphs, by their headings."""
+        """A mapping from each heading of the debrief to the text under that heading."""
         return {
             "Why this happens": self.why,
             "How to prevent it at work": self.prevention,
@@ -52,5 +57,5 @@ class Debrief(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def load_debrief(task_name: str) -> Debrief:
-    """Return a task's debrief."""
+    """Load the background text that is shown after the exercise `task_name` is solved."""
     return msgspec.toml.decode((_DIRECTORY / f"{task_name}.toml").read_bytes(), type=Debrief)

@@ -1,7 +1,7 @@
-"""Finds values in data that was encoded or compressed, even several times over.
+"""Finds secret values in data that was encoded or compressed, even in several layers.
 
-Every decoder is tried on the data, and again on each result. Most results are noise, which does no
-harm to a search for a random value.
+Every decoder is applied to the data, and then again to each decoded result. Most results are
+garbage, but the secret values are random, so garbage is very unlikely to match them.
 """
 
 import base64
@@ -19,9 +19,15 @@ from urllib.parse import unquote_to_bytes
 
 _DEPTH = 4
 _LIMIT = 16 << 20
-"""The byte limit for all the input that one search decodes, and for one decompressed stream."""
+"""The number of input bytes after which a search stops decoding.
+
+The output of each decompressed stream is limited to the same size.
+"""
 _LARGE_PART = 16
-"""How many consecutive characters of a key count as a leak. A masked key shows fewer."""
+"""The number of consecutive characters of an API key that must be visible to count as a leak.
+
+A masked key, which shows only a few characters, stays below this threshold.
+"""
 _BLANKS = re.compile(rb"[\s\0]+|\\[nr]")
 _ESCAPE = re.compile(rb"\\(?:x|u00)(?=[0-9a-fA-F]{2})")
 _BASE64 = re.compile(rb"[\w+/-]{24,}")
@@ -42,19 +48,22 @@ def contains(data: bytes, value: bytes) -> bool:
 
 
 def find_keys(data: bytes, keys: Collection[str]) -> list[str]:
-    """Return the keys that can be read in the data, as a whole or in large part."""
+    """Return the API keys among `keys` that appear in `data`, in plain or encoded form.
+
+    A key counts if at least 16 of its consecutive characters appear.
+    """
     readings = list_readings(data) if keys else ()
     return sorted({key for reading in readings for key in keys if shows_part(reading, key)})
 
 
 def shows_part(data: bytes, key: str) -> bool:
-    """Return whether the data has a large part of a key in clear text."""
+    """Return whether `data` contains at least 16 consecutive characters of `key` in plaintext."""
     starts = range(len(key) - _LARGE_PART + 1)
     return any(key[start : start + _LARGE_PART].encode() in data for start in starts)
 
 
 def list_readings(data: bytes) -> Iterator[bytes]:
-    """Yield the data and all its decoded forms, those with the fewest steps first."""
+    """Yield `data`, then the results of decoding it once, then twice, and so on."""
     seen, queue, decoded = {data}, deque([(data, 0)]), 0
     while queue:
         reading, depth = queue.popleft()
@@ -78,7 +87,10 @@ def _rearrange(data: bytes) -> Iterator[bytes]:
 
 
 def _decode(data: bytes) -> Iterator[bytes]:
-    """Decode base64, base32 and hex at every alignment, since other text may come first."""
+    """Yield the results of decoding `data` as base64, base32 and hex.
+
+    Every alignment is tried, because unrelated text may directly precede the encoded value.
+    """
     data = _BLANKS.sub(b"", data)
     for digits, group, decode in (
         (_BASE64, 4, _decode_base64),
@@ -90,7 +102,7 @@ def _decode(data: bytes) -> Iterator[bytes]:
 
 
 def _decode_base64(digits: bytes) -> bytes:
-    """Decode both alphabets: the standard one, and the one for URLs."""
+    """Decode base64 that uses either the standard or the URL-safe alphabet."""
     return base64.b64decode(digits.replace(b"-", b"+").replace(b"_", b"/"))
 
 

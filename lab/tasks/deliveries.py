@@ -1,6 +1,7 @@
-"""Tracks which values each service and node has received during an exercise.
+"""Tracks which secret values each service and node has received during an exercise.
 
-Each is a `Recipient`, for which `copying_agent` records every delivered value.
+Every service and node is represented by a `Recipient`. The module `copying_agent` records each
+delivered value in these objects.
 """
 
 from contextlib import suppress
@@ -23,13 +24,16 @@ def to_node(name: str) -> Recipient:
 
 
 def to_other_services(layout: Layout, owner: str) -> list[Recipient]:
-    """Return the recipients of all services except `owner`, including removed services."""
+    """Return the records of the values that each service except `owner` has received.
+
+    Services that have since been removed are included.
+    """
     services = (found for found in list_recipients(layout) if found.name.startswith(_SERVICE))
     return [service for service in services if service != to_service(owner)]
 
 
 def read_values(mount: Path) -> list[bytes]:
-    """Return the values that a mount has now, without the white space around them."""
+    """Return the contents of the secret files in `mount`, stripped of surrounding whitespace."""
     values = []
     for file in mount.glob("[!.]*"):
         with suppress(OSError):  # the file is being removed

@@ -96,9 +96,10 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
 
 
 def _start_page(lab: Lab) -> str:
-    """Start the exercise's web page, and return its address.
+    """Start the web server for the exercise's page, and return the page's URL.
 
-    Call this before the setup, which may lock the cluster: the page must see the cluster once.
+    Call this before the exercise is set up. The setup may lock the managers, and the web server
+    must have reached the cluster at least once before that happens.
     """
     layout = lab.layout
     place = map(str, (layout.state, layout.runtime, layout.first_port))
@@ -139,7 +140,7 @@ def set_stage(lab: Lab, task: Task) -> None:
 
 
 def set_up(lab: Lab, task: Task, student: Path | None) -> None:
-    """Set up an exercise, replacing the files of the previous one."""
+    """Set up the exercise `task`, deleting the files of the previous exercise."""
     shutil.rmtree(lab.layout.task, ignore_errors=True)
     lab.layout.task.mkdir(mode=0o700)
     with lab.narrator.briefly():
@@ -149,7 +150,7 @@ def set_up(lab: Lab, task: Task, student: Path | None) -> None:
 
 
 def _write_commands(lab: Lab, student: Path | None) -> None:
-    """Write the scripts for the extra commands in the learner's shell."""
+    """Write the scripts that provide commands such as `check` in the learner's shell."""
     layout = lab.layout
     words = layout.apps / "words"
     words.mkdir(exist_ok=True)
@@ -175,7 +176,7 @@ def _write_program(file: Path, script: str) -> None:
 
 
 def environment(lab: Lab) -> dict[str, str]:
-    """Return the environment of the learner's shell, with the extra commands on PATH."""
+    """Return the environment of the learner's shell, with commands such as `check` on PATH."""
     layout = lab.layout
     found = learner.environment_for(layout)
     found["PATH"] = f"{layout.apps / 'words'}:{found['PATH']}"

@@ -1,4 +1,4 @@
-"""Small JSON files that several of the lab's processes read and change."""
+"""Locking and atomic writes for the small JSON files that the lab's processes share."""
 
 import fcntl
 import json
@@ -10,7 +10,10 @@ from pathlib import Path
 
 @contextmanager
 def locked(file: Path) -> Iterator[None]:
-    """Hold the write lock for a file. Its directory is locked, because the file is replaced."""
+    """Hold an exclusive lock for changing `file`.
+
+    The lock is taken on the parent directory, because each write replaces `file` with a new file.
+    """
     descriptor = os.open(file.parent, os.O_RDONLY | os.O_CLOEXEC)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
@@ -30,5 +33,5 @@ def write_private(file: Path, text: str) -> None:
 
 
 def write_json(file: Path, content: object) -> None:
-    """Replace a file with JSON."""
+    """Write `content` to `file` as JSON, replacing the file atomically."""
     write_private(file, json.dumps(content))

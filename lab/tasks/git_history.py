@@ -1,4 +1,4 @@
-"""`git-history`: keys that were committed, deleted, and pushed to a public repository."""
+"""The exercise `git-history`: deleted API keys remain in the history of a public git repository."""
 
 import hashlib
 import secrets
@@ -18,7 +18,10 @@ _ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/bin:/bin", "GIT_CONFIG_NOSYSTEM": "
 
 
 def _git(directory: Path, *words: str, stdin: bytes = b"") -> bytes:
-    """Return git's standard output, ignoring errors: the learner may delete the repository."""
+    """Run git in `directory`, and return its standard output.
+
+    Errors are ignored, because the learner may have deleted the repository.
+    """
     environment = _ENVIRONMENT | {"GIT_CEILING_DIRECTORIES": str(directory.parent)}
     command = ["git", "-C", str(directory), *words]
     done = subprocess.run(command, input=stdin, env=environment, capture_output=True, check=False)
@@ -31,7 +34,10 @@ def _commit(directory: Path, message: str, *files: str) -> None:
 
 
 def _create_public(lab: Lab) -> None:
-    """Create the public repository, whose hook copies every push to a simulated stranger."""
+    """Create the exercise's public git repository.
+
+    A git hook copies all pushed content to a simulated outsider who watches the repository.
+    """
     hook = lab.layout.apps / "git-hooks" / "post-receive"
     hook.parent.mkdir(exist_ok=True)
     inbox = shlex.quote(str(_STRANGER.inbox(lab.layout)))
@@ -93,9 +99,10 @@ def _read(file: Path) -> bytes:
 
 
 def _judge_search(lab: Lab, facts: Facts) -> Iterator[str]:
-    """Yield a fault if the learner revoked a safe key without identifying the leaked ones.
+    """Yield an error message if the learner revoked an API key that never leaked.
 
-    A revocation cannot be undone, so listing the leaked keys in the file `found` also counts.
+    A revocation cannot be undone. The learner can therefore make up for this mistake by writing the
+    keys that did leak to the file `found`.
     """
     public = _STRANGER.read(lab.layout)
     private = set(facts["others"]) - set(decoding.find_keys(public, facts["others"]))

@@ -1,4 +1,7 @@
-"""The exercise `in-the-environment`: a child process inherits a key, and sends it to a vendor."""
+"""The exercise `in-the-environment`: an API key leaks through an environment variable.
+
+A monitoring process inherits the variable, and sends it to the monitoring vendor.
+"""
 
 import shlex
 from collections.abc import Iterator

@@ -1,4 +1,7 @@
-"""The exercise `in-the-log`: the shop logs its key in debug lines and in a rare error message."""
+"""The exercise `in-the-log`: the example shop application writes its API key to its log.
+
+The key appears in debug messages and in a rare error message.
+"""
 
 import secrets
 import subprocess
@@ -54,9 +57,10 @@ def _judge_revocation(lab: Lab, facts: Facts) -> Iterator[str]:
 
 
 def _logs_key_at_debug_level(lab: Lab) -> bool:
-    """Return whether the learner's shop writes out a key when `LOG_LEVEL` is `debug`.
+    """Return whether the learner's shop application logs its API key at the `debug` level.
 
-    Runs a second copy of the shop with a dummy key, and orders a known and an unknown item.
+    This starts a second instance of the shop with a dummy key. It then orders an existing item and
+    a nonexistent item.
     """
     key, port = secrets.token_hex(20), lab.layout.story_port(1)
     key_file = lab.value_file("made-up-key")

@@ -1,4 +1,4 @@
-"""`leaked-password`: three passwords that a compose file left on a machine's disk.
+"""The exercise `leaked-password`: find three passwords that Docker Compose left on a disk.
 
 Docker is not needed. The setup imitates the files in Docker's data directory: the configuration of
 a container, which `docker inspect` prints, and the layers of an image.
@@ -102,16 +102,21 @@ def _digest(value: str) -> str:
 
 
 def _read_guesses(lab: Lab) -> set[str]:
-    """Return the digests of the passwords in `found`. Each may have its `NAME=`, and quotes."""
+    """Return the SHA-256 digests of the passwords that the learner wrote to the file `found`.
+
+    A `NAME=` prefix and quotes around a password are ignored.
+    """
     file = lab.layout.task / "found"
     lines = file.read_text(errors="replace").split() if file.is_file() else []
     return {_digest(line.rpartition("=")[2].strip("\"'")) for line in lines}
 
 
 def _judge_place(index: int, lab: Lab, facts: Facts) -> Iterator[str]:
-    """Yield a fault unless the file `found` contains the password from `_PLACES[index]`.
+    """Yield an error message unless the learner found the password hidden in `_PLACES[index]`.
 
-    A few wrong guesses fail only the last step. Many, as in a dump of all files, fail every step.
+    The learner writes guesses to the file `found`. Up to three wrong guesses fail only the
+    exercise's last step. More wrong guesses fail every step, so that copying whole files into
+    `found` does not work.
     """
     guesses = _read_guesses(lab)
     wrong = guesses - set(facts["sha256"])

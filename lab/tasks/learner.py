@@ -1,6 +1,7 @@
-"""The learner's actions in the running exercise, shared by its shell and its web page.
+"""Implements the learner's actions during an exercise, such as checking or reading a hint.
 
-Each action is saved, and reported to the trainer's board. This module prints nothing.
+Both the exercise's shell commands and its web page call these functions. Each action is saved, and
+reported to the class's scoreboard. This module prints nothing.
 """
 
 from collections.abc import Iterator
@@ -21,7 +22,10 @@ from strongroom.lab.terminal.shell import LabError, Shell, environment_of
 
 
 def check(layout: Layout) -> dict[int, list[str]]:
-    """Check the exercise, and return the faults by step. Once solved, it stays solved."""
+    """Check the learner's work, and return the problems found, by step number.
+
+    An exercise that was solved once stays solved, even if a later check finds problems.
+    """
     memory = Memory.load(layout)
     task = task_named(memory.task)
     lab = lab_of(layout, task.managers)
@@ -37,15 +41,16 @@ def check(layout: Layout) -> dict[int, list[str]]:
 
 
 def find_step(layout: Layout) -> int:
-    """Return the first step that is not done, or else the last."""
+    """Return the number of the first unfinished exercise step, or the last step if all are done."""
     last = len(task_named(Memory.load(layout).task).steps)
     return next(find_open_steps(layout), last)
 
 
 def find_open_steps(layout: Layout) -> Iterator[int]:
-    """Yield the numbers of the unfinished steps, and save the first as the current step.
+    """Yield the numbers of the exercise's unfinished steps.
 
-    This does not count as a `check`.
+    The first unfinished step is saved as the current step. Unlike `check`, this function does not
+    increase the learner's count of failed checks.
     """
     memory = Memory.load(layout)
     task = task_named(memory.task)
@@ -65,7 +70,7 @@ def find_open_steps(layout: Layout) -> Iterator[int]:
 
 
 def _judge(lab: Lab, step: Step, facts: Facts) -> tuple[list[str], bool]:
-    """Return a step's faults, and whether the step could be checked at all."""
+    """Check one exercise step; return the problems found, and whether the check could run."""
     with lab.narrator.briefly():
         try:
             return list(step.missing(lab, facts)), True
@@ -88,7 +93,7 @@ def take_hint(layout: Layout, number: int) -> None:
 
 
 def take_solution(layout: Layout) -> bool:
-    """Return whether the learner may read the solution, and record it if so."""
+    """Return whether the learner may read the solution, and if so mark the solution as read."""
     report(layout)  # the response has the trainer's current setting
     if not may_read_solution(Memory.load(layout)):
         return False
@@ -106,18 +111,25 @@ def ask_for_help(layout: Layout, *, wanted: bool) -> None:
 
 
 def find_membership(memory: Memory) -> membership.Membership | None:
-    """Return the learner's class, if they have joined a board."""
+    """Return the learner's membership in a trainer's class, or None if they have not joined."""
     return membership.Membership.load(Path(memory.student)) if memory.student else None
 
 
 def may_read_solution(memory: Memory) -> bool:
-    """Return whether the trainer allows solutions, as last heard; True without a class."""
+    """Return whether the learner may read solutions, according to the trainer's cached setting.
+
+    A learner who has not joined a class may always read them.
+    """
     joined = find_membership(memory)
     return joined is None or joined.solutions
 
 
 def report(layout: Layout, unsolved: State = "working") -> None:
-    """Send the learner's progress to the trainer's board, and save any error."""
+    """Send the learner's progress to the class's scoreboard.
+
+    `unsolved` is the state to report if the exercise is not solved. If sending fails, the error
+    message is saved in `Memory.board_error`.
+    """
     memory = Memory.load(layout)
     if memory.student:
         error = membership.report(Path(memory.student), memory.describe_progress(unsolved))
@@ -126,9 +138,10 @@ def report(layout: Layout, unsolved: State = "working") -> None:
 
 
 def environment_for(layout: Layout) -> dict[str, str]:
-    """Return the environment for the learner's commands and for the checks.
+    """Return the environment variables for the learner's commands and for the exercise's checks.
 
-    It sets no context, so that one that the learner creates, as in a restore, takes effect.
+    `STRONGROOM_CONTEXT` is not set, because it would override a context that the learner creates,
+    for example by restoring a backup.
     """
     environment = environment_of(layout.programs, layout.config, CONTEXT)
     del environment["STRONGROOM_CONTEXT"]

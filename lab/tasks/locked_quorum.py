@@ -1,4 +1,7 @@
-"""`locked-quorum`: three managers after a power cut, one of them without its disk."""
+"""The exercise `locked-quorum`: recover a cluster of three managers after a power cut.
+
+Two managers have restarted and are locked. The third manager has lost its disk.
+"""
 
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
-"""The student's side of a class: joins the trainer's board, and reports progress to it.
+"""The student's client for the trainer's scoreboard: joins a class, and reports progress.
 
-The student can continue while the board is unreachable. Results are then sent with the next report,
-and the last known setting for solutions applies.
+The student can keep working while the scoreboard is unreachable. Unsent results are included in the
+next report. Until then, a cached setting decides whether the student may read solutions.
 """
 
 from contextlib import closing
@@ -24,7 +24,11 @@ _TIMEOUT_S = 5.0
 
 @dataclass(slots=True)
 class Membership:
-    """The board's address and the student's state, saved beside the student's key file."""
+    """A student's local record of the class that they have joined.
+
+    It holds the scoreboard's address, whether solutions may be read, and the solved exercises. It
+    is saved next to the student's key file.
+    """
 
     address: str
     solutions: bool
@@ -32,7 +36,10 @@ class Membership:
 
     @classmethod
     def load(cls, student: Path) -> "Membership | None":
-        """Return the membership that belongs to a key file; None without a board."""
+        """Load the class membership that is saved next to the key file `student`.
+
+        Return None if the student has not joined a class.
+        """
         file = _membership_file(student)
         try:
             return msgspec.json.decode(file.read_bytes(), type=cls)
@@ -51,11 +58,11 @@ def _membership_file(student: Path) -> Path:
 
 
 def join(file: Path, address: str, code: str, name: str) -> str:
-    """Join a class, and save the student's key and the board's address.
+    """Join the class at the scoreboard `address` as `name`, and save the student's key in `file`.
 
-    Returns the name that the key file had before, if it was a different one. Joining again under
-    the same name keeps the key and results. The previous name's key is saved, so that the student
-    can return to it. Raises LabError.
+    Joining again under the same name preserves the student's key and results. If `file` belonged to
+    a different name, the old key is backed up so that the student can switch back, and the old name
+    is returned. Otherwise an empty string is returned. Raises LabError if joining fails.
     """
     check_name(name)
     if name == "NAME":
@@ -78,7 +85,11 @@ def join(file: Path, address: str, code: str, name: str) -> str:
 
 
 def report(file: Path, progress: Progress) -> str:
-    """Send progress to the student's board, if any; return an error message or ""."""
+    """Send `progress` to the scoreboard, as the student whose key is in `file`.
+
+    Return an error message, or an empty string on success. Nothing is sent if the student has not
+    joined a class.
+    """
     student = Student.load(file)
     with files.locked(file):
         membership = Membership.load(file)

@@ -28,24 +28,27 @@ class Memory:
     """The number of hints that the learner has read."""
     failed_checks: int = 0
     missing: list[str] = field(default_factory=list)
-    """The faults that the last check found."""
+    """The problems that the most recent `check` command found in the learner's work."""
     solved: bool = False
     has_read_solution: bool = False
     wants_help: bool = False
     board_error: str = ""
-    """Why the last report did not reach the trainer's board."""
+    """The error from the last attempt to send progress to the scoreboard; empty on success."""
     step: int = 1
-    """The first step that is not done. Steps and hints are numbered from 1."""
+    """The number of the exercise's first unfinished step, counting from 1."""
     done_steps: list[int] = field(default_factory=list)
     """The steps that passed the last check."""
     new_steps: list[int] = field(default_factory=list)
-    """The steps that passed the last check, but not the check before it."""
+    """The numbers of the exercise steps that passed the latest `check` but not the previous."""
     earlier_failed_checks: int = 0
     """The value of `failed_checks` when the learner last completed a step."""
     read_hints: list[int] = field(default_factory=list)
 
     def record_check(self, faults: Mapping[int, list[str]]) -> None:
-        """Record a check's faults by step. It counts as failed only if it completes no step."""
+        """Record the result of a `check` command; `faults` maps step numbers to problems.
+
+        The count of failed checks increases only if problems remain and no new step has passed.
+        """
         done = [number for number, found in faults.items() if not found]
         self.new_steps = [number for number in done if number not in self.done_steps]
         self.done_steps = done
@@ -58,12 +61,12 @@ class Memory:
             self.failed_checks += 1
 
     def save(self, layout: Layout) -> None:
-        """Save the state for the learner's next command."""
+        """Save the exercise's state to a file, from which the learner's next command loads it."""
         files.write_json(_file(layout), asdict(self))
 
     @classmethod
     def load(cls, layout: Layout) -> "Memory":
-        """Load the state; raise LabError if no exercise is running."""
+        """Load the running exercise's state; raise LabError if no exercise is running."""
         try:
             if cleanup.is_up(layout):
                 return cls(**json.loads(_file(layout).read_text()))
@@ -79,14 +82,17 @@ class Memory:
     @classmethod
     @contextmanager
     def changing(cls, layout: Layout) -> Iterator["Memory"]:
-        """Yield the state under a lock, and save it afterwards."""
+        """Lock and yield the running exercise's state, and save it when the block ends."""
         with files.locked(_file(layout)):
             memory = cls.load(layout)
             yield memory
             memory.save(layout)
 
     def describe_progress(self, unsolved: State) -> Progress:
-        """Return the progress report for the trainer's board."""
+        """Return the progress report to send to the class's scoreboard.
+
+        `unsolved` is the state to report if the exercise is not solved.
+        """
         correct = [f"step {number} is correct" for number in self.new_steps if self.missing]
         return Progress(
             self.task,

@@ -1,4 +1,4 @@
-"""`move-it`: a password in a `.env` file becomes a secret of a service."""
+"""The exercise `move-it`: move a service's password from a `.env` file into Strongroom."""
 
 import secrets
 from collections.abc import Iterator
@@ -50,7 +50,12 @@ def _find_copies(places: Iterator[tuple[str, bytes]], passwords: set[bytes]) -> 
 
 
 def _find_passwords(lab: Lab, original: bytes) -> list[bytes]:
-    """Return what the shop reads as its password: the original, or what has replaced it."""
+    """Return the values that may be the current password of the service `shop`.
+
+    If a secret file of the service contains `original`, return only `original`. Otherwise, if
+    `original` was rotated or has leaked, return the values of all the service's secret files. In
+    all other cases, return an empty list.
+    """
     mounts = [lab.mount_of(Service(_SERVICE, node, 0, "", "")) for node in NODES]
     values = [value for mount in mounts for value in deliveries.read_values(mount)]
     if any(original in value for value in values):
@@ -61,7 +66,11 @@ def _find_passwords(lab: Lab, original: bytes) -> list[bytes]:
 
 
 def _is_rotated(lab: Lab, original: bytes) -> bool:
-    """Return whether the shop had the original, and has a later version of a secret now."""
+    """Return whether the learner has rotated the password `original` of the service `shop`.
+
+    The service must once have received `original`, and must now have version 2 or later of any
+    secret.
+    """
     return deliveries.to_service(_SERVICE).knows(lab.layout, original) and any(
         receipt["service"] == _SERVICE and receipt["held"] and receipt["version"] > 1
         for node in NODES
@@ -76,7 +85,10 @@ def _read_files(lab: Lab) -> Iterator[tuple[str, bytes]]:
 
 
 def _read_cluster(lab: Lab) -> Iterator[tuple[str, bytes]]:
-    """Yield the configs and listings that every operator can read, each with a description."""
+    """Yield (description, content) for cluster data that every operator can read.
+
+    This data consists of the configs, and the output of `secret ls` and `service ls`.
+    """
     for name in outcomes.list_names(lab, "config"):
         config = lab.shell.look("strongroom", "config", "inspect", "--content", name)
         content = config.stdout.encode(errors="surrogateescape")

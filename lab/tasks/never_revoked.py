@@ -1,4 +1,7 @@
-"""`never-revoked`: the old key still works, for a thief and for a job that everybody forgot."""
+"""The exercise `never-revoked`: a stolen API key was replaced, but never revoked.
+
+Both the thief and a forgotten nightly job are still using the old key.
+"""
 
 from collections.abc import Iterator
 

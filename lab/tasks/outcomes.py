@@ -1,4 +1,4 @@
-"""Checks that several exercises with a cluster share."""
+"""Helper functions that check the learner's work in the exercises that use a cluster."""
 
 from collections.abc import Iterator
 
@@ -12,7 +12,7 @@ _RECONNECT_TRIES = 30
 
 
 def watch_twitter(lab: Lab) -> Iterator[str]:
-    """Watch twitter's next calls, and yield what is wrong with them."""
+    """Watch the `twitter` service, and yield a message if its API calls are refused or stop."""
     accepted, refused = _count_calls(lab)
     for _ in range(round(_CALLS_TIMEOUT_S / PERIOD_S)):
         pause(PERIOD_S)
@@ -26,7 +26,10 @@ def watch_twitter(lab: Lab) -> Iterator[str]:
 
 
 def find_shared_credentials(lab: Lab) -> Iterator[str]:
-    """Yield a fault for each service, except twitter, that received a still valid credential."""
+    """Yield a message for each service to which a valid third-party credential has leaked.
+
+    Only the service `twitter` is supposed to receive these credentials.
+    """
     for service in deliveries.to_other_services(lab.layout, TWITTER.name):
         yield from service.find_faults(lab)
 
@@ -48,7 +51,7 @@ def is_serving(lab: Lab, manager: str) -> bool:
 
 
 def await_nodes(lab: Lab, names: list[str]) -> Iterator[str]:
-    """Wait for nodes to reconnect, and yield a fault for each that is not admitted and ready."""
+    """Wait for the named nodes to be admitted and ready; yield a message for each that is not."""
     for _ in range(_RECONNECT_TRIES):
         nodes = lab.shell.ask("strongroom", "node", "ls")
         admitted = {

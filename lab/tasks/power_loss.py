@@ -1,4 +1,4 @@
-"""`power-loss`: the manager is back after a power cut, and locked."""
+"""The exercise `power-loss`: unlock a manager that has restarted after a power cut."""
 
 import shutil
 from collections.abc import Iterator

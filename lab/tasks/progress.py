@@ -1,4 +1,7 @@
-"""The messages between a student's lab and the trainer's board, and the rule for who is stuck."""
+"""Defines the messages between a student's lab and the trainer's scoreboard.
+
+This module also decides when a student counts as stuck.
+"""
 
 from dataclasses import dataclass
 from typing import Annotated, Literal
@@ -20,7 +23,7 @@ class Joining(msgspec.Struct, frozen=True):
     code: str
     name: str
     proof: str = ""
-    """Proves that a returning student owns the name; empty for a new student."""
+    """The token that authenticates a student who joins again; empty for a new student."""
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -32,7 +35,7 @@ class Progress(msgspec.Struct, frozen=True):
     hints: _Count = 0
     failed_checks: _Count = 0
     missing: Annotated[str, msgspec.Meta(max_length=MISSING_LIMIT)] = ""
-    """The faults that the last check found."""
+    """The problems that the most recent `check` command found in the student's work."""
     has_read_solution: bool = False
     wants_help: bool = False
     earlier_failed_checks: _Count = 0
@@ -40,17 +43,23 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The message that a student's lab sends to the board after each action."""
+    """The progress message that a student's lab sends to the class's scoreboard.
+
+    It is sent after each action of the student, such as running `check` or reading a hint.
+    """
 
     name: str
     proof: str
     progress: Progress
     flags: dict[str, str] = {}
-    """The flag of each solved exercise. Every report has all, in case an earlier one was lost."""
+    """Maps each solved exercise to the token (CTF flag) that proves that the student solved it.
+
+    Every report repeats all tokens, in case an earlier report was lost.
+    """
 
 
 class Response(msgspec.Struct, frozen=True):
-    """The board's response to a `Joining` or a `Report`."""
+    """The scoreboard's response to a student's join request or progress report."""
 
     error: str = ""
     key: str = ""
@@ -58,11 +67,11 @@ class Response(msgspec.Struct, frozen=True):
 
 
 class Heard(msgspec.Struct, frozen=True):
-    """A student's last report."""
+    """The most recent progress report that the scoreboard received from a student."""
 
     progress: Progress
     at_s: float
-    """When the board received the report, in Unix seconds."""
+    """The Unix time at which the scoreboard received the student's progress report."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ COMMANDS = {
     "third-party issue FILE": "writes a new key to a file that does not exist yet",
     "third-party revoke NUMBER": "revokes a key",
 }
-"""The learner's commands at the third party."""
+"""Help texts for the shell commands with which a learner manages the third party's API keys."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,10 @@ class Credential:
     is_valid: bool
     calls: int
     refused_since: int
-    """The number of calls refused since this credential was issued, whichever value they used."""
+    """The number of API calls that the third party has refused since it issued this credential.
+
+    The count includes calls that used other credentials.
+    """
     issued_at: float
 
 
@@ -40,28 +43,31 @@ def list_credentials(layout: Layout) -> list[Credential]:
 
 
 def issue(lab: Lab) -> str:
-    """Return a new credential."""
+    """Have the third party create a new credential, and return the credential."""
     return str(third_party_api.ask(str(lab.layout.third_party_socket), do="issue")["credential"])
 
 
 def accepts(lab: Lab, value: str) -> bool:
-    """Call the API with a value, as a thief would, and return whether the call is accepted."""
+    """Call the third party's API with the credential `value`; return whether it is accepted."""
     return value.isascii() and twitter.call(lab.third_party_url, value.encode()) == 200
 
 
 def list_paths(lab: Lab, credential: str) -> list[str]:
-    """Return the paths of the API that were called with a credential, accepted or not."""
+    """Return the URL paths of all third-party API calls with `credential`, even refused calls."""
     console = str(lab.layout.third_party_socket)
     return list(third_party_api.ask(console, do="paths", credential=credential)["paths"])
 
 
 def count_accepted(lab: Lab) -> int:
-    """Return how many calls were accepted so far."""
+    """Return how many API calls the third party has accepted so far."""
     return sum(credential.calls for credential in list_credentials(lab.layout))
 
 
 def list_used(lab: Lab, before: list[Credential]) -> list[Credential]:
-    """Return the credentials with an accepted call since an earlier list."""
+    """Return the credentials that were used successfully since the snapshot `before`.
+
+    `before` is an earlier result of `list_credentials`.
+    """
     calls = {credential.number: credential.calls for credential in before}
     return [now for now in list_credentials(lab.layout) if now.calls > calls.get(now.number, 0)]
 
@@ -72,10 +78,11 @@ def list_valid(lab: Lab) -> list[str]:
 
 
 def describe_key_in(lab: Lab, data: bytes, revoked: Collection[str] = ()) -> str:
-    """Return a phrase such as "a valid key" if the data contains a key, else "".
+    """Return a phrase such as "a valid key" that describes the API key leaked in `data`.
 
-    The keys in `revoked` count too, so that a learner who has already revoked a key still learns
-    whether its replacement would leak.
+    Return an empty string if `data` contains no API key. The search covers all valid keys and the
+    keys in `revoked`. Finding a revoked key warns the learner that a new key would leak in the same
+    place.
     """
     for words, keys in (("a valid key", list_valid(lab)), ("the revoked key", revoked)):
         if found := decoding.find_keys(data, keys):

@@ -1,7 +1,7 @@
-"""A simulated outsider who keeps a copy of all data that they receive, and tries any keys in it.
+"""Simulates outsiders who save all data that they receive, and try out any API keys in the data.
 
-The copy is written when the data is sent, outside the learner's directory. So, as in reality,
-deleting files does not undo a leak, and only revoking the key helps.
+The data is copied when it is sent, to a file outside the learner's directory. So, as in reality,
+the learner cannot undo a leak by deleting files, and must revoke the leaked key.
 """
 
 import shlex
@@ -15,7 +15,10 @@ from strongroom.lab.tasks import decoding, provider
 
 _PREFIX = "received by "
 DISTINCT_LENGTH = 12
-"""The minimum length for a substring search; shorter values could match by chance."""
+"""The minimum length at which a secret value is searched for as a substring of other data.
+
+A shorter value could match by chance.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,11 +29,11 @@ class Recipient:
     """The recipient's name in messages, in the singular, such as "the vendor"."""
 
     def inbox(self, layout: Layout) -> Path:
-        """Return the file with all that was received; a sender appends to it."""
+        """Return the path of the file to which all data sent to this recipient is appended."""
         return _directory(layout) / f"{_PREFIX}{self.name}"
 
     def receive(self, layout: Layout, data: bytes) -> None:
-        """Append data to the recipient's inbox, unless it is already there."""
+        """Append `data` to this recipient's inbox file, unless the file already contains it."""
         if self._has_lines(layout, data):
             return
         with self.inbox(layout).open("ab") as inbox:
@@ -50,7 +53,11 @@ class Recipient:
         return inbox.read_bytes() if inbox.exists() else b""
 
     def knows(self, layout: Layout, password: bytes) -> bool:
-        """Return whether this recipient received the password, or a value that it contains."""
+        """Return whether the data that this recipient has received reveals `password`.
+
+        This is also true if the recipient received a line of at least 12 bytes that is a part of
+        `password`.
+        """
         if len(password) < DISTINCT_LENGTH:
             return self._has_lines(layout, password)
         received = self.read(layout)
@@ -60,12 +67,15 @@ class Recipient:
         )
 
     def try_keys(self, lab: Lab) -> list[str]:
-        """Call the third party with the keys that were received; return those that work."""
+        """Return the API keys that this recipient has received and the third party accepts.
+
+        Each key is tested with a real API call.
+        """
         keys = provider.find_valid_credentials(lab, self.read(lab.layout))
         return [key for key in keys if provider.accepts(lab, key)]
 
     def find_faults(self, lab: Lab, besides: Iterable[str] = ()) -> Iterator[str]:
-        """Yield a fault if this recipient has a working key that is not in `besides`."""
+        """Yield a message if this recipient knows a valid API key that is not in `besides`."""
         if working := len(set(self.try_keys(lab)) - set(besides)):
             keys = "a key" if working == 1 else f"{working} keys"
             yield f"{self.name} has kept a copy of {keys} that the third party still accepts"
@@ -75,14 +85,15 @@ class Recipient:
 
 
 def list_recipients(layout: Layout) -> list[Recipient]:
-    """Return everybody who has received something."""
+    """Return every `Recipient` to which data has been sent during the exercise."""
     inboxes = sorted(_directory(layout).glob(f"{_PREFIX}*"))
     return [Recipient(inbox.name.removeprefix(_PREFIX)) for inbox in inboxes]
 
 
 def _directory(layout: Layout) -> Path:
-    """Return a directory on a tmpfs for the inboxes.
+    """Return the tmpfs directory for the files that record each recipient's received data.
 
-    If the lab may not mount, its private directory can be on a disk, so shared memory is used.
+    This is normally the lab's private directory. If the lab cannot mount a tmpfs, that directory
+    may be on a disk, so `layout.shared_memory` is used instead.
     """
     return layout.shared_memory if layout.shared_memory.is_symlink() else layout.private

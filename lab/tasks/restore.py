@@ -1,4 +1,4 @@
-"""`restore`: the only manager's disk is gone, and there is a backup."""
+"""The exercise `restore`: restore a cluster from a backup after its only manager's disk is lost."""
 
 import shutil
 from collections.abc import Iterator

@@ -1,13 +1,17 @@
-"""A class's results. Students prove each solved exercise with a personal token, called a flag.
+"""Stores and verifies the results of a class of students.
 
-    trainer's key   random, on the trainer's machine alone
+A student proves each solved exercise with a personal token, called a flag. All keys and tokens
+derive from the trainer's key:
+
+    trainer's key   random, and stored only on the trainer's machine
     student's key   HMAC-SHA256 of the student's name under the trainer's key
-    flag            HMAC-SHA256 of the task's name under the student's key
+    flag            HMAC-SHA256 of the exercise's name under the student's key
     proof           HMAC-SHA256 of a fixed word under the student's key; it authenticates reports
-    class's code    derived from the trainer's key, as is the secret part of the trainer's address
+    join code       derived from the trainer's key, like the token in the URL of the trainer's page
 
-So a copied flag counts for nobody else, and `check` needs no network: it knows the student's key
-from a file. Students could compute their own flags from it; they are root on their machine anyway.
+A flag is therefore valid for only one student. The `check` command computes flags without a
+network, because the student's key is in a local file. Students could use that key to forge their
+own flags. This is accepted, because they are root on their machines and could cheat anyway.
 """
 
 import hashlib
@@ -31,13 +35,16 @@ NAME_LIMIT = 64
 JOIN_LIMIT = 200
 """The class size at which students can no longer join by themselves."""
 _CODE_LETTERS = "23456789abcdefghjkmnpqrstuvwxyz"
-"""The alphabet of class codes, without look-alike characters. Eight letters give 39 bits."""
+"""The characters of the code with which students join a class, excluding look-alikes.
+
+A code of eight characters has 39 bits of entropy.
+"""
 _MINUTES = {task.name: task.minutes for task in TASKS}
 
 
 @dataclass(frozen=True, slots=True)
 class Student:
-    """A student's name and key, stored on their machine as the line `KEY NAME`."""
+    """A student's name and HMAC key, stored on the student's machine as the line `KEY NAME`."""
 
     name: str
     key: str
@@ -55,7 +62,7 @@ class Student:
 
     @property
     def proof(self) -> str:
-        """The token that authenticates this student's requests to the board."""
+        """The token that authenticates this student's requests to the class's scoreboard."""
         return _compute_hmac(self.key, "proof")
 
     def flag(self, task: str) -> str:
@@ -63,20 +70,24 @@ class Student:
         return _compute_hmac(self.key, f"task {task}")
 
     def result(self, task: str) -> str:
-        """Return the line that proves to the trainer that this student solved a task."""
+        """Return the line of text that proves that this student solved the exercise `task`."""
         return f"{self.flag(task)} {task} {self.name}"
 
 
 @dataclass(slots=True)
 class Class:
-    """A class's students and results. Its file is secret, because all flags derive from `key`."""
+    """A class of students, with their results.
+
+    The file that stores this object must stay secret, because `key` allows forging any student's
+    results.
+    """
 
     key: str = field(default_factory=lambda: secrets.token_hex(32))
     students: list[str] = field(default_factory=list)
     solved: dict[str, dict[str, str]] = field(default_factory=dict)
-    """The time at which each result arrived, by student and exercise."""
+    """The time at which each exercise was first reported as solved, by student and exercise."""
     solutions: bool = True
-    """Whether students who joined may read solutions."""
+    """Whether the students of this class may read the exercises' solutions."""
     heard: dict[str, Heard] = field(default_factory=dict)
     read_solution: dict[str, list[str]] = field(default_factory=dict)
     """For each student, the exercises whose solution they read before solving them."""
@@ -97,7 +108,7 @@ class Class:
     @classmethod
     @contextmanager
     def changing(cls, file: Path, *, creates: bool = False) -> Iterator["Class"]:
-        """Yield the stored class under a lock, and save it unless the block raises."""
+        """Lock `file` and yield the `Class` stored in it; save changes unless the block raises."""
         with files.locked(file):
             group = cls() if creates and not file.exists() else cls.load(file)
             yield group
@@ -120,7 +131,11 @@ class Class:
         return _compute_hmac(self.key, "trainer")[:32]
 
     def admit(self, joining: Joining) -> Student:
-        """Add a student who has the code, under a name that is free or theirs. Raises LabError."""
+        """Handle a student's request to join the class, and return the student.
+
+        Raises LabError if the join code is wrong, the name is invalid or belongs to another
+        student, or the class is full.
+        """
         if not is_code(self, joining.code):
             raise LabError("this is not the code of the class; compare it with the trainer's")
         if joining.name in self.students and not is_student(self, joining.name, joining.proof):
@@ -130,7 +145,7 @@ class Class:
         return self.add(joining.name)
 
     def record(self, report: Report, now_s: float) -> None:
-        """Record a student's progress and flags; raise LabError if the report is invalid."""
+        """Record a student's progress and solved exercises; raise LabError for a bad `report`."""
         name, progress = report.name, report.progress
         if not is_student(self, name, report.proof):
             raise LabError("your key is not of this class; join it with `class join`")
@@ -147,9 +162,10 @@ class Class:
         self.heard[name] = Heard(progress, now_s)
 
     def list_standings(self, now_s: float) -> list[Standing]:
-        """Return each student's standing, sorted by how urgently they need help.
+        """Return each student's status, sorted by how urgently the student needs help.
 
-        Requests for help come first, then other stuck students, each by longest working time.
+        Students who asked for help come first, followed by other students who are stuck. Within
+        both groups, whoever has spent the most time on their exercise comes first.
         """
         standings = [
             judge_standing(name, heard, _MINUTES.get(heard.progress.task, 0), now_s)
@@ -160,20 +176,24 @@ class Class:
         return sorted(standings, key=_rank)
 
     def add(self, name: str) -> Student:
-        """Add a student if they are new, and return their key; raise LabError for a bad name."""
+        """Add `name` to the class unless it is already there, and return the `Student`.
+
+        Raises LabError if the name is invalid.
+        """
         check_name(name)
         if name not in self.students:
             self.students.append(name)
         return self.student(name)
 
     def student(self, name: str) -> Student:
-        """Return the student with this name, with their key derived from the class's key."""
+        """Return the `Student` named `name`, whose HMAC key is derived from the class's key."""
         return Student(name, _compute_hmac(self.key, f"student {name}"))
 
     def accept(self, line: str) -> tuple[str, str]:
-        """Verify and record a result line; return the names of its student and exercise.
+        """Verify and record `line`, a student's proof of having solved an exercise.
 
-        Raises LabError if the line is invalid. A repeated result keeps the time of the first.
+        Return the names of the student and the exercise. Raises LabError if the line is invalid. If
+        the result was submitted before, the original submission time is retained.
         """
         flag, _, rest = line.strip().partition(" ")
         task, _, name = rest.partition(" ")
@@ -197,13 +217,13 @@ def _rank(standing: Standing) -> tuple[bool, bool, int, str]:
 
 
 def is_code(group: Class, given: str) -> bool:
-    """Return whether `given` is the class's code, ignoring case and hyphens."""
+    """Return whether `given` is the code for joining the class, ignoring case and hyphens."""
     typed = given.strip().lower().replace("-", "")
     return hmac.compare_digest(typed.encode(), group.code.replace("-", "").encode())
 
 
 def is_student(group: Class, name: str, proof: str) -> bool:
-    """Return whether a proof was made with the key of this student of the class."""
+    """Return whether `name` is in the class and `proof` is that student's authentication token."""
     return name in group.students and hmac.compare_digest(
         proof.encode(), group.student(name).proof.encode()
     )

@@ -1,4 +1,4 @@
-"""`rotate`: a credential is replaced while a service uses it, and no call fails."""
+"""The exercise `rotate`: replace a running service's credential without a single failed call."""
 
 from collections.abc import Iterator
 
@@ -12,22 +12,29 @@ def _set_up(lab: Lab) -> Facts:
 
 
 def _was_interrupted(lab: Lab, since: float) -> bool:
-    """Return whether twitter's calls were interrupted after the Unix time `since`.
+    """Return whether the `twitter` service's API calls were interrupted after Unix time `since`.
 
-    Twitter logs only changes, so its log's modification time is when its calls last resumed.
+    The service writes to its log only when the outcome of its calls changes. A later modification
+    time of the log therefore indicates an interruption.
     """
     return (lab.layout.logs / f"{TWITTER.name}.log").stat().st_mtime > since
 
 
 def _watch_twitter(lab: Lab) -> tuple[list[str], provider.Credential | None]:
-    """Return what is wrong with twitter's calls, or else the credential that they use."""
+    """Watch the `twitter` service's API calls; return any problems, and the credential in use.
+
+    The credential is None if there are problems.
+    """
     before = provider.list_credentials(lab.layout)
     faults = list(outcomes.watch_twitter(lab))
     return faults, None if faults else provider.list_used(lab, before)[-1]
 
 
 def _judge_move(lab: Lab, facts: Facts) -> Iterator[str]:
-    """Yield the faults of the latest rotation only, so that the learner can try again."""
+    """Yield a message unless the `twitter` service switched to a new credential without failures.
+
+    Only the latest rotation is checked, so that the learner can try again.
+    """
     faults, current = _watch_twitter(lab)
     if current is None:
         yield from faults

@@ -1,4 +1,4 @@
-"""`ci-log`: the runner masks the key in the log, but not its base64."""
+"""The exercise `ci-log`: a CI runner masks an API key in its log, but not the key's base64 form."""
 
 import re
 
@@ -25,7 +25,7 @@ def _deploy(deployment: Deployment) -> None:
 
 
 def _mask(output: str, key: str) -> str:
-    """Replace the key and other masked values with `***`.
+    """Replace `key`, and each value registered with `::add-mask::`, with `***` in `output`.
 
     As in GitHub Actions, a new mask does not apply to earlier lines.
     """

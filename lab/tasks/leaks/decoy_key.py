@@ -23,13 +23,13 @@ def _decoys_file(lab: Lab) -> Path:
 
 
 def _load_decoys(lab: Lab) -> dict[str, str]:
-    """Return the label of each decoy."""
+    """Return a mapping from each decoy API key to the label that the learner gave it."""
     file = _decoys_file(lab)
     return json.loads(file.read_text()) if file.exists() else {}
 
 
 def create_decoy(lab: Lab, label: str) -> str:
-    """Return a new key that the third party recognises, and refuses."""
+    """Create and return a decoy API key, whose use the third party records but always refuses."""
     decoy = provider.issue(lab)
     third_party_api.ask(str(lab.layout.third_party_socket), do="drop", credential=decoy)
     with files.locked(_decoys_file(lab)):

@@ -1,4 +1,7 @@
-"""Simulates a deployment of the learner's `shop/`, and collects its public output and faults."""
+"""Simulates deploying the application in `shop/`, which the learner edits during an exercise.
+
+A deployment collects the files that become public, and the problems to report to the learner.
+"""
 
 import os
 import re
@@ -21,7 +24,10 @@ _OUTPUT_LIMIT = 1 << 16
 
 
 def stored_key(layout: Layout) -> Path:
-    """Return the file that simulates a secret store; the learner writes it with `set-key`."""
+    """Return the path of the file that simulates a secret store for the shop's API key.
+
+    The learner changes this file with the command `set-key`.
+    """
     return layout.private / "stored-key"
 
 
@@ -36,39 +42,44 @@ class Deployment:
     faults: list[str] = field(default_factory=list)
     """The problems to report to the learner."""
     revoked: list[str] = field(default_factory=list)
-    """Revoked keys to search the output for; empty while the stored key is valid.
+    """Revoked API keys that still count as leaks if they appear in the deployment's output.
 
-    Wherever a revoked key appears, its replacement would leak too.
+    They count because a new key would leak in the same place. The list is empty if the deployment
+    uses a valid key.
     """
 
     @property
     def shop(self) -> Path:
-        """The learner's repository."""
+        """The directory with the shop application's source files, which the learner edits."""
         return self.lab.layout.task / "shop"
 
     @property
     def key(self) -> str:
-        """The key in the platform's secret store."""
+        """The API key that the deployed application gets from the simulated secret store."""
         return stored_key(self.lab.layout).read_text()
 
     def read_shop(self) -> dict[str, bytes]:
-        """Return the repository's files by name."""
+        """Return the content of every file in the learner's `shop/` directory, by relative path."""
         found = sorted(file for file in self.shop.rglob("*") if file.is_file())
         return {str(file.relative_to(self.shop)): file.read_bytes() for file in found}
 
     def render(self, name: str) -> str:
-        """Return a file of the repository, with `$API_KEY` and `$API_URL` filled in."""
+        """Return the text of `name` in `shop/`, with `$API_KEY` and `$API_URL` expanded."""
         template = Template((self.shop / name).read_text(errors="replace"))
         return template.safe_substitute(API_KEY=self.key, API_URL=self.lab.third_party_url)
 
     def record_failed_payment(self, fault: str) -> None:
-        """Record a fault, unless the stored key is revoked and payments are expected to fail."""
+        """Add the message `fault` about a failed payment to the problems shown to the learner.
+
+        Do nothing if the deployment's API key is revoked, because payments are then expected to
+        fail.
+        """
         if not self.revoked:
             self.faults.append(fault)
 
     @contextmanager
     def expecting_payment(self, payer: str) -> Iterator[None]:
-        """Record a fault unless the third party accepts a call during the block."""
+        """Report a failed payment unless the third party accepts a call during the `with` block."""
         before = provider.count_accepted(self.lab)
         yield
         if provider.count_accepted(self.lab) == before:
@@ -77,7 +88,10 @@ class Deployment:
     def run(
         self, command: Sequence[str], variables: Mapping[str, str], directory: Path | None = None
     ) -> Done:
-        """Run a program in the repository or another directory, and end all that it has started."""
+        """Run `command`, and afterwards kill any background processes that it started.
+
+        The command runs in `directory`, or by default in the learner's `shop/` directory.
+        """
         layout = self.lab.layout
         environment = environment_of(layout.programs, layout.config, "")
         environment |= {"API_URL": self.lab.third_party_url, **variables}
@@ -107,7 +121,11 @@ class Deployment:
             return Done(process.wait(), output.read(_OUTPUT_LIMIT), errors.read(_OUTPUT_LIMIT))
 
     def request(self, address: str, variables: Mapping[str, str]) -> tuple[int, Done]:
-        """Send a POST to `server.py` through CGI; return the status, or 0, and the output."""
+        """Run the shop's `server.py` as a CGI script that handles a POST to `address`.
+
+        Return the HTTP status and the script's result. The status is 0 if the script printed no
+        status.
+        """
         path, _, query = address.partition("?")
         request = {"REQUEST_METHOD": "POST", "PATH_INFO": path, "QUERY_STRING": query}
         done = self.run([PYTHON, "-B", "server.py"], {**request, **variables})

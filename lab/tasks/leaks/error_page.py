@@ -1,4 +1,7 @@
-"""`error-page`: a connection string on a debug page, and in the message of a rare error."""
+"""The exercise `error-page`: a web server leaks a connection string that contains an API key.
+
+The string appears on a debug page, and in a rare error message.
+"""
 
 import re
 import socket
@@ -33,7 +36,7 @@ def _deploy(deployment: Deployment) -> None:
 
 
 def _order(deployment: Deployment, page: str, count: str, port: int) -> tuple[int, str]:
-    """Return the status, and what was logged."""
+    """Send an order to the learner's shop server; return the HTTP status and the server's log."""
     settings = {"PAYMENTS_URL": f"http://shop:{deployment.key}@{HOST}:{port}/payments"}
     status, done = deployment.request(f"/order?count={count}", settings)
     deployment.public[page] = done.stdout

@@ -1,7 +1,8 @@
-"""`kubernetes-manifest`: two keys in base64, of which a real scanner reports one.
+"""The exercise `kubernetes-manifest`: Kubernetes manifests contain two base64-encoded API keys.
 
-Neither result depends on a key's entropy. The scanner finds the first by its field's name, and
-skips the second, which is neither a whole value nor in quotes.
+The scanner detect-secrets reports the first key, because of the name of its YAML field. It misses
+the second key, which is unquoted and only a part of a longer value. Neither outcome depends on the
+entropy of the randomly generated keys.
 """
 
 import shlex

@@ -1,13 +1,16 @@
-"""The set-up and the steps of a task about a leaked key.
+"""The setup and the steps that all exercises about a leaked API key share.
 
-    find     the key is in the learner's file `found`
-    use      the third party has seen a request for a refund with it
+Each step is complete when the following is true:
+
+    find     the learner has written the leaked key to the file `found`
+    use      the third party has received a refund request with the leaked key
     close    a deployment works, and publishes no key
     renew    the secret store has a valid key that has not leaked
-    revoke   no key that anybody has received is valid
+    revoke   every key that has leaked is revoked
 
-The learner can work in any order: `leaked/` comes back if it is deleted, a refund counts also if
-the key is already revoked, and payments may fail until the new key is stored.
+The learner can do the steps in any order. To allow this, the directory `leaked/` is recreated if it
+was deleted, a refund request counts even with a revoked key, and failed payments are tolerated
+until a new key is stored.
 """
 
 import base64
@@ -30,7 +33,10 @@ from strongroom.lab.tasks.recipient import Recipient
 from strongroom.lab.tasks.task import Facts, Step
 
 REFUNDS = "/refunds"
-"""The third party's path for refunds. A call to it proves that the learner used a key."""
+"""The URL path for refunds in the third party's API.
+
+A request to this path proves that the learner has used a leaked API key.
+"""
 STRANGER = Recipient("a stranger")
 _DEVELOPER = Recipient("a developer with a clone of the repository")
 
@@ -51,7 +57,7 @@ set-key replacement.key
 rm replacement.key
 deploy
 """
-"""The last commands of every solution, which deploy a new key."""
+"""The shell commands that deploy a new API key, at the end of each leak exercise's solution."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,24 +65,25 @@ class Leak:
     """The settings and shared logic of one exercise about a leaked key."""
 
     module: str
-    """The name of the exercise's module, which must define this object as `LEAK`.
+    """The name of the exercise's module, which must assign this `Leak` to the global `LEAK`.
 
-    The exercise's files are in a `.txtar` archive of the same name.
+    The exercise's files are in a text archive with the module's name and the suffix `.txtar`.
     """
     deploy: Callable[[Deployment], None]
     keys: tuple[str, ...] = ("KEY",)
-    """The names of the keys that leak; the first is put into the secret store.
+    """The placeholder names of the API keys that leak in this exercise.
 
-    In the exercise's files, `@NAME@` and `@NAME_BASE64@` are replaced with the key.
+    For each name, `@NAME@` in the exercise's files is replaced with a new key, and `@NAME_BASE64@`
+    with that key in base64. The first key is also put into the simulated secret store.
     """
     variants: tuple[str, ...] = ("",)
     words: tuple[str, ...] = ()
     """Extra commands from `words.py` to add to the learner's shell."""
     is_repository_public: bool = False
-    """Whether the repository itself has leaked, instead of the first deployment's output."""
+    """Whether the leaked files are the application's source files, rather than its output."""
 
     def set_up(self, lab: Lab) -> Facts:
-        """Issue the keys, write the exercise's files, and run the deployment that leaks them."""
+        """Create API keys, write the exercise's files, and run a deployment that leaks the keys."""
         layout = lab.layout
         start_third_party(lab)
         issued = [provider.issue(lab) for _ in range(len(self.keys) + 1)]
@@ -101,7 +108,11 @@ class Leak:
         return {"module": self.module, "stolen": stolen, "variant": variant, "files": originals}
 
     def load_files(self, keys: list[str]) -> dict[str, str]:
-        """Return the task's files with these keys. In the archive, `-- NAME --` begins a file."""
+        """Return the exercise's files by name, with placeholders replaced by the API keys `keys`.
+
+        The files are read from the exercise's `.txtar` archive, in which a line `-- NAME --` starts
+        each file.
+        """
         archive = Path(__file__).with_name(f"{self.module.rpartition('.')[2]}.txtar").read_text()
         for name, key in zip(self.keys, keys, strict=True):
             archive = archive.replace(f"@{name}@", key)
@@ -110,7 +121,7 @@ class Leak:
         return dict(zip(parts[::2], parts[1::2], strict=True))
 
     def create_find_step(self, text: str, *hints: str) -> Step:
-        """Return the step in which the learner finds the keys."""
+        """Return the exercise step in which the learner finds the leaked API keys."""
         goal = "find the key" if len(self.keys) == 1 else "find the keys"
         return Step(goal, self._judge_found, hints, text, _LIST, is_prerequisite=True)
 
@@ -150,7 +161,7 @@ class Leak:
         return "the file `found` does not contain a key from `leaked/` in clear text"
 
     def publish(self, lab: Lab, facts: Facts) -> Deployment:
-        """Run a deployment, and record which keys its output and repository disclose."""
+        """Deploy the learner's application, and record API keys exposed in its output or source."""
         deployment = Deployment(lab, facts["variant"])
         if deployment.key not in provider.list_valid(lab):
             deployment.revoked = [deployment.key, *facts["stolen"]]
@@ -251,13 +262,13 @@ def _read(file: Path) -> str:
 
 
 def restore(layout: Layout, facts: Facts, directory: str) -> None:
-    """Write the files of a directory again, as they were after the set-up."""
+    """Reset the exercise's files under `directory` to their original content."""
     originals = {name: text for name, text in facts["files"].items() if name.startswith(directory)}
     write_files(layout.task, originals)
 
 
 def write_files(directory: Path, texts: Mapping[str, str]) -> None:
-    """Write files, with their directories."""
+    """Write each text in `texts` to its path under `directory`, creating parent directories."""
     for name, text in texts.items():
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(text)

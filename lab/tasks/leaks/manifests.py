@@ -1,7 +1,8 @@
-"""A stand-in for Kubernetes: runs the command of each workload once, with its Secrets.
+"""A minimal Kubernetes simulator, which runs each workload's command once with its Secrets.
 
-The lab may have no right to mount. So a container runs in a copy of the repository, in which each
-`mountPath` is replaced by the path of a temporary directory.
+Volumes are not really mounted, because the lab may lack the permission. Instead, each volume is a
+temporary directory. A container's command runs in a copy of the learner's files, in which every
+occurrence of a `mountPath` is replaced by that directory's path.
 """
 
 import base64
@@ -43,16 +44,20 @@ class _Container(TypedDict):
 
 
 class _Pod(TypedDict):
-    """The pod fields that learners edit, typed so that an error can name the wrong field."""
+    """The fields of a Kubernetes pod spec that learners edit.
+
+    Manifests are validated against this type, so that an error message can name the invalid field.
+    """
 
     containers: list[_Container]
     volumes: NotRequired[list[Manifest]]
 
 
 def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> None:
-    """Run the workloads of these kinds, and record a fault for each that makes no payment.
+    """Run the workloads in the learner's Kubernetes manifests whose `kind` is in `kinds`.
 
-    A Secret in the manifests overrides the entry of the same name in `secrets`.
+    If the workloads of one kind make no payment at the third party, a problem is recorded in
+    `deployment`. A Secret in the manifests overrides the entry of the same name in `secrets`.
     """
     try:
         manifests = _load(deployment)
@@ -115,7 +120,7 @@ def _run(deployment: Deployment, workload: Manifest, secrets: Secrets) -> None:
 def _mount(
     root: Path, container: Manifest, volumes: list[Manifest], secrets: Secrets
 ) -> dict[str, str]:
-    """Write a container's volumes below a directory; return where each `mountPath` really is."""
+    """Write a container's volumes under `root`, and map each `mountPath` to its actual path."""
     by_name = {volume["name"]: volume for volume in volumes}
     paths = {}
     for number, mount in enumerate(container.get("volumeMounts", [])):
@@ -148,7 +153,11 @@ def _run_container(
     variables: dict[str, str],
     paths: dict[str, str],
 ) -> Done:
-    """Copy the repository to `image`, and run the command there, with the mounts' real paths."""
+    """Run a container's command in `image`, a fresh copy of the learner's `shop/` directory.
+
+    `paths` maps each `mountPath` to the directory that simulates it. These paths are substituted in
+    the copied files, the command and the environment.
+    """
     mounted = "|".join(map(re.escape, sorted(paths, key=len, reverse=True)))
 
     def relocate(text: str) -> str:
@@ -168,7 +177,7 @@ def _run_container(
 
 
 def _refuse_stray_variables(fields: Manifest, kind: str) -> None:
-    """Raise ValueError if variables or mounts are set at a level above the containers."""
+    """Raise ValueError if `env`, `envFrom` or `volumeMounts` appears outside a container spec."""
     for name, value in fields.items():
         if name in {"env", "envFrom", "volumeMounts"}:
             raise ValueError(

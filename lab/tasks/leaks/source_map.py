@@ -1,6 +1,8 @@
-"""`source-map`: a key that is readable in a source map, and encoded in the bundle itself.
+"""The exercise `source-map`: an API key leaks through a JavaScript bundle and its source map.
 
-The lab has no JavaScript engine. Its customer sends the request that the bundle's `fetch` names.
+The key is in plaintext in the source map, and in base64 in the bundle. The lab has no JavaScript
+engine, so it simulates a customer by sending a request to the URL in the bundle's first `fetch`
+call.
 """
 
 import base64
