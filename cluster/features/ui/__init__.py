@@ -1,18 +1,18 @@
-"""`strongroom ui`: a page on loopback that shows the cluster, and with `--edit` changes it.
+"""`strongroom ui`: a local web UI for viewing the cluster and, with `--edit`, changing it.
 
-It is a client like the other commands: it asks the managers with the operator's own certificate,
-so rights and audit are the operator's. No route of it fetches a secret's value.
-It imports no other feature; its audit page calls a route of `audit_reports`.
+Like any other command, the UI calls the managers with the operator's own certificate, so its
+requests are authorised and audited as that operator's. The UI never fetches a secret's value.
+It imports no other feature, but its audit page calls an API route of the feature `audit_reports`.
 
     command    the flags of `strongroom ui`
-    server     the sockets and the address of a run
-    guard      access checks (Host, Origin, one-time address, cookie) and response headers
-    client     requests to the managers, and what the operator's role may not see
+    server     the HTTP server, its sockets and its URL
+    guard      access checks (Host, Origin, one-time URL, cookie) and response headers
+    client     requests to the managers, and handling of denied requests
     pages      routes, templates, live updates
-    commands   the commands that a page shows
-    filters    what templates do to values
-    listing    search, order and pages of a list
-    views/     one module for each noun: the managers' responses in, the template's values out
+    commands   the shell commands that pages suggest
+    filters    Jinja filters for formatting values
+    listing    searching, sorting and pagination of lists
+    views/     functions that turn API responses into template variables
     forms/     the forms of --edit
-    manager/   the routes that managers serve for the page
+    manager/   the API routes that managers serve for the UI
 """

@@ -1,6 +1,6 @@
-"""Fetches a page's data from the managers, as the operator who started `strongroom ui`.
+"""Fetches a web page's data from the managers, as the operator who started `strongroom ui`.
 
-Only reads: it sends no request that writes, and none that fetches a value.
+This module sends only read requests, and never fetches a secret's value.
 """
 
 from argparse import Namespace
@@ -15,20 +15,23 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 from strongroom.cluster.protocol.errors import InvariantViolation, NotFound, PermissionDenied
 
 AT_ONCE: Final = 8
-"""Requests of one page that run at the same time."""
+"""The maximum number of concurrent API requests while rendering one web page."""
 
 REFUSED_FOR: Final = timedelta(minutes=5)
-"""How long an optional request is not repeated after a refusal, which the audit log records."""
+"""How long the web UI waits before it repeats an optional API request that was denied.
+
+Denied requests are audited, so frequent retries would flood the audit log.
+"""
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 
 class PageClient:
-    """Sends the requests that are needed to render one page.
+    """Sends the API requests that are needed to render one web page.
 
-    Each page has its own connection, so that a renewed, expired or replaced certificate counts at
-    once.
+    Each rendering opens a new connection, so that the renewal, expiry or replacement of the
+    operator's certificate takes effect immediately.
     """
 
     def __init__(self, args: Namespace, cache: dict[str, Any] | None = None) -> None:
@@ -39,7 +42,7 @@ class PageClient:
         self.hidden: list[str] = []
         """The names of this page's sections that the operator's role may not see."""
         self.cache = cache if cache is not None else {}
-        """Data that views share between renderings, for as long as the command runs."""
+        """A cache shared by all page renderings, which lasts until `strongroom ui` exits."""
 
     @property
     def sees_all(self) -> bool:
@@ -47,13 +50,16 @@ class PageClient:
         return self.context.role in SEEING_ALL
 
     def send(self, request: ApiRequest[R]) -> R:
-        """Return a manager's response to a read."""
+        """Send a GET request to a manager, and return the response."""
         if request.method != "GET":
             raise InvariantViolation("the web page only reads")
         return self._connection.send(request)
 
     def send_if_permitted(self, what: str, request: ApiRequest[R]) -> R | None:
-        """Return the response or, if it is denied, add `what` to `hidden` and return None."""
+        """Send `request` and return the response, or None if permission is denied.
+
+        `what` names the page section that needs the data. On denial, it is added to `self.hidden`.
+        """
         try:
             return self.send(request)
         except PermissionDenied:
@@ -61,7 +67,7 @@ class PageClient:
             return None
 
     def send_optional(self, request: ApiRequest[R]) -> R | None:
-        """Return the response; None if the operator may not see it, or the managers lack it."""
+        """Send `request` and return the response, or None on PermissionDenied or NotFound."""
         key = f"refused {request.target}"
         if key in self.cache and self.now() < self.cache[key] + REFUSED_FOR:
             return None
@@ -79,9 +85,9 @@ class PageClient:
             return list(threads.map(fetch, wanted))
 
     def now(self) -> datetime:
-        """Return the time."""
+        """Return the current time."""
         return self._connection.clock.now()
 
     def remember_managers(self, endpoints: Sequence[str]) -> None:
-        """Store the managers' addresses, as `strongroom status` does."""
+        """Save the managers' current addresses in the operator's context."""
         self._connection.remember_managers(endpoints)

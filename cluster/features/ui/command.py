@@ -52,9 +52,10 @@ def _port(text: str) -> int:
 
 
 def default_place(environment: Mapping[str, str]) -> tuple[str, int]:
-    """Return the defaults of --listen and --port. Raises InvalidRequest.
+    """Read the defaults for `strongroom ui --listen` and `--port` from `environment`.
 
-    A container sets them for every page in it, also for those that other commands start.
+    Environment variables let a container configure the web UI even when another command starts the
+    UI. Raises InvalidRequest if the port is invalid.
     """
     try:
         port = _port(environment.get("STRONGROOM_UI_PORT") or "0")

@@ -1,4 +1,4 @@
-"""The commands that a page shows: complete, quoted for a shell, and for the right cluster."""
+"""Builds the shell commands that the web UI suggests, with quoting and the right `--context`."""
 
 import re
 import shlex
@@ -14,7 +14,7 @@ _QUOTED: Final = re.compile(r"`([^`]+)`")
 _PLAIN: Final = re.compile(
     r"(strongroom(-agent)?|systemctl start|journalctl -u)( [\w.,:=/@+-]+)+", re.ASCII
 )
-"""One command with plain words: a shell does nothing with it but run that program."""
+"""Matches a command line that runs a known program and has no shell metacharacters."""
 _HARMFUL: Final = re.compile(
     r" (secret|config|service|node|manager|team|project) (rm|remove)\b"
     r"| (evict|prune|drain|restore|recover-quorum|accept|discard|--discard|--resume|--force|--yes"
@@ -22,39 +22,44 @@ _HARMFUL: Final = re.compile(
 )
 """Matches commands that delete data, disconnect something or remove a protection.
 
-A message may mention such a command with its condition, but the page never offers it for copying.
+The web UI may show such a command inside a message that explains when to use it, but never offers
+the command on its own for copying.
 """
 _INCOMPLETE: Final = re.compile(
     r"strongroom (init|join|operator (add|enrol)|token create|store migrate"
     r"|(secret|config|service|rollout) (inspect|logs|ps|rotate|update|versions))"
 )
-"""Commands that messages name without the arguments that they require."""
+"""Matches `strongroom` commands that lack required arguments, and so cannot be run as shown."""
 
 
 @dataclass(frozen=True, slots=True)
 class Commands:
-    """Writes commands for the context that `strongroom ui` was started with."""
+    """Builds command lines that use the same `--context` as the running `strongroom ui`."""
 
     context: str | None
     """The name given with `--context`, or None for the default context."""
 
     def command(self, *words: object) -> str:
-        """Return a command line. A word `NAME` in capitals stays for the reader to replace."""
+        """Return a shell-quoted `strongroom` command line with `words` as its arguments.
+
+        Placeholders such as `NAME` are left for the user to replace.
+        """
         return self.for_context(PROGRAM + shlex.join(str(word) for word in words))
 
     def for_context(self, line: str) -> str:
-        """Return a command line with --context, if it needs it."""
+        """Add the web UI's `--context` option to the command `line`, where necessary."""
         return add_context(line, self.context)
 
     def named_in(self, message: str) -> list[str]:
-        """Return the commands that a message names in backquotes, and that can be offered."""
+        """Return the backquoted commands in `message` that are safe to offer for copying."""
         found = (text for text in _QUOTED.findall(message) if text.startswith("strongroom"))
         return [line for text in dict.fromkeys(found) if (line := self.offered(text))]
 
     def offered(self, line: str) -> str | None:
-        """Return a command from a manager's text, or None if it must not be offered for copying.
+        """Return the command `line` ready for copying, or None if it is unsafe or incomplete.
 
-        Such a text can quote a node, a hook or the page's own address.
+        `line` comes from a manager's message, which can include untrusted text from a node, a hook
+        or the page's URL.
         """
         is_safe = _PLAIN.fullmatch(line) and not _HARMFUL.search(line)
         return self.for_context(line) if is_safe and not _INCOMPLETE.fullmatch(line) else None

@@ -1,4 +1,4 @@
-"""Derives from receipts what each node has or had of a secret, now or at a past moment. Pure."""
+"""Uses receipts to work out which versions of a secret each node held at a given time."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.api.exposure import Receipt
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 RETENTION_DAYS: Final = 90
-"""How long receipts are retained after their version is removed from its secret."""
+"""How long the receipts for a secret version are retained after that version is deleted."""
 
 _GONE: Final = frozenset({"evicted", "removed"})
 _ORDER: Final = ("may have", "sent", "mounted", "superseded", "dropped")
@@ -18,7 +18,7 @@ _ORDER: Final = ("may have", "sent", "mounted", "superseded", "dropped")
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """A version on a node."""
+    """A secret's version number and its delivery state on one node, such as `mounted`."""
 
     version: int
     state: str
@@ -31,7 +31,10 @@ class ReceiptWithState(Receipt):
 
 
 def moment(at: str) -> str | None:
-    """Convert a form's date and time to the API's format. Returns None (now) for ""."""
+    """Convert a date and time from an HTML form to the API's timestamp format.
+
+    An empty `at` returns None, which stands for the present.
+    """
     if not at:
         return None
     try:
@@ -42,7 +45,10 @@ def moment(at: str) -> str | None:
 
 
 def known_at(receipts: Iterable[Receipt], at: str | None) -> list[Receipt]:
-    """Return the receipts that existed at a moment, without what happened later."""
+    """Return `receipts` as they were at the time `at`, or unchanged if `at` is None.
+
+    Receipts created after `at` are omitted, and later acknowledgement and drop times are cleared.
+    """
     if at is None:
         return list(receipts)
     return [
@@ -57,9 +63,10 @@ def known_at(receipts: Iterable[Receipt], at: str | None) -> list[Receipt]:
 
 
 def state_of(receipt: Receipt, newest_confirmed: int) -> str:
-    """Return a receipt's delivery state, which is one of `_ORDER`.
+    """Return a receipt's state: `may have`, `sent`, `mounted`, `superseded` or `dropped`.
 
-    `newest_confirmed`: the newest version confirmed by the same node and service, or 0.
+    `newest_confirmed` is the secret's newest version that the receipt's node has acknowledged for
+    the receipt's service, or 0 if there is none.
     """
     if receipt.get("dropped_at"):
         return "dropped"
@@ -71,7 +78,7 @@ def state_of(receipt: Receipt, newest_confirmed: int) -> str:
 
 
 def with_states(receipts: Sequence[Receipt]) -> list[ReceiptWithState]:
-    """Return the receipts, each with its `delivery`."""
+    """Return copies of `receipts` with a `delivery` field added, such as `sent` or `mounted`."""
     newest: dict[tuple[str, object, object], int] = {}
     for row in receipts:
         if row.get("acked_at") and not row.get("dropped_at"):  # a rollback drops the newer one
@@ -81,9 +88,9 @@ def with_states(receipts: Sequence[Receipt]) -> list[ReceiptWithState]:
 
 
 def by_node(receipts: Sequence[Receipt]) -> dict[str, list[Delivery]]:
-    """Return the versions of one secret that each node has.
+    """Group one secret's receipts into a list of held versions for each node name.
 
-    For a node that has dropped them all, only the newest dropped version is listed.
+    If a node no longer holds any version, its list has only the newest version that it dropped.
     """
     found: dict[str, set[Delivery]] = {}
     for row in with_states(receipts):

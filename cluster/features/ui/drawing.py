@@ -1,10 +1,12 @@
-"""Lays out the live picture of the cluster as rows of cards. Pure.
+"""Computes the layout of the web UI's live cluster diagram. This module does no I/O.
 
-Up to a dozen nodes are drawn above and below the managers, each with its services, failing nodes
-first. In a larger cluster, each manager gets a grid of small squares, one for each of its nodes.
+In a cluster of up to 12 nodes, each node is a card that lists its services. The cards are placed
+above and below the managers, with failing nodes first. In a larger cluster, each manager gets a
+grid with one small square per connected node.
 
-The browser positions the cards, so names wrap and are never cut. `picture.css` derives the font
-size from `columns` and `lines`, so that the picture fills the screen.
+The browser positions the cards, so long names wrap instead of being truncated. `picture.css`
+chooses the font size from `Picture.columns` and `Picture.lines`, so that the diagram fills the
+screen.
 """
 
 from collections.abc import Mapping, Sequence
@@ -26,22 +28,23 @@ LOCKED: Final = "down or locked"
 ALONE: Final = "waits for others"
 MOST_COLUMNS: Final = 4
 LINES: Final = (6, 8, 10, 13, 16, 20, 26)
-"""The total heights of the node rows, in lines, for which the CSS has a font size.
+"""The heights of the cluster diagram, in text lines, for which the CSS defines a font size.
 
-The largest fills a screen of 1080 pixels with the smallest font.
+Only the rows of nodes are counted. The greatest height fills a 1080-pixel screen at the smallest
+font size.
 """
 HEADING_LINES: Final = 2
 NOT_GIVEN_LINES: Final = 3
 LONG_NAME: Final = 22
 """The name length above which a smaller font is used, so that few names wrap."""
 MOSAIC_SHAPE: Final = 1.5
-"""A group of squares is this many times as wide as it is high."""
+"""The width-to-height ratio of each grid of nodes in the diagram of a large cluster."""
 FEWEST_IN_ROW: Final = 6
 _AWAY: Final = {"down": "cut off", "evicted": "evicted", "unknown": "not connected yet"}
 
 
 class Manager(NamedTuple):
-    """A manager."""
+    """A manager as shown in the cluster diagram."""
 
     name: str
     address: str
@@ -50,35 +53,39 @@ class Manager(NamedTuple):
 
 
 class Quorum(NamedTuple):
-    """How many managers are up, and how many must be."""
+    """The number of managers that are running, and the total number of voting managers."""
 
     up: int
     voters: int
 
     @property
     def needed(self) -> int:
-        """The majority."""
+        """The number of managers that form a majority."""
         return self.voters // 2 + 1
 
     @property
     def is_lost(self) -> bool:
-        """Whether too few are up."""
+        """Whether fewer than a majority of the managers are running."""
         return self.up < self.needed
 
 
 class Service(NamedTuple):
-    """A service on a node."""
+    """A service as shown on a node's card in the cluster diagram."""
 
     name: str
     error: str
     secrets: Sequence[SentVersion]
     more: int
     chosen: SentVersion | None
-    """Its version of the highlighted secret."""
+    """The version that this service has of the secret highlighted in the diagram, if any."""
 
     @property
     def notable(self) -> SentVersion | None:
-        """The version for the compact view: the highlighted secret's, or an unconfirmed version."""
+        """The single secret version to show for this service in the compact diagram, if any.
+
+        The secret that the user has highlighted is preferred. Otherwise this is the first version
+        that the node has not acknowledged.
+        """
         return self.chosen or next((sent for sent in self.secrets if not sent["confirmed"]), None)
 
 
@@ -88,19 +95,19 @@ class Node(NamedTuple):
     name: str
     manager: str | None
     away: str
-    """Why it is not connected, and since when; "" if it is."""
+    """Why and since when the node is disconnected, or "" if the node is connected."""
     services: Sequence[Service]
     more: int
     not_given: NotGiven | None
 
     @property
     def failing(self) -> int:
-        """The number of its services that fail."""
+        """The number of failing services on this node."""
         return sum(bool(service.error) for service in self.services)
 
     @property
     def has_chosen(self) -> bool:
-        """Whether it has the highlighted secret."""
+        """Whether this node has the secret that the user has highlighted in the diagram."""
         return any(service.chosen for service in self.services)
 
 
@@ -111,11 +118,11 @@ class Group(NamedTuple):
     width: int
     height: int
     squares: Mapping[str, str]
-    """For each state of the nodes an SVG path with a square for each of them."""
+    """Maps each delivery state to an SVG path that draws one square per node in that state."""
 
 
 class Picture(NamedTuple):
-    """Everything that is drawn."""
+    """All the data that is needed to render the cluster diagram."""
 
     managers: Sequence[Manager]
     quorum: Quorum
@@ -151,7 +158,7 @@ class Picture(NamedTuple):
 def picture(
     managers: Sequence[Manager], topology: Topology, chosen: str = "", *, has_response: bool = True
 ) -> Picture:
-    """Return the picture of a cluster; `chosen`: the name of the secret to highlight."""
+    """Lay out the cluster diagram. `chosen` is the name of the secret to highlight."""
     voters = [manager for manager in managers if manager.state != "joining"]
     quorum = Quorum(sum(voter.state != LOCKED for voter in voters), len(voters))
     if quorum.is_lost or not has_response:
@@ -228,7 +235,10 @@ def _describe_absence(node: TopologyNode) -> str:
 
 
 def _height(rows: Sequence[Sequence[Node]], *, is_compact: bool) -> int:
-    """Return the total height in lines, counting the tallest node of each row."""
+    """Return the height of `rows` of node cards, in text lines.
+
+    Each row is as high as its tallest card.
+    """
 
     def of_service(service: Service) -> int:
         return (
@@ -273,7 +283,10 @@ def _draw_groups(managers: Sequence[Manager], quorum: Quorum, topology: Topology
 
 
 def _squares(group: NodeGroup, width: int) -> dict[str, str]:
-    """Return a path for each state; the squares fill a grid of this width, row by row."""
+    """Return one SVG path per delivery state, drawing each node of `group` as a square.
+
+    The squares fill a grid of `width` columns, row by row.
+    """
     reached, wanted = group["reached"], group["wanted"]
     ranges = {
         "reached": range(reached),

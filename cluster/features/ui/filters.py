@@ -1,4 +1,4 @@
-"""The filters of the templates."""
+"""The Jinja filters that the web UI's templates use to format values."""
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -15,10 +15,10 @@ _CELL_START: Final = re.compile(r"<(tr|td)\b")
 
 
 def with_headings(rows: Markup, headings: Sequence[str]) -> Markup:
-    """Return a table's rows with the heading of its column in each <td>.
+    """Add a `data-label` attribute with the column heading to each <td> in the HTML `rows`.
 
-    A phone shows it beside the value. The first heading is that of each row's <th>. `rows` is
-    escaped already, so every "<" in it starts a tag of a template.
+    On a phone, the label is shown beside the cell's value. `headings[0]` is skipped, because each
+    row starts with a <th>. User data in `rows` is already escaped, so every "<" starts a real tag.
     """
     labels = [escape(printable(str(heading))) for heading in headings[1:]]
     left: Iterator[Markup] = iter(labels)

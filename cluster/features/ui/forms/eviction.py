@@ -1,4 +1,4 @@
-"""The form of `node evict`, which first shows what the eviction would rotate."""
+"""The web form for `node evict`, with a preview of the secrets that would be rotated."""
 
 from typing import Final
 
@@ -29,7 +29,10 @@ def _state(exposure: api.NodeExposure) -> str:
 
 
 def _request_exposure(entries: form.Entries) -> ApiRequest[api.NodeExposure]:
-    """Return the request for the node's secrets, without the history of their deliveries."""
+    """Build the API request that lists the secrets exposed to the node named in the form.
+
+    The request omits the delivery history.
+    """
     return api.show_node_exposure(check_name(entries.text("node")), max_bytes=0)
 
 

@@ -32,9 +32,10 @@ class FieldError(errors.InvalidRequest):
 
 @contextmanager
 def beside(name: str, *kinds: type[errors.ClusterError], about: str = "") -> Iterator[None]:
-    """Assign errors of these kinds, by default InvalidRequest, to a field.
+    """Re-raise errors from the `with` block as a FieldError for the form field `name`.
 
-    `about`: only errors whose message contains this text.
+    An error is converted only if its type is in `kinds` (by default InvalidRequest) and its message
+    contains `about`.
     """
     try:
         yield
@@ -53,29 +54,29 @@ class Entries:
     texts: Mapping[str, str]
 
     def text(self, name: str, default: str = "") -> str:
-        """Return a field without the blanks around it."""
+        """Return the text of the form field `name`, without surrounding whitespace."""
         return self.texts.get(name, default).strip()
 
     def lines(self, name: str) -> list[str]:
-        """Return the lines of a field that are not empty, each once."""
+        """Return the non-empty lines of the form field `name`, without duplicates."""
         stripped = (line.strip() for line in self.text(name).splitlines())
         return [line for line in dict.fromkeys(stripped) if line]
 
     def required(self, name: str, advice: str) -> str:
-        """Return a field. Raises FieldError with `advice` if it is empty."""
+        """Return the text of the field `name`. If empty, raise FieldError with `advice`."""
         if not self.text(name):
             raise FieldError(name, advice)
         return self.text(name)
 
     def number(self, name: str) -> int | None:
-        """Return a whole number, or None for an empty field. Raises FieldError."""
+        """Return the field `name` as an int, or None if empty. Raises FieldError if invalid."""
         text = self.text(name)
         if text and not (text.isascii() and text.isdecimal() and len(text) <= _DIGITS):
             raise FieldError(name, "enter a whole number")
         return int(text) if text else None
 
     def labels(self) -> dict[str, str]:
-        """Return the field `labels`. Raises FieldError."""
+        """Parse the KEY=VALUE lines of the field `labels`. Raises FieldError if invalid."""
         labels: dict[str, str] = {}
         for line in self.lines("labels"):
             key, equals, value = line.partition("=")
@@ -86,13 +87,13 @@ class Entries:
             return check_labels(labels)
 
     def flags(self, flag: str, name: str) -> list[str]:
-        """Return the words of a command for a field with one value on each line."""
+        """Convert the multi-line field `name` to arguments: `[flag, line1, flag, line2]`."""
         return [word for line in self.lines(name) for word in (flag, line)]
 
 
 @dataclass(frozen=True, slots=True)
 class Submission:
-    """A form that was sent."""
+    """A submitted web form, with the connection over which to apply it."""
 
     entries: Entries
     values: dict[str, SecretBytes]
@@ -101,16 +102,19 @@ class Submission:
     request_id: str
 
     def change(self, request: ApiRequest[R]) -> R:
-        """Send the form's write request, with the form's request id."""
+        """Send a write request to a manager, using the form's request id for idempotency."""
         return self.connection.send(request, request_id=self.request_id)
 
     def require_confirmed(self, action: str, name: str) -> None:
-        """Raise FieldError unless the operator has typed the object's name."""
+        """Raise FieldError unless the user typed `name` into the form's confirmation field."""
         if self.entries.text("confirm") != name:
             raise FieldError("confirm", f"to {action}, type {name}")
 
     def require_unchanged(self, what: str, state: str) -> None:
-        """Raise FieldError unless an object is in the state that the form showed."""
+        """Raise FieldError if the object being edited has changed since the form was shown.
+
+        `state` is the object's current fingerprint, and `what` names the object in the error.
+        """
         if self.entries.text("seen") != state:
             raise FieldError(
                 WHOLE_FORM,
@@ -121,7 +125,7 @@ class Submission:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """A change that the managers have accepted."""
+    """The result of a successful form submission, as shown on the confirmation page."""
 
     heading: str
     secret: str = ""
@@ -132,7 +136,7 @@ class Outcome:
     reached: str = "arrived on"
     """The phrase that precedes the node count in the rollout's progress message."""
     removed_from: str = ""
-    """After a removal, the list that had the object: `secrets` or `services`."""
+    """The list page (`secrets` or `services`) of the object that the form deleted, if any."""
     rotation: RotationStarted | None = None
     eviction: EvictionReport | None = None
     words: Sequence[str] = ()
@@ -144,14 +148,18 @@ class Form(NamedTuple):
 
     name: str
     tab: str
-    """The path of the tab that it belongs to."""
+    """The URL path of the navigation tab that this form belongs to, such as `/nodes`."""
     view: Callable[[PageClient, Offers, Entries], dict[str, object]]
-    """A function that returns the template's values.
+    """A function that returns the variables for the form's template.
 
-    Among them, `seen` is the state that `submit` requires, and `defaults` has the initial entries.
+    The variable `defaults` holds the initial field values. The variable `seen` is a fingerprint of
+    the object being edited, with which `submit` detects concurrent changes.
     """
     words: Callable[[Entries], list[str]]
-    """Returns the command that does the same, with placeholders for empty fields."""
+    """A function that returns the arguments of the `strongroom` command equivalent to the form.
+
+    Empty fields appear as placeholders.
+    """
     submit: Callable[[Submission], Outcome]
 
 

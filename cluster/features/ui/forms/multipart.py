@@ -1,7 +1,7 @@
-"""Reads a browser's `multipart/form-data` (RFC 7578) in memory, byte for byte.
+"""Parses `multipart/form-data` (RFC 7578) in memory, preserving the exact bytes of secrets.
 
-Starlette's reader moves a large upload to a temporary file, and returns typed fields as strings,
-which cannot be wiped and may end up in a message.
+Starlette's parser is unsuitable for secrets. It writes large uploads to a temporary file, and it
+returns text fields as strings, which cannot be wiped and may end up in an error message.
 """
 
 import re
@@ -13,9 +13,10 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 BODY_LIMIT: Final = 3 * VALUE_LIMIT + 65_536
-"""The maximum size of a form's body.
+"""The maximum size of a submitted form, in bytes.
 
-It fits a typed value whose line ends the browser doubled, an uploaded file, and the other fields.
+The limit allows for a secret in a text field (which can double in size when the browser converts LF
+to CRLF), a secret in an uploaded file, and the remaining fields.
 """
 MOST_PARTS: Final = 300
 VALUE_FIELDS: Final = frozenset({"value", "file"})
@@ -28,20 +29,21 @@ _MALFORMED: Final = "this is not what the page's forms send; open the form again
 
 
 class Parts(NamedTuple):
-    """The fields of a form."""
+    """The parsed fields of a `multipart/form-data` request."""
 
     texts: dict[str, str]
     """The ordinary fields by name. The values of a repeated field are joined by newlines."""
     values: dict[str, SecretBytes]
     """The fields that hold a secret's value."""
     cut_at: str = ""
-    """The field in which the body exceeded `BODY_LIMIT`; later fields are missing."""
+    """The name of the field at which an oversized form was truncated, or "" if it was not."""
 
 
 async def read_parts(content_type: str, chunks: AsyncIterator[bytes]) -> Parts:
-    """Return the fields of a request. Raises InvalidRequest.
+    """Read and parse a `multipart/form-data` body. Raises InvalidRequest if it is malformed.
 
-    The excess of a long body is read and discarded, or the browser would not show the response.
+    Data beyond `BODY_LIMIT` is still read and then discarded, because a browser shows no response
+    until its upload has finished.
     """
     body = bytearray()
     try:
@@ -53,7 +55,7 @@ async def read_parts(content_type: str, chunks: AsyncIterator[bytes]) -> Parts:
 
 
 def parse_parts(content_type: str, body: bytes | bytearray) -> Parts:
-    """Return the fields of a body. Raises InvalidRequest."""
+    """Parse a `multipart/form-data` body. Raises InvalidRequest if it is malformed."""
     declared = _TYPE.fullmatch(content_type)
     if declared is None:
         raise InvalidRequest(_MALFORMED)

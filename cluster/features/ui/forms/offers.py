@@ -1,6 +1,6 @@
-"""Which forms and commands the page offers to its operator.
+"""Decides which forms and commands the web UI shows, based on the operator's rights.
 
-This only hides what would be refused: the managers authorise every request themselves.
+This is a convenience, not access control: the managers still authorise every request.
 """
 
 from argparse import Namespace
@@ -14,16 +14,18 @@ from strongroom.cluster.protocol.api import teams
 CACHED_S: Final = 5.0
 _LEVELS: Final = ("none", "view", "use", "control")
 _BY_ROLE: Final = frozenset({"admin", "deployer"})
-"""The roles that are offered forms for every object that they see.
+"""The roles for which the web UI offers forms on every visible object.
 
-Deployers cannot read their own scope, so any visible object may be in it.
+A deployer may change only objects with certain labels, but cannot query which labels those are. The
+UI therefore assumes that any visible object qualifies.
 """
 
 
 class Offers:
-    """The operator's role and the grants of their teams, cached for a few seconds.
+    """Reports what the operator may do, so that the web UI offers only usable forms.
 
-    Every method raises the errors of a request to the managers.
+    The operator's role and team grants are cached for a few seconds. Any method may refresh them
+    from a manager, and so may raise an API error.
     """
 
     def __init__(self, args: Namespace, clock: Clock) -> None:
@@ -39,28 +41,41 @@ class Offers:
         return self._role in _BY_ROLE or bool(self.controlled_labels())
 
     def may(self, level: str, labels: Mapping[str, str] | None) -> bool:
-        """Return whether the operator may `use` or `control` an object with these labels."""
+        """Return whether the operator has the access `level` on an object with `labels`.
+
+        `level` is `use` or `control`.
+        """
         self._refresh()
         granted = (self._grants.get(f"{key}={value}", 0) for key, value in (labels or {}).items())
         return self._role in _BY_ROLE or max(granted, default=0) >= _LEVELS.index(level)
 
     def is_admin(self) -> bool:
-        """Return whether the operator may evict nodes, and set the values that a hook receives."""
+        """Return whether the operator is an admin.
+
+        Only admins may evict nodes or choose a secret value that will be passed to a hook.
+        """
         self._refresh()
         return self._role == "admin"
 
     def controlled_labels(self) -> list[str]:
-        """Return the labels, as KEY=VALUE, that a member's teams control."""
+        """Return the KEY=VALUE labels on which the operator's teams grant `control` access."""
         self._refresh()
         return sorted(label for label, level in self._grants.items() if _LEVELS[level] == "control")
 
     def suggested_label(self) -> str:
-        """Return the label for a member's new objects if they control exactly one, or ""."""
+        """Return the default label for a secret or service that the operator creates.
+
+        This is the label on which the operator's teams grant `control` access, or "" if there is
+        not exactly one such label.
+        """
         labels = self.controlled_labels()
         return labels[0] if len(labels) == 1 else ""
 
     def label_flags(self) -> list[str]:
-        """Return the flag that a command needs to create an object; an admin's needs none."""
+        """Return the `--label` arguments that this operator needs in a `create` command.
+
+        The list is empty for an admin.
+        """
         return [] if self.is_admin() else ["--label", self.suggested_label() or "KEY=VALUE"]
 
     def _refresh(self) -> None:
@@ -75,9 +90,10 @@ class Offers:
 
 
 def _granted(found: Sequence[teams.Team], operator: str) -> dict[str, int]:
-    """Return the highest level for each label.
+    """Map each label to the highest access level that the teams in `found` give `operator`.
 
-    The operator's sign-on groups are not known here, so each group of a team counts.
+    The web UI does not know the operator's sign-on groups, so it assumes that the operator is in
+    every group that a team lists.
     """
     grants: dict[str, int] = {}
     for team in found:
