@@ -20,14 +20,15 @@ BROKEN: Final = "broken"
 
 T = TypeVar("T")
 Place = tuple[str, str, str]
-"""Agent, service and target."""
+"""Identifies a secret file by the names of its agent, its service and the file itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sight:
-    """An observed change of a file.
+    """An observed change of a secret file on an agent.
 
-    `mark` identifies the new value. It is "" for a missing file, and BROKEN for a torn file.
+    `mark` is the unique first line of the new value. It is "" if the file is missing, and BROKEN if
+    the file is incomplete.
     """
 
     at: float
@@ -38,10 +39,10 @@ class Sight:
 
 
 def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
-    """Return the result of `read` for the file or directory at `place`; None if it is missing.
+    """Call `read` to read the path `place`, and return the result, or None if `place` is missing.
 
-    An agent empties a file that it removes, even while a reader has it open. So the read is
-    repeated until the same inode is at `place` before and after it.
+    An agent empties a file that it removes, even while a reader has the file open. So `read` is
+    repeated until `place` has the same inode before and after the call.
     """
     while (before := _identity(place)) is not None:
         try:
@@ -62,16 +63,19 @@ def _identity(place: Path) -> tuple[int, int] | None:
 
 
 def look(agent: AgentProcess, service: str, target: str) -> str:
-    """Return the mark that identifies a file's value: "" if missing, BROKEN if torn."""
+    """Read the file `target` of `service` on `agent`, and return its unique first line.
+
+    Returns "" if the file is missing, and BROKEN if it is incomplete.
+    """
     place = agent.mount(service) / target
     content = read_in_place(place, place.read_bytes)
     return "" if content is None else mark_of(content) or BROKEN
 
 
 class Removals:
-    """Tells which names were missing from a directory for a moment, by inotify(7).
+    """Uses inotify(7) to detect files that were removed, even if only for a moment.
 
-    A rename onto a name, as in a rotation, does not remove it.
+    Replacing a file by a rename, as a rotation does, does not count as a removal.
     """
 
     _EVENT: Final = struct.Struct("iIII")
@@ -87,7 +91,7 @@ class Removals:
         self._removed: set[tuple[int, str]] = set()
 
     def take(self, place: Path) -> bool:
-        """Return whether a name, or its whole directory, was removed since the last call for it."""
+        """Return whether `place` or its directory was removed since the last call with `place`."""
         before = self._watches.get(place, -1)
         watch = self._watches[place] = self._libc.inotify_add_watch(
             self._events, bytes(place.parent), self._MOVED_FROM_OR_DELETE

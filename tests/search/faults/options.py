@@ -1,4 +1,4 @@
-"""The options of a run, and the command that repeats it."""
+"""Parses the options of a fault run, and builds the command line that repeats the run."""
 
 import argparse
 import secrets
@@ -29,7 +29,7 @@ class Options:
         return [name for name in names if not self.only or name.startswith(self.only)]
 
     def replay(self) -> str:
-        """Return the command that draws the same faults and operations again."""
+        """Return the command line that repeats this run with the same seed and options."""
         words = [
             "python -m tests.search.faults",
             f"--minutes {self.minutes:g} --managers {self.managers} --agents {self.agents}",
@@ -40,7 +40,7 @@ class Options:
 
 
 def parse(arguments: Sequence[str]) -> Options:
-    """Return the options in a command line."""
+    """Parse the command-line `arguments` of a fault run."""
     parser = argparse.ArgumentParser(prog="python -m tests.search.faults")
     parser.add_argument("--minutes", type=float, default=3.0)
     parser.add_argument("--managers", type=int, default=3)

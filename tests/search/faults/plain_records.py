@@ -1,4 +1,4 @@
-"""Records as plain dictionaries, whatever their layout in the store is."""
+"""Converts the store's records to plain dictionaries, independent of their stored format."""
 
 from enum import Enum
 from typing import Any
@@ -9,7 +9,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 def plain(value: Any) -> Any:
-    """Return a record, or what a field holds, as dictionaries, lists and scalars."""
+    """Convert a record, or a field's value, recursively to dictionaries, lists and scalars."""
     match value:
         case msgspec.Struct():
             return {name: plain(getattr(value, name)) for name in value.__struct_fields__}

@@ -1,9 +1,12 @@
-"""A node that speaks the wire protocol and writes down every message, to judge the deliveries.
+"""A fake node that logs the messages from managers, so that deliveries can be checked later.
 
-A process of its own: `python -m tests.search.faults.probe DATA_DIR OUTPUT SEED ADDRESS ...`. It
-connects to a manager drawn at random, takes what it is given, acks it as mounted, and leaves after
-a few seconds for another one. It stays longer at a manager that has lost the majority, because only
-such a manager can send an old state. A line of the output is one message, without any value.
+It runs as a separate process:
+`python -m tests.search.faults.probe DATA_DIR OUTPUT SEED ADDRESS ...`
+
+The fake node connects to a random manager, acknowledges every delivery as mounted, and chooses a
+manager again after a few seconds. It stays longer with a manager that has lost the majority,
+because only such a manager can send stale data. OUTPUT gets one line per message, without secret
+values.
 """
 
 import asyncio
@@ -41,7 +44,7 @@ class Probe:
         self._data = DataDirectory(data)
         self._identity = self._data.fetch_identity()
         self._keys = NodeKeys.generate(self._identity.id.subject).public_keys()
-        """The public keys to which managers seal values; the probe never decrypts them."""
+        """The public keys with which managers encrypt values. The probe decrypts nothing."""
         self._output = output
         self._random = draw
         self._session = 0
@@ -145,7 +148,10 @@ class Probe:
     async def _request_certificates(
         self, connection: ClientConnection, renewal: wire.RenewEarly
     ) -> None:
-        """Renew as an agent does, because the rotation of an authority waits for every node."""
+        """Request the new certificates that `renewal` asks for, as a real agent would.
+
+        A CA rotation cannot finish until every node, including the probe, has renewed.
+        """
         if renewal.node:
             await connection.send(
                 wire.encode(wire.SigningRequest(self._data.pending_request().csr))

@@ -1,6 +1,7 @@
-"""Judges the history of the records: versions, receipts, rollouts, rotations, evictions. Pure.
+"""Checks the store's history for violations of the product's guarantees.
 
-Each promise is judged revision by revision from what was committed, so that no timing matters.
+The checks cover secret versions, receipts, rollouts, rotations and evictions. They examine the
+committed records revision by revision, so they do not depend on timing. This module does no I/O.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -18,9 +19,9 @@ class Change:
 
     revision: int
     records: Records
-    """All records after this change's revision."""
+    """The state of all records in the store after `revision`."""
     before: Mapping[tuple[str, str], Body | None]
-    """The previous state of every record that this revision changed, by kind and id."""
+    """The previous state of each record that `revision` changed, keyed by record type and id."""
     was: Body | None
     body: Body
     timeline: Timeline
@@ -32,9 +33,10 @@ Judge = Callable[[Change], Iterator[str]]
 def record_faults(
     events: Iterable[Event], timeline: Timeline, refused: Collection[tuple[str, int]]
 ) -> Iterator[str]:
-    """Yield which promises the records broke, and at which revision.
+    """Replay the record changes in `events`, and yield a message for each violated guarantee.
 
-    `refused`: secret names and versions whose services cannot work with them.
+    `refused` has a (secret name, version) pair for each version that fails its service's health
+    check.
     """
     records = Records()
     for revision, _, changes in events:
@@ -128,12 +130,15 @@ def _check_rollout(change: Change) -> Iterator[str]:
 
 
 def is_paused_by_exposure(rollout: Body) -> bool:
-    """Return whether a rollout says that it waits because its previous version is exposed."""
+    """Return whether `rollout` is paused because a rollback would restore an exposed version."""
     return rollout["state"] == "paused" and "that an evicted node had" in rollout["reason"]
 
 
 def _check_exposed_rollback(change: Change, secret: Body) -> Iterator[str]:
-    """Yield a fault for an automatic rollback to an exposed version, or a false exposure."""
+    """Yield a message if a rollout automatically rolls back to an exposed version.
+
+    Also yield a message if the rollout pauses to avoid a version that is not really exposed.
+    """
     body, number = change.body, change.body["before_version"]
     if is_paused_by_exposure(body) and not _is_exposed(secret, number):
         yield f"pauses, although no evicted node had version {number}"
@@ -151,7 +156,10 @@ def _is_exposed(secret: Body, number: int) -> bool:
 
 
 def _check_canaries(was: Body | None, body: Body) -> Iterator[str]:
-    """Yield a fault if a rollout releases further tasks before its canaries have passed."""
+    """Yield a message if a rollout goes beyond its canaries before they have passed.
+
+    `was` and `body` are the rollout's record before and after a change.
+    """
     if was is None or body["policy"] is None or body["canary_passed"] or not is_holding(body):
         return
     before = {_task(target) for target in was["targets"] if target["released_at"] is not None}
@@ -201,11 +209,11 @@ _JUDGES: Final[Mapping[str, Judge]] = {
 def manifest_faults(
     messages: Sequence[Mapping[str, Any]], node_id: str, timeline: Timeline, last: int
 ) -> Iterator[str]:
-    """Yield a fault for each manifest that differs from the records at its revision.
+    """Yield a violation for each manifest that disagrees with the store at the same revision.
 
-    A Delta may leave a service exactly as it was, but only while one of its new files has no
-    receipt (docs/design/internals.md#order-of-deliveries). `last`: the revision up to which the
-    timeline reaches.
+    A delta may leave a service unchanged, but only while one of the service's new files has no
+    receipt (docs/design/internals.md#order-of-deliveries). `last` is the newest revision in
+    `timeline`; later manifests are skipped.
     """
     before: set[tuple[str, str, int]] = set()
     for message in messages:
@@ -234,9 +242,10 @@ def manifest_faults(
 def exposure_faults(
     store: Mapping[str, Any], receipts: Iterable[tuple[str, int, str]]
 ) -> Iterator[str]:
-    """Yield which live versions an evicted node held without being marked.
+    """Yield a message for each live version that should be marked as exposed, but is not.
 
-    `receipts`: secret id, version and node id.
+    A version must be marked if an evicted node held it. `receipts` has (secret id, version, node
+    id) tuples.
     """
     unmarked = {(secret_id, version) for secret_id, version in store["unmarked"]}
     for secret_id, version, node_id in receipts:

@@ -1,4 +1,7 @@
-"""Loses every manager with its disk, and restores a backup on the first; kills interrupt it."""
+"""Destroys the data of all managers, and restores a backup on the first manager.
+
+The first attempts to restore are interrupted by killing that manager.
+"""
 
 import shutil
 import time
@@ -12,12 +15,15 @@ from tests.search.faults.nemesis import Nemesis
 
 KILLS: Final = 2
 STEPS: Final = ("checking the file", "starting the engine", "removing the members")
-"""What `backup restore` prints; a kill follows one of them."""
+"""The progress messages of `backup restore` after which the manager may be killed."""
 AFTER_STEP_S: Final = (0.0, 0.8)
 
 
 def lose_managers(cluster: FaultCluster, replaced: int) -> None:
-    """Kill all managers and wipe their data. So many machines are left, with nothing running."""
+    """Kill all managers, and delete their data.
+
+    The first `replaced` managers stay in `cluster`, stopped and empty. The rest are removed.
+    """
     for manager in cluster.fault_managers():
         manager.wanted = False
     for manager in cluster.fault_managers():
@@ -32,9 +38,10 @@ def lose_managers(cluster: FaultCluster, replaced: int) -> None:
 
 
 def restore(nemesis: Nemesis, admin: AdminShell, backup: Backup) -> list[str]:
-    """Restore until it has worked, and join the other managers. Return how each attempt ended.
+    """Restore `backup` on the first manager, and make the other managers join it.
 
-    After a kill the manager must be empty, or have the whole restored cluster.
+    The first attempts are interrupted by killing the manager, which must afterwards have either no
+    data or the completely restored cluster. Returns a description of each attempt's outcome.
     """
     cluster = nemesis.cluster
     first, *others = cluster.fault_managers()

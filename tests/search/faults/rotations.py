@@ -1,8 +1,10 @@
-"""Two seeded clients that exercise staged rollouts and rotations with a hook.
+"""Two seeded random clients: one tests staged rollouts, the other tests rotation hooks.
 
-The secret `GATED` belongs to a service whose health check rejects specially marked values, so that
-their rollouts roll back. The cluster itself rotates the secret `HOOKED`. The values that nodes get
-of it are recorded, and later compared with those that the third party accepted.
+The secret `GATED` belongs to a service whose health check rejects specially marked values. The
+rollout of such a value must roll back.
+
+The cluster rotates the secret `HOOKED` with a hook. Each value of `HOOKED` that a node requests is
+recorded, and later compared with the values that the third party accepted.
 """
 
 import threading
@@ -26,7 +28,10 @@ HOOKED_SERVICE: Final = "y0"
 """The service that uses the secret `HOOKED`; it also gets a certificate."""
 FIRST_CREDENTIAL: Final = b"the first credential"
 REFUSED: Final = "-no"
-"""The text that marks a value which the health check rejects, as it is not hexadecimal."""
+"""The text that is put into a secret's value to make the service's health check fail.
+
+The health check accepts only hexadecimal digits in that position.
+"""
 EVERY_S: Final = 60.0
 OVERLAP_S: Final = 5.0
 CANARY: Final = 1
@@ -39,7 +44,7 @@ REST_S: Final = 300.0
 
 
 def gated_draft() -> dict[str, Any]:
-    """Return the spec of the service whose health check rejects marked values."""
+    """Return the spec of a service whose health check fails if its secret contains `REFUSED`."""
     pattern = f"^{GATED}-[0-9a-f]*$"
     return {
         "name": GATED_SERVICE,
@@ -60,7 +65,7 @@ def gated_draft() -> dict[str, Any]:
 
 
 def hooked_draft() -> dict[str, Any]:
-    """Return the service that uses the third party, and has a certificate."""
+    """Return the spec of a service that has the secret `HOOKED` and a certificate."""
     return {
         "name": HOOKED_SERVICE,
         "uid": 31_102,
@@ -73,7 +78,7 @@ def hooked_draft() -> dict[str, Any]:
 
 @dataclass(slots=True)
 class Rotations:
-    """The two clients that rotate `GATED` and `HOOKED`, and their observations."""
+    """Runs two clients that rotate the secrets `GATED` and `HOOKED`, and records the results."""
 
     workload: Workload
     issued: list[Issued] = field(default_factory=list)
@@ -124,7 +129,10 @@ class Rotations:
     # --- in groups ---
 
     def _rotate_gated(self, client: Client) -> None:
-        """Rotate `GATED` to a good or a bad value, and sometimes interrupt the rollout."""
+        """Rotate the secret `GATED` to a value that randomly passes or fails the health check.
+
+        Sometimes the rollout is then paused, and either resumed or rolled back.
+        """
         rollout = self._write(client, "rotate", refused=client.random.random() < 0.5)
         draw = client.random.random()
         if rollout is not None and draw < 0.3:
@@ -146,7 +154,10 @@ class Rotations:
                 return
 
     def _write(self, client: Client, action: str, *, refused: bool) -> str | None:
-        """Create or rotate the gated secret; return the rollout, if one is known."""
+        """Create or rotate the secret `GATED`; return the rollout's id, or None if unknown.
+
+        If `refused` is true, the new value fails the service's health check.
+        """
         mark = f"{GATED}{REFUSED if refused else '-'}{client.random.randbytes(8).hex()}"
         self.workload.values[mark] = (GATED, None)
         value = mark.encode() + b"\n" + client.random.randbytes(100).hex().encode() + b"\nend"
@@ -169,7 +180,11 @@ class Rotations:
     # --- by the cluster ---
 
     def _exercise_hook(self, client: Client) -> None:
-        """Randomly start a rotation of `HOOKED`, cancel it, or request the value as a node."""
+        """Perform one random action on the secret `HOOKED`.
+
+        The actions are starting a rotation, cancelling a rotation, and requesting the value with a
+        node's certificate.
+        """
         draw = client.random.random()
         if draw < 0.12:
             client.ask("POST", f"/v1/secrets/{HOOKED}/rotation", {})
@@ -180,7 +195,10 @@ class Rotations:
         self._stop.wait(client.random.uniform(0, 0.8))
 
     def issue(self, client: Client) -> bytes | None:
-        """Request the value of `HOOKED` as a node, and record its digest and the time."""
+        """Request the secret `HOOKED` with a node's certificate; return the value, or None.
+
+        The value's digest and the request's start and end times are appended to `issued`.
+        """
         agent = client.random.choice(self.workload.cluster.agents)
         asking = self.workload.issue_caller(agent.name)
         body = asking.body(HOOKED_SERVICE, HOOKED)
@@ -196,10 +214,11 @@ class Rotations:
     # --- at rest ---
 
     def come_to_rest(self) -> list[str]:
-        """Finish all open rollouts as an operator would; return messages on those that are stuck.
+        """Finish all open rollouts as an operator would; return a message for each stuck rollout.
 
-        A failed rollout pauses rather than return to an exposed version, and a good value must then
-        replace it. `promises.py` judges whether that version was exposed.
+        A failed rollout pauses if rolling back would restore an exposed version. This method then
+        rotates the secret to a healthy value. `promises.py` checks that the version really was
+        exposed.
         """
         cluster = self.workload.cluster
         cluster.ok("DELETE", f"/v1/secrets/{HOOKED}/schedule")
@@ -230,9 +249,9 @@ class Rotations:
         ]
 
     def faults_at_rest(self, store: dict[str, Any]) -> Iterator[str]:
-        """Yield a fault for each file that still holds a rejected or outdated value.
+        """Yield a message if a node's file still has an unhealthy or outdated value.
 
-        `store` is the output of `store_reader`, taken after the files have converged.
+        `store` is the output of `store_reader`, taken after all deliveries have finished.
         """
         agents = {agent.name: agent for agent in self.workload.cluster.agents}
         for agent in agents.values():
@@ -246,7 +265,10 @@ class Rotations:
             yield f"a file of {HOOKED} is not what is in use"
 
     def _in_use(self, client: Client, agents: Sequence[AgentProcess]) -> bool:
-        """Return whether the files hold the credential in use, and the third party accepts it."""
+        """Return whether all `agents` have the current value of the secret `HOOKED`.
+
+        Returns False if the third party does not accept that value.
+        """
         value = self.issue(client)
         if value is None:
             return False

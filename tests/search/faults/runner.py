@@ -28,7 +28,7 @@ from tests.search.faults.third_party import set_up
 from tests.search.faults.workload import Workload
 
 PAUSE_S = (0.5, 3.0)
-"""The range of the pause between two faults."""
+"""The shortest and longest pause between two faults."""
 RESOLVE_EVERY_S = 180.0
 """How often writes with unknown outcomes are resent.
 
@@ -37,7 +37,7 @@ Managers remember request ids for only ten minutes, so no outcome may stay unkno
 LEAST_FAULTS = 6
 """The minimum number of faults; on a slow machine, the run continues until it has that many."""
 OVERTIME_S = 900.0
-"""How much longer a run may continue so that each admin task succeeds at least once."""
+"""How long a run may exceed `--minutes`, so that each admin task succeeds at least once."""
 SPARE_MANAGERS = 2
 SPARE_AGENTS = 3
 """The number of extra hosts for agents that join during a run."""
@@ -46,7 +46,7 @@ SERVICE_TTL_S = 60.0
 
 
 def run(options: Options) -> int:
-    """Carry a run out and print its verdict; return the exit code."""
+    """Perform a fault run, print its statistics and violations, and return the exit code."""
     enter_own_network()
     enter_own_mounts()
     kinds = options.select(FAULTS)
@@ -153,7 +153,7 @@ def _run(options: Options, cluster: FaultCluster, kinds: list[str]) -> Verdict:
 def _wait_until_idle(
     nemesis: Nemesis, seen: Seen, maintenance: Maintenance, verdict: Verdict
 ) -> None:
-    """Heal everything, and wait until nothing is under way any more."""
+    """Heal all faults, and wait until all writes, rotations and rollouts have finished."""
     resolve_writes(nemesis, seen.workload)
     verdict.violations += maintenance.come_to_rest(nemesis.rest)
     verdict.violations += seen.rotations.come_to_rest()

@@ -1,6 +1,7 @@
 """Starts the processes that observe a fault run, and reads their output.
 
-These are the watcher of the engines, the probe of deliveries, and the reader of the store.
+`watcher` logs the changes in etcd, `probe` logs the deliveries to a fake node, and `store_reader`
+summarises the store.
 """
 
 import json
@@ -22,7 +23,7 @@ PROBE = "probe"
 
 @dataclass(slots=True)
 class Sidecars:
-    """Processes beside the cluster; each writes to a file of its own."""
+    """The processes that observe the cluster during a fault run, each with its own log file."""
 
     cluster: FaultCluster
     seed: int
@@ -30,17 +31,17 @@ class Sidecars:
 
     @property
     def watch_log(self) -> Path:
-        """The file with the changes that each watch received."""
+        """The path of the log of the changes that the watch on each etcd member received."""
         return self.cluster.base / "watch.jsonl"
 
     @property
     def probe_log(self) -> Path:
-        """The file with the messages that the probe received."""
+        """The path of the log of the messages that managers sent to the probe, a fake node."""
         return self.cluster.base / "probe.jsonl"
 
     @property
     def sealed_log(self) -> Path:
-        """The file with each revision's changes, including their encrypted values."""
+        """The path of the log with the changed keys and encrypted values of each etcd revision."""
         return self.cluster.base / "sealed.log"
 
     def watch(self) -> None:
@@ -53,7 +54,7 @@ class Sidecars:
         )
 
     def probe(self) -> None:
-        """Join the probe as a node, and start its process."""
+        """Add a fake node that logs its deliveries to the cluster, and start its process."""
         host = self.cluster.network.hosts[PROBE]
         data = self.cluster.base / PROBE
         token = self.cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
@@ -87,7 +88,10 @@ class Sidecars:
         return broken
 
     def watched(self) -> list[Watched]:
-        """Return the changes that the watches received, by uninterrupted segment."""
+        """Return the changes that the etcd watches received.
+
+        Each item covers one period in which a watch missed no revision.
+        """
         found: dict[tuple[str, int], Watched] = {}
         for line in self.watch_log.read_text().splitlines():
             _, name, segment, revision, changes = json.loads(line)
@@ -98,11 +102,14 @@ class Sidecars:
         return list(found.values())
 
     def probed(self) -> list[dict[str, Any]]:
-        """Return the probe's messages."""
+        """Return the messages that the probe, a fake node, has logged."""
         return [json.loads(line) for line in self.probe_log.read_text().splitlines()]
 
     def chronicle(self) -> list[Event]:
-        """Return the decrypted record changes, up to the first revision that no watch saw."""
+        """Return the decrypted history of the store's records.
+
+        The history ends before the first revision that all etcd watches missed.
+        """
         manager = self.cluster.fault_managers()[0]
         output = self.cluster.base / "chronicle.jsonl"
         words = [str(manager.engine_socket), str(manager.seal_file)]
@@ -135,9 +142,9 @@ def _run(module: str, words: Sequence[str], cluster: FaultCluster) -> bytes:
 
 
 def read_store(cluster: FaultCluster, manager: FaultManager, at: int = 0) -> dict[str, Any]:
-    """Return the output of `store_reader` for a manager.
+    """Run `store_reader` on the store of `manager`, and return the parsed summary.
 
-    Its engine keys are listed at the revision `at`, or at the current revision if that is 0.
+    The summary lists the etcd keys at revision `at`, or at the current revision if `at` is 0.
     """
     words = [str(manager.engine_socket), str(manager.seal_file), str(at)]
     parsed: dict[str, Any] = json.loads(_run("tests.search.faults.store_reader", words, cluster))

@@ -3,7 +3,7 @@
 It runs as a separate process, with the unlock key on standard input:
 `python -m tests.search.faults.store_reader SOCKET SEAL_FILE REVISION`
 
-Revision 0 means the current revision. It never writes to the store.
+Revision 0 means the current revision. The program never writes to the store.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ PATIENCE_S: Final = 180.0
 
 
 async def read_store(socket: Path, seal_file: Path, unlock_key: str, at: int) -> dict[str, Any]:
-    """Return what is in the store, and what is wrong with it."""
+    """Return a summary of the store's contents, including any inconsistencies."""
     key = UnlockKey.parse(SecretBytes(unlock_key.encode()))
     contents, _ = open_seal_file(seal_file, key)
     clock, entropy = Clock(), Entropy()
@@ -122,7 +122,7 @@ def _records(store: SealedStore) -> dict[str, Any]:
 
 
 def _records_of_receipts(store: SealedStore) -> dict[str, list[str]]:
-    """Return the engine keys of the records that have each receipt."""
+    """Map each receipt's id to the etcd keys of the records that contain the receipt."""
     found: dict[str, list[str]] = {}
     for stored in (*store.view.receipt_records.values(), *store.view.deliveries.values()):
         record = stored.record
@@ -171,7 +171,7 @@ _COUNTED: Final = (
 
 
 async def _replica(engine: Engine, revision: int) -> dict[str, str]:
-    """Return every engine key of this member with a digest of what it holds."""
+    """Map each key in an etcd member to the key's revisions and a digest of its value."""
     found: dict[str, str] = {}
     after: bytes | None = None
     await engine.barrier()  # afterwards this member has reached the revision

@@ -37,7 +37,7 @@ def test_a_set_that_ran_out_is_not_current() -> None:
 
 
 def put(mount: Path, name: str, files: CertificateSet) -> None:
-    """Publish a set as an agent does."""
+    """Write a certificate, its key and the CA file into `mount`, as an agent would."""
     (mount / name).mkdir(parents=True)
     (mount / name / "tls.crt").write_bytes(files.chain)
     (mount / name / "tls.key").write_bytes(files.key)
@@ -60,7 +60,10 @@ def test_a_set_from_a_wrong_clock_is_found(tmp_path: Path) -> None:
 
 
 def test_a_gap_on_the_node_where_it_stays_is_found(tmp_path: Path) -> None:
-    """A certificate may be missing on other nodes, and before its first delivery."""
+    """A missing certificate is reported only on the node that always runs the service.
+
+    Even there, the certificate may be missing before its first delivery.
+    """
     agents = [
         cast("Any", SimpleNamespace(name=name, mount=lambda _service, name=name: tmp_path / name))
         for name in ("n1", "n2")

@@ -73,7 +73,7 @@ def test_a_read_that_goes_back_is_found() -> None:
 
 
 def test_a_lost_acknowledgement_is_found() -> None:
-    """Acknowledged, then gone: the next write is given its number again."""
+    """If two acknowledged writes get the same version number, the first write was lost."""
     history = [
         CREATED,
         op(2, "rotate", 2, 3, "b", 2),
@@ -90,7 +90,7 @@ def test_a_lost_tail_is_named() -> None:
 
 
 def test_a_duplicate_is_found() -> None:
-    """A resend that is applied twice takes two numbers."""
+    """A resent write that is applied twice is detected, because it creates two versions."""
     history = [CREATED, op(2, "rotate", 2, 3, "b", 2), op(3, "read", 4, 5, result=3, value="b")]
     assert not linearizable(history)
 
@@ -101,7 +101,7 @@ def test_a_reordered_pair_is_found() -> None:
 
 
 def test_a_forked_compare_and_set_is_found() -> None:
-    """Two writes that expect the same number must not both succeed."""
+    """Two compare-and-set writes that expect the same spec number must not both succeed."""
     first = op(2, "update", 2, 6, "b", 2, expected=1)
     assert not linearizable([CREATED, first, op(3, "update", 3, 7, "c", 2, expected=1)])
     refused = op(3, "update", 3, 7, "c", expected=1, error="stale_version")
@@ -151,7 +151,10 @@ def test_the_smallest_failing_history_is_short() -> None:
 
 
 def explained(operations: Sequence[Operation]) -> bool:
-    """Try every order of every choice of unknown operations."""
+    """Decide by brute force whether `operations` are linearizable.
+
+    Every order is tried, with and without each operation whose outcome is unknown.
+    """
     known = [operation for operation in operations if operation.outcome != "unknown"]
     unknown = [operation for operation in operations if operation.outcome == "unknown"]
     for count in range(len(unknown) + 1):

@@ -1,4 +1,4 @@
-"""The chronicle decrypts the changes that watches receive, and sorts them by revision."""
+"""Tests that `chronicle.py` decrypts the changes logged from etcd, and sorts them by revision."""
 
 import base64
 import json
@@ -27,7 +27,7 @@ from tests.search.faults.plain_records import plain
 
 
 def test_records_come_in_order_and_opened() -> None:
-    """A deleted record is reported by its id, and unrelated kinds of records are left out."""
+    """The decrypted history has the id of a deleted record, and omits irrelevant record types."""
     entropy = SeededEntropy(1)
     keyring = new_keyring(entropy)
 
@@ -74,7 +74,11 @@ def test_epochs_that_a_new_root_key_destroyed_are_found_again() -> None:
 
 
 def test_what_is_done_under_the_duty_is_told_with_its_holder() -> None:
-    """An audit chain is recognised by its registration, which is stored with its first record."""
+    """The decrypted history shows which manager performed each action of a duty.
+
+    The manager's audit chain is identified by a registration that is stored together with the
+    chain's first record.
+    """
     entropy = SeededEntropy(2)
     keyring = new_keyring(entropy)
     head = ChainHead(ManagerId("i1"), "b", 0)
@@ -132,7 +136,10 @@ def test_every_field_of_a_record_becomes_plain() -> None:
 
 
 def test_a_second_fault_is_of_another_sort() -> None:
-    """Two faults never heal each other, and none strikes while something waits for the cluster."""
+    """Simultaneous faults differ in category, so that healing one cannot heal the other.
+
+    A fault that waits for the cluster to respond is never combined with a second fault.
+    """
     nemesis = Nemesis.__new__(Nemesis)
     nemesis.random = random.Random(1)
     for kind in FAULTS:

@@ -1,4 +1,4 @@
-"""A manager that performs the duty's actions without holding the duty is detected."""
+"""Tests the check that detects a manager that performs a duty without having been elected."""
 
 from collections.abc import Sequence
 

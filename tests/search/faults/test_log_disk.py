@@ -1,4 +1,4 @@
-"""When only the write-ahead log fails, exactly the acknowledged writes survive."""
+"""When etcd's write-ahead log fails, the acknowledged writes survive, and no other writes do."""
 
 from pathlib import Path
 

@@ -15,7 +15,7 @@ OLD, NEW = b"old", b"new"
 
 
 class Set:
-    """A published set of one file, changed by the code of an agent."""
+    """A directory with one secret file, which is written by the agent's real code."""
 
     def __init__(self, root: Path) -> None:
         self.place = root / "s0"
@@ -24,12 +24,15 @@ class Set:
         self.publish(OLD)
 
     def publish(self, value: bytes) -> None:
-        """Publish a value."""
+        """Replace the secret file with a new file that contains `value`."""
         file = PlainFile("s0", SecretBytes(value), None, os.getgid(), 0o440)
         self.generations.publish([file], b"", os.getgid(), 0o750)
 
     def read_while(self, *changes: Callable[[], None]) -> Callable[[], bytes]:
-        """Return a reader; while it reads for the n-th time, the n-th change is made."""
+        """Return a function that reads the secret file while the file is being changed.
+
+        Each call runs the next of `changes` between opening and reading the file.
+        """
         waiting = iter(changes)
 
         def read() -> bytes:
@@ -42,14 +45,14 @@ class Set:
 
 @pytest.fixture
 def published(tmp_path: Path) -> Iterator[Set]:
-    """A set with the old value."""
+    """A directory with one secret file, which contains `OLD`."""
     file_set = Set(tmp_path)
     yield file_set
     os.close(file_set.directory)
 
 
 def test_a_file_that_is_wiped_while_it_is_read_is_gone(published: Set) -> None:
-    """A plain read gets empty content, which the observer must not report as a value."""
+    """A file that is wiped during a read is reported as missing, not as empty."""
     assert published.read_while(published.generations.clear)() == b""
     published.publish(OLD)
     wiped = published.read_while(published.generations.clear)

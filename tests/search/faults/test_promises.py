@@ -29,7 +29,7 @@ def secret(*versions: Body) -> Body:
 
 
 def rollout(state: str = "running", **more: Any) -> Body:
-    """Return the rollout of version 2, of which nothing is released."""
+    """Return the record of a rollout of version 2 that has not reached any task yet."""
     body: Body = {
         "id": "r",
         "name": "db",
@@ -219,7 +219,10 @@ def test_two_rotations_of_one_secret_are_found() -> None:
 
 
 def sent(revision: int, *versions: int) -> list[str]:
-    """Return the faults in a snapshot with these versions for node n2, which is not a canary."""
+    """Check a snapshot that delivers `versions` at `revision`, and return the violations.
+
+    The snapshot is addressed to node n2, which is not a canary.
+    """
     retired = secret(version(1, "retired", 1), version(2, "primary"))
     every = [*BEGUN, HELD, at(7, "rollout", "r", rollout("finished", finished_at=1.0))]
     every.append(at(8, "secret", "s", retired))

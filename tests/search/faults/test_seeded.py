@@ -1,4 +1,7 @@
-"""A short run of faults on three managers; `make faults` has every fault and a restore."""
+"""Performs a short fault run with three managers and a few types of faults.
+
+`make faults` performs the full run, with every type of fault and the restore of a backup.
+"""
 
 import json
 import subprocess
@@ -12,7 +15,10 @@ from tests.harness.servers.etcd_cluster import need_etcd
 FAULTS = {
     "kill-leader", "kill-agent", "pause-leader", "leader-alone", "power-loss-all", "evict-agent",
 }  # fmt: skip
-"""The faults to inject; at most `runner.LEAST_FAULTS`, so that even a slow run has them all."""
+"""The faults to inject.
+
+There must be no more than `runner.LEAST_FAULTS`, so that even a slow run injects every fault.
+"""
 TASKS = {"backup", "rotate-record-key", "rotate-root-key"}
 
 

@@ -1,4 +1,4 @@
-"""The third party's hook is idempotent, and its checks detect planted errors."""
+"""Tests that the fake third party's hook is idempotent, and that `party_faults` finds errors."""
 
 import base64
 import hashlib
@@ -21,7 +21,7 @@ OLD, NEW = digest_of(b"old"), digest_of(b"new")
 
 
 def call_hook(base: Path, operation: str, action: str) -> bool:
-    """Call the hook until it says yes, as the managers do; return whether it ever did."""
+    """Call the hook, retrying after failures as a manager would; return whether it succeeded."""
     call = {
         "operation": operation,
         "action": action,
@@ -39,7 +39,7 @@ def call_hook(base: Path, operation: str, action: str) -> bool:
 
 
 def find_accepted_operation(base: Path) -> str:
-    """Return an operation that the third party does not refuse."""
+    """Return an operation id for which the hook's `prepare` and `confirm` actions succeed."""
     names = (f"operation-{number}" for number in range(100))
     return next(
         name for name in names if all(call_hook(base, name, a) for a in ("prepare", "confirm"))
@@ -47,7 +47,7 @@ def find_accepted_operation(base: Path) -> str:
 
 
 def test_the_hook_carries_an_operation_out_once(tmp_path: Path) -> None:
-    """A call that comes late changes nothing any more."""
+    """After `retire`, further hook calls with the same operation id have no effect."""
     set_up(tmp_path)
     operation = find_accepted_operation(tmp_path)
     assert set(calls(tmp_path)[-1].accepted) == {OLD, NEW}
@@ -57,7 +57,7 @@ def test_the_hook_carries_an_operation_out_once(tmp_path: Path) -> None:
 
 
 def test_the_hook_takes_an_operation_back(tmp_path: Path) -> None:
-    """A rollback also works for an operation that was never prepared."""
+    """The hook's `rollback` action succeeds even if `prepare` was never called."""
     set_up(tmp_path)
     assert call_hook(tmp_path, "unprepared", "rollback")
     assert call_hook(tmp_path, "unprepared", "prepare")

@@ -1,8 +1,11 @@
-"""A fake third party with a hook: a file of accepted credentials, and a log of every call.
+"""A fake third party, and the hook that changes its credentials.
 
-At first it accepts only the credential that is in use at its first call. The hook is a standalone
-program that imports nothing of the project, and is idempotent by the operation's id. It refuses
-some operations permanently, and reports some first calls as failed although they took effect.
+The third party consists of a file of accepted credentials and a log of hook calls. Initially it
+accepts only the credential that the first rotation replaces.
+
+The hook is a standalone program that imports nothing from this project. Repeating a call with the
+same operation id has no further effect. To simulate errors, the hook always refuses certain
+operations, and sometimes reports failure for a first attempt that took effect.
 """
 
 import hashlib
@@ -65,12 +68,12 @@ with open(BASE + "/lock", "w") as lock:
 sys.exit(0 if yes and not lost else 1)
 '''
 REFUSED: Final = 32
-"""How many of 256 operations the hook refuses permanently, in each of prepare and confirm."""
+"""The chance, out of 256, that the hook permanently refuses a `prepare` or `confirm` action."""
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A call of the hook, as the third party remembers it."""
+    """One call of the hook, as recorded in the fake third party's log."""
 
     at: float
     operation: str
@@ -92,12 +95,15 @@ class Issued:
 
 
 def digest_of(value: bytes) -> str:
-    """Return the digest by which a credential is known here."""
+    """Return the short SHA-256 digest that identifies a credential in the third party's files."""
     return hashlib.sha256(value).hexdigest()[:16]
 
 
 def set_up(base: Path) -> Path:
-    """Write the hook and return its directory; the third party's own files lie beside it."""
+    """Write the hook program into `base/hooks`, and return that directory.
+
+    Also creates `base/party` for the fake third party's state and log.
+    """
     hooks, party = base / "hooks", base / "party"
     for directory in (hooks, party):
         directory.mkdir(mode=0o755)
@@ -108,7 +114,7 @@ def set_up(base: Path) -> Path:
 
 
 def calls(base: Path) -> list[Call]:
-    """Return every call so far."""
+    """Return all hook calls in the log of the fake third party under `base`."""
     log = base / "party" / "log"
     if not log.exists():
         return []
@@ -122,9 +128,10 @@ def calls(base: Path) -> list[Call]:
 def party_faults(
     hook_calls: Sequence[Call], issued: Iterable[Issued], pushed: Iterable[tuple[int, float]]
 ) -> Iterator[str]:
-    """Yield which credentials were in use and not accepted.
+    """Yield a message for each credential that was in use while the third party rejected it.
 
-    `pushed`: versions that became primary, and when this was seen at the latest.
+    `pushed` has a (version, time) pair for each version that became primary. The version became
+    primary no later than that time.
     """
     for version, at in pushed:
         ready = (

@@ -1,13 +1,14 @@
-"""Watches every manager's engine with the product's own watch code, and logs the changes.
+"""Watches every manager's etcd member with the product's own watch code, and logs the changes.
 
 It runs as a separate process: `python -m tests.search.faults.watcher OUTPUT SEALED NAME=SOCKET ...`
 
-A line of OUTPUT is [time, name, segment, revision, [[key, digest], ...]]. A new segment begins when
-a compaction overtakes a watch. SEALED gets each revision once, with the encrypted values: [time,
-revision, [[key, base64 or null], ...]].
+Each line of the file OUTPUT is [time, name, segment, revision, [[key, digest], ...]]. The number
+`segment` increases whenever a watch misses revisions because etcd has compacted them. The file
+SEALED has one line per revision, with the encrypted values:
+[time, revision, [[key, base64 or null], ...]].
 
-The watch covers the store's keys and the election for the duties. Request ids, liveness keys and
-the election for membership changes are left out.
+The store's records and the election for the duties are logged. Request ids, the keys that show
+which managers are alive, and the election for membership changes are not logged.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ OTHER_CAMPAIGNS: Final = (ALIVE_PREFIX.encode(), MEMBERSHIP_DUTY.encode())
 
 
 class Sealed:
-    """Writes the changes of each revision once, as they are stored."""
+    """A log of the changes in etcd, with their encrypted values and one line per revision."""
 
     def __init__(self, output: TextIO) -> None:
         self._output = output
@@ -47,7 +48,7 @@ class Sealed:
 
 
 async def follow(name: str, socket: Path, output: TextIO, sealed: Sealed) -> None:
-    """Write down every batch of one manager's engine, for ever."""
+    """Watch the etcd member of the manager `name` forever, and log each batch of changes."""
     channel = EtcdChannel(socket)
     segment, revision = 0, 1
     while True:
@@ -69,7 +70,7 @@ async def follow(name: str, socket: Path, output: TextIO, sealed: Sealed) -> Non
 
 
 def _is_relevant(change: Change) -> bool:
-    """Return whether a change concerns a record, an audit record, or the duty."""
+    """Return whether `change` affects a record, an audit record, or the election for the duties."""
     key = change.entry.key
     return len(key) != REQUEST_ID_SIZE and not key.startswith(OTHER_CAMPAIGNS)
 

@@ -1,7 +1,8 @@
 """The seeded random workload that several clients run concurrently during faults.
 
-It mixes rotations, compare-and-sets, creations, removals, labels, drains and nodes' requests for
-secrets. Each value begins with a unique *mark*, so that it can be traced to its secret and write.
+The clients create, change and remove secrets and services, label and drain nodes, and request
+secrets as nodes do. Each secret value begins with a unique line, its *mark*, which identifies the
+secret and the write that stored the value.
 """
 
 import math
@@ -24,13 +25,13 @@ CHURN_SECRETS: Final = ("c0", "c1")
 FIXED_SERVICES: Final = ("v0", "v1", "v2")
 CHURN_SERVICES: Final = ("w0", "w1")
 EVERYWHERE: Final = "g0"
-"""A service on every node that is not drained."""
+"""The name of a service that runs on all nodes except drained nodes."""
 BOTH: Final = "s0"
-"""The secret whose previous version the service `EVERYWHERE` also gets, while it is active."""
+"""The name of the secret for which the service `EVERYWHERE` also gets the previous version."""
 LASTING: Final = "k0"
-"""A service on the first agent, which is never drained: its files must never go."""
+"""The name of a service whose files must never disappear, because its node is never drained."""
 LEASED: Final = "d0"
-"""A service on every undrained node, whose file is wiped when its lease expires."""
+"""The name of a global service whose secret file is wiped when the file's lease expires."""
 LEASE_S: Final = 30.0
 SERVICES: Final = (*FIXED_SERVICES, *CHURN_SERVICES, EVERYWHERE, LASTING, LEASED)
 UIDS: Final = {name: 31_000 + number for number, name in enumerate(SERVICES)}
@@ -41,13 +42,16 @@ RESOLVING_S: Final = 300.0
 """The timeout for resolving all writes with unknown outcomes, while no fault is active."""
 PAUSE_S: Final = 0.06
 ISSUER_PAUSE_S: Final = 0.2
-"""The longest pause between operations of the client that only requests secrets as a node."""
+"""The longest pause between two requests of the client that fetches secrets as nodes do."""
 FINISHING_S: Final = 300.0
-"""How long a client may take to stop; any later operation would be missing from the history."""
+"""The timeout for a client thread to stop.
+
+An operation that finished after this timeout would be missing from the recorded history.
+"""
 
 
 def key_of(kind: str, name: str) -> str:
-    """Return an operation's key."""
+    """Return the string that identifies an object in the history, such as "secret:s0"."""
     return f"{kind}:{name}"
 
 
@@ -59,14 +63,17 @@ class Workload:
     seed: int
     clients: int = 6
     first_version: int = 1
-    """The lowest number that a rotation gets in this incarnation."""
+    """The lowest version number that a secret's rotation can create; higher after a restore."""
     history: History = field(default_factory=History)
     newest: Newest = field(default_factory=Newest)
     began: float = field(default_factory=time.monotonic)
     values: dict[str, tuple[str, int | None]] = field(default_factory=dict)
-    """Mark of a value -> secret name and, once acknowledged, version."""
+    """Maps the unique first line of each written value to (secret name, version).
+
+    The version is None until the write is acknowledged.
+    """
     service_names: dict[str, str] = field(default_factory=dict)
-    """Service id -> name, for every service that was ever acknowledged."""
+    """Maps the id of every successfully created service to the service's name."""
     failures: list[str] = field(default_factory=list)
     unresolved: list[UnresolvedWrite] = field(default_factory=list)
     _stop: threading.Event = field(default_factory=threading.Event)
@@ -105,9 +112,10 @@ class Workload:
             user.create_service(service)
 
     def start(self) -> None:
-        """Start the clients, and one that only requests secrets as a node.
+        """Start the client threads, and an extra thread that only requests secrets as nodes do.
 
-        The others soon wait for a write at a manager that is cut off, and rarely read from it.
+        The extra thread tests reads from a manager that is cut off. Ordinary clients rarely read
+        from such a manager, because they soon block in a write.
         """
         plans = [(f"client{number}", Actions.act, PAUSE_S) for number in range(self.clients)]
         for plan in (*plans, ("issuer", Actions.issue_any, ISSUER_PAUSE_S)):
@@ -136,18 +144,18 @@ class Workload:
             self.unresolved.remove(left)
 
     def record_unresolved(self) -> None:
-        """Add the remaining writes to the history with unknown outcomes, without resending them."""
+        """Add the writes in `unresolved` to the history as "unknown", without resending them."""
         for left in self.unresolved:
             self.history.add(left.operation)
         self.unresolved.clear()
 
     def quiet_s(self) -> float:
-        """Return how long ago the newest write without an outcome was sent."""
+        """Return the seconds since a write whose outcome is still unknown was last sent."""
         now = time.monotonic() - self.began
         return now - max((left.sent_at for left in self.unresolved), default=-math.inf)
 
     def read_all(self) -> None:
-        """Read every key after the faults, so that the history shows any lost write."""
+        """Read every secret, service and node, so that the history reveals any lost write."""
         user = Actions(self, self.client("final", gives_up=0))
         for _ in range(2):
             for secret in (*CHAIN_SECRETS, *CHURN_SECRETS):
@@ -158,7 +166,7 @@ class Workload:
                 user.read_node(agent.name)
 
     def learn(self) -> None:
-        """Fill in the values' version numbers and the services' ids from the history."""
+        """Complete `values` and `service_names` from the responses recorded in the history."""
         for operation in self.history.operations:
             if (
                 operation.action == "create"
@@ -176,7 +184,7 @@ class Workload:
                 self.values[mark] = (secret, operation.result)
 
     def node_context(self, name: str) -> ssl.SSLContext:
-        """Return the TLS context of a node's own certificate, read anew after a renewal."""
+        """Return a TLS context with the current certificate of the node `name`."""
         agent = next(agent for agent in self.cluster.agents if agent.name == name)
         written = (agent.data_dir / "identity.json").stat().st_mtime_ns
         found = self._nodes.get(name)
@@ -186,7 +194,7 @@ class Workload:
         return found[1]
 
     def issue_caller(self, name: str) -> IssueCaller:
-        """Return the object that has a node's envelope keys and builds its requests."""
+        """Return the `IssueCaller` that requests and decrypts secrets for the node `name`."""
         if name not in self._issue_callers:
             agent = next(agent for agent in self.cluster.agents if agent.name == name)
             node_id = node_id_of(Credential.of_node(agent.data_dir))
@@ -206,7 +214,7 @@ class Workload:
 
 
 def finish(thread: threading.Thread, failures: list[str]) -> None:
-    """Wait for a client to finish; it is a failure if it does not."""
+    """Wait for a client's `thread` to end; after a timeout, append a message to `failures`."""
     thread.join(FINISHING_S)
     if thread.is_alive():
         failures.append(f"{thread.name} does not finish what it does")
@@ -220,7 +228,7 @@ class Actions:
     client: Client
 
     def act(self) -> None:
-        """Do one thing, drawn at random."""
+        """Perform one random operation on a secret, service or node."""
         draw = self.client.random
         action, pool = draw.choices(
             [
@@ -258,7 +266,7 @@ class Actions:
         self._note_version(mark, name, response)
 
     def rotate(self, name: str) -> None:
-        """Rotate a secret; sometimes the version before stays active for a while."""
+        """Rotate a secret, sometimes with an overlap in which the previous version stays active."""
         mark, value = self._value(name)
         least = self.workload.first_version
         operation = Operation(0, "", key_of("secret", name), "rotate", mark, least=least)
@@ -293,11 +301,14 @@ class Actions:
             self.client.run(operation, "DELETE", f"/v1/secrets/{name}")
 
     def issue_any(self) -> None:
-        """Request a secret of a service drawn at random."""
+        """Choose a random service, and request one of its secrets with a node's certificate."""
         self.issue(self.client.random.choice((*FIXED_SERVICES, EVERYWHERE, EVERYWHERE)))
 
     def issue(self, service: str) -> None:
-        """Request one of a service's secrets as a random node, which may not have that service."""
+        """Request one of the secrets of `service` with the certificate of a random node.
+
+        The node does not necessarily run `service`.
+        """
         agent = self.client.random.choice(self.workload.cluster.agents)
         secret = self.client.random.choice(references_of(service))
         operation = Operation(0, "", key_of("secret", secret), "issue", agent.name)
@@ -314,7 +325,7 @@ class Actions:
         self.client.run(operation, "POST", "/v1/services", draft(name, tag), _created_service)
 
     def update_service(self, name: str) -> None:
-        """Give a service a new tag, usually as a compare-and-set on the spec that was just read."""
+        """Change a service's `tag` label, usually with a compare-and-set on the spec number."""
         response = self.read_service(name)
         expected = None
         if response is not None and response.status == 200 and self.client.random.random() < 0.8:
@@ -325,7 +336,7 @@ class Actions:
         self.client.run(operation, "PUT", f"/v1/services/{name}", body, _spec_number)
 
     def roll_back(self, name: str) -> None:
-        """Swap a service's spec with the one before."""
+        """Roll a service back to its previous spec."""
         operation = Operation(0, "", key_of("service", name), "rollback")
         self.client.run(operation, "POST", f"/v1/services/{name}/rollback", {}, _spec_number)
 
@@ -374,13 +385,13 @@ def references_of(service: str) -> tuple[str, ...]:
 
 
 def targets_of(service: str) -> tuple[str, ...]:
-    """Return the files that a service may have."""
+    """Return the names of all secret files that `service` can receive."""
     both = (f"{BOTH}.previous",) if service == EVERYWHERE else ()
     return (*references_of(service), *both)
 
 
 def draft(name: str, tag: str) -> dict[str, Any]:
-    """Return a service's draft."""
+    """Return the spec for creating or updating the service `name`, with `tag` as a label."""
     placed: dict[str, Any] = {"replicas": 2}
     lease = {"on_lease_loss": "wipe", "lease_s": LEASE_S} if name == LEASED else {}
     if name in {EVERYWHERE, LEASED}:

@@ -1,1 +1,5 @@
-"""Fuzzes every decoder: it may raise only declared errors, which must not quote the input."""
+"""Fuzz tests for all decoders.
+
+A decoder may raise only the exceptions declared for it, and their messages must not quote the
+input.
+"""

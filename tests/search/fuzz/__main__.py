@@ -29,11 +29,14 @@ WORD_BYTES: Final = 64
 """The size limit for an entry in libFuzzer's dictionary."""
 FOUND: Final = 1
 _INSTRUMENTED = ["strongroom", "sansldap"]
-"""The packages to instrument: the product, and its beta LDAP decoder in Python (ADR 0027)."""
+"""The packages to instrument for coverage.
+
+`sansldap`, the pure-Python LDAP decoder, is included because it is still in beta (ADR 0027).
+"""
 
 
 def main() -> int:
-    """Run the targets asked for, one after another."""
+    """Fuzz the targets named on the command line (by default, all); return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m tests.search.fuzz", description=__doc__)
     parser.add_argument("targets", nargs="*", metavar="TARGET", help="default: all of them")
     parser.add_argument("--seconds", type=int, default=20, help="for each target")
@@ -56,7 +59,7 @@ def main() -> int:
 
 
 def load_targets() -> dict[str, Any]:
-    """Return every target by its name."""
+    """Import all fuzz targets, and return them keyed by name."""
     # Not at the top: a module that is imported already stays without instrumentation.
     from tests.search.fuzz.every_target import TARGETS
 
@@ -64,7 +67,7 @@ def load_targets() -> dict[str, Any]:
 
 
 def load_instrumented_targets() -> dict[str, Any]:
-    """Return the targets, with the product instrumented.
+    """Import and return all fuzz targets, with the product's code instrumented for coverage.
 
     Instrumenting takes seconds, so it is done once, before the child processes are forked.
     """
@@ -113,7 +116,7 @@ def run(target: Any, seconds: int) -> bool:
 
 
 def fuzz(target: Any, seconds: int) -> None:
-    """Fuzz one target here; libFuzzer ends the process."""
+    """Fuzz `target` in the current process, which libFuzzer terminates when it is done."""
     from tests.search.fuzz.target import CANARY
 
     atheris = importlib.import_module("atheris")

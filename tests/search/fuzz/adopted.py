@@ -1,4 +1,7 @@
-"""Fuzz targets for the parsers of `compose adopt`: compose files, `.env` files and output."""
+"""Fuzz targets for the parsers of `compose adopt`.
+
+The inputs are compose files, `.env` files, and the configuration that Docker Compose prints.
+"""
 
 from typing import Final
 

@@ -27,12 +27,15 @@ SHORTEST: Final = 8
 FAILED: Final = 500
 REFUSED: Final = 400
 NAMES: Final = ("held", "idle", "red", "n1")
-"""Names of existing objects; the calling operator is left out, so that it is never removed."""
+"""The names of existing objects, for use in the paths of generated requests.
+
+The operator who sends the requests is not listed, so that no request removes that operator.
+"""
 SHOWN: Final = 20
 
 
 def describe_api() -> dict[str, Any]:
-    """Return the description of the operations of port 7443, with names that exist."""
+    """Return the OpenAPI document of port 7443, with `NAMES` as choices for path parameters."""
     description = describe(
         "API", (declared for declared in declared_operations() if declared.listener == "api")
     )
@@ -61,19 +64,23 @@ def texts(value: object) -> Iterator[str]:
 
 
 class Judge:
-    """Sends generated requests, and collects the responses that break the rules."""
+    """Sends generated API requests, and collects the faulty responses.
+
+    A response is faulty if it is a server error, violates its schema, or quotes the request in an
+    error message.
+    """
 
     def __init__(self, running: RunningCluster, described: dict[str, Any]) -> None:
         self._running = running
         self._described = json.dumps(described)
-        """The API's description as text; an error message may repeat any word in it."""
+        """The OpenAPI document as JSON. Error messages may quote input that also occurs here."""
         assert running.operator is not None
         self._context = running.operator.context()
         self.statuses: Counter[str] = Counter()
         self.wrong: list[str] = []
 
     def send(self, case: Any) -> None:
-        """Send one case and look at its response."""
+        """Send the generated request `case`, and record a faulty response in `wrong`."""
         what = f"{case.method} {case.operation.path}"
         query = urlencode({**(case.query or {}), "follow": "false"}, doseq=True, errors="replace")
         body = case.body if isinstance(case.body, bytes | dict | list | str) else b""

@@ -101,7 +101,7 @@ def _render(filters: bytes, value: bytes) -> None:
 
 
 def _join_response(data: bytes) -> None:
-    """Parse a fake manager's response to a join request."""
+    """Parse `data` as a manager's response to a node's join request."""
     with contextlib.suppress(ClusterError):
         responses.checked(Response(500, {}, data))
     node_joining.read_reply(checked_response(responses.parse(data), NodeEnrolment))
@@ -138,7 +138,7 @@ def _lapsed(path: Path) -> None:
 
 
 def _svid(data: bytes) -> None:
-    """Read a service's certificate, key and authorities out of its mount."""
+    """Split `data` into a service's certificate, key and CA files, and call `load_svid` on them."""
     parts = data.split(b"\0", len(CERTIFICATE_TARGETS) - 1)
     with tempfile.TemporaryDirectory(prefix="sr-fuzz-") as place:
         generation = Path(place) / "..one"
@@ -154,7 +154,7 @@ def _signed_checkpoint(data: bytes) -> None:
 
 
 def _checkpoint_payload(data: bytes) -> None:
-    """Parse a checkpoint's payload, which is normally reached only with a valid signature."""
+    """Parse `data` as the payload of an audit checkpoint, skipping the signature check."""
     audit_statement._statement(data)
 
 

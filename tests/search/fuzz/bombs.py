@@ -1,7 +1,8 @@
-"""Feeds every decoder inputs that claim huge sizes or nest deeply, under a tight memory limit.
+"""Tests every decoder under a memory limit, with inputs that claim huge sizes or nest deeply.
 
-It prints each target that passes. Any undeclared error, including MemoryError, ends the process.
-Decoders of input from root or an operator have no size limit, so they get truncated inputs.
+The program prints the name of each fuzz target that passes. Any exception that the target does not
+declare, including MemoryError, ends the process. Decoders that read only trusted input, from root
+or an operator, have no size limit, so their test inputs are truncated.
 """
 
 import resource

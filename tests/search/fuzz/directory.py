@@ -14,7 +14,7 @@ from tests.search.fuzz.target import CANARY, Target
 
 
 def _open_searches() -> Decoder:
-    """Return a session in which the ids 1 and 2 belong to searches, and 3 to StartTLS."""
+    """Return an LDAP decoder that awaits responses to two searches (ids 1, 2) and StartTLS (3)."""
     decoder = Decoder()
     decoder.session.search_request()
     decoder.session.search_request()

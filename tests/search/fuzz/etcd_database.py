@@ -1,4 +1,7 @@
-"""The fuzz target for the reader of etcd's database, with a seed that has every kind of page."""
+"""The fuzz target for the parser of etcd's database file.
+
+The seed input contains every type of database page that the parser reads.
+"""
 
 import io
 import struct
@@ -28,7 +31,10 @@ def _branch(*children: int) -> bytes:
 
 
 def database(members_root: int = 8) -> bytes:
-    """Return a file whose last transaction has version 3.5, and the one before it 3.4."""
+    """Return the bytes of a minimal etcd database file with two transactions.
+
+    The older transaction records cluster version 3.4, and the newer transaction records 3.5.
+    """
     pages = (
         _meta(8, root=2),
         _meta(9, root=3),

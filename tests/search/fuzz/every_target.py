@@ -1,4 +1,4 @@
-"""The one list of fuzz targets, for the tests, the memory limit and `make fuzz`."""
+"""Collects all fuzz targets, for use by the tests, `bombs.py` and `make fuzz`."""
 
 from typing import Final
 

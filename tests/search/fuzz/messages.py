@@ -27,7 +27,7 @@ _PLAIN: dict[object, object] = {
 
 
 def filled(kind: type[msgspec.Struct]) -> bytes:
-    """Return an example as msgpack."""
+    """Return a msgpack-encoded instance of `kind` with every field set."""
     return encode(example(kind))
 
 

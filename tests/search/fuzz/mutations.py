@@ -1,4 +1,4 @@
-"""Hypothesis strategies: noise, and valid input that was changed in a few places."""
+"""Hypothesis strategies for fuzz inputs: random data, and valid inputs with a few edits."""
 
 from hypothesis import strategies as st
 

@@ -77,7 +77,7 @@ def text(parse: Callable[[str], object]) -> Callable[[bytes], object]:
 
 
 def _bundle(data: bytes) -> None:
-    """Parse a server's trust bundle, and verify it against the real root's digest."""
+    """Parse `data` as a trust bundle, and verify it against the test cluster's root CA digest."""
     try:
         content = msgspec.json.decode(data)
     except UNDECODABLE:
@@ -113,7 +113,7 @@ _SEALED: Final = Recipient.choose(_OFFERED, "node", "session").seal(
 
 
 def _envelope(data: bytes) -> None:
-    """Open a message of values, as the mount does."""
+    """Decode `data` as a manager's `Values` message, and decrypt the values as an agent would."""
     message = wire.decode_from_manager(data)
     if isinstance(message, wire.Values):
         with NODE_KEYS.opening() as open_value:
@@ -122,7 +122,7 @@ def _envelope(data: bytes) -> None:
 
 
 def _offered_keys(data: bytes) -> None:
-    """Choose among the keys that a hostile node offers, and seal to one."""
+    """Decode `data` as a node's `Hello`, and encrypt a value with a public key that it offers."""
     message = wire.decode_from_agent(data)
     if isinstance(message, wire.Hello):
         recipient = Recipient.choose(message.envelope_keys, "node", "session")
@@ -148,7 +148,10 @@ def _local_http(data: bytes) -> None:
 
 
 def _local_connection(data: bytes) -> None:
-    """Read a connection's requests. Whatever httptools accepts, h11 must read in the same way."""
+    """Parse `data` as a series of requests on the agent's local socket.
+
+    Asserts that h11 gives the same result for every request that httptools accepts.
+    """
     reader = requests.RequestReader(allows_http=True)
     while data:
         if plain := requests._PlainGet().parse(data):
@@ -170,7 +173,7 @@ def _vault_value(data: bytes) -> None:
 
 
 def _manager_response(data: bytes) -> None:
-    """Read a fake manager's HTTP response, as the command line and joining agents do."""
+    """Parse `data` as a manager's response, with the HTTP client of the CLI and the agent."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
 

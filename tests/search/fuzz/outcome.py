@@ -11,7 +11,7 @@ _EXPECTED_WARNING: Final = 'WARNING: Failed to find function "__sanitizer_'
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The exit code of a run, its last counts, and libFuzzer's warnings."""
+    """The result of a libFuzzer run: exit code, inputs tried, branches covered, and warnings."""
 
     exit_code: int
     inputs: int

@@ -1,6 +1,7 @@
 """Fuzz targets for signing keys and image signatures.
 
-Base64 hides the inner formats from mutations, so each also has a target that encodes its input.
+A fuzzer cannot usefully mutate data inside base64. So each embedded format has an extra target,
+which applies base64 to the fuzzer's input before parsing it.
 """
 
 import base64

@@ -66,7 +66,7 @@ def file_of(data: bytes, name: str) -> Iterator[Path]:
 
 
 def on_file(read: Callable[[Path], object], name: str = "file") -> Callable[[bytes], object]:
-    """Wrap a reader of files so that it accepts bytes."""
+    """Return a function that writes bytes to a temporary file, and calls `read` on its path."""
 
     def run(data: bytes) -> None:
         with file_of(data, name) as path:
@@ -79,7 +79,7 @@ def on_file(read: Callable[[Path], object], name: str = "file") -> Callable[[byt
 
 
 def vector(name: str) -> dict[str, str]:
-    """Return a stored example of a format."""
+    """Load the JSON test vector `name` from `tests/vectors`."""
     content: dict[str, str] = json.loads((VECTORS / name).read_text())
     return content
 
@@ -156,7 +156,7 @@ class Planted:
         self._content = content
 
     def manifest(self) -> bytes:
-        """Return the planted manifest."""
+        """Return the untrusted bytes of this fake volume's manifest file."""
         return self._content
 
 

@@ -1,7 +1,8 @@
-"""A fuzz target: a decoder, and the property that it must satisfy for any input.
+"""Defines a fuzz target: a decoder, and the rules that it must obey for any input.
 
-The decoder may raise only its declared errors. Their text, cause and context must not quote the
-input, because they may be logged. Inputs contain `CANARY`, so that a quotation can be detected.
+The decoder may raise only the exception types that the target declares. Exceptions may be logged,
+so their message, cause and context must not quote the input. The inputs contain the marker
+`CANARY`, so that a quotation can be detected.
 """
 
 import contextlib
@@ -26,16 +27,20 @@ class EchoedError(AssertionError):
 
 @dataclass(frozen=True)
 class Target:
-    """One decoder. `run` takes any bytes; `seeds` are valid, or nearly."""
+    """A decoder to be fuzzed.
+
+    `run` calls the decoder with arbitrary bytes. `seeds` are valid or almost valid inputs from
+    which the fuzzer starts.
+    """
 
     name: str
     run: Callable[[bytes], object]
     seeds: tuple[bytes, ...]
     declared: tuple[type[BaseException], ...] = (ClusterError,)
     may_echo: bool = False
-    """Whether errors may quote the input, as for a user's own arguments or settings."""
+    """Whether error messages may quote the input, which is safe for a user's own arguments."""
     words: tuple[bytes, ...] = field(default=())
-    """Keywords of the format, which mutations insert."""
+    """Keywords of the input format, which the fuzzer inserts when it mutates an input."""
 
     def check(self, data: bytes) -> bool:
         """Return whether the decoder accepts the data.
@@ -56,6 +61,6 @@ class Target:
 
 
 def shown(error: BaseException) -> str:
-    """Return all that a traceback shows of an error, lower case."""
+    """Return the traceback, repr and arguments of `error` as one lowercase string."""
     lines = traceback.TracebackException.from_exception(error, capture_locals=False)
     return f"{''.join(lines.format())} {error!r} {error.args!r}".lower()

@@ -1,4 +1,7 @@
-"""`make fuzz` says "held" only of code that it instrumented. The texts are libFuzzer's own."""
+"""Tests that `make fuzz` reports success only if the fuzzer reached instrumented code.
+
+The sample outputs were printed by the real libFuzzer.
+"""
 
 from tests.search.fuzz.outcome import Outcome
 

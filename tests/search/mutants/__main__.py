@@ -43,7 +43,7 @@ def try_mutants(mutants: list[Mutant], seed: int, wall_s: float) -> Iterator[tup
 
 
 def judge(survivors: list[Mutant], tried: int, seed: int) -> int:
-    """Print the survivors that are not listed as harmless, and return the exit code."""
+    """Print the surviving mutants that `harmless.toml` does not list; return the exit code."""
     unexcused = targets.list_unexcused(survivors)
     for mutant in unexcused:
         _say(f"\nsurvived in line {mutant.line}: {mutant.name}\n    {mutant.text.strip()}")
@@ -56,7 +56,7 @@ def judge(survivors: list[Mutant], tried: int, seed: int) -> int:
 
 
 def main(arguments: list[str]) -> int:
-    """Try the mutants of a seed, or those that are named."""
+    """Test the mutants named in `arguments`, or a seeded sample; return the exit code."""
     parser = argparse.ArgumentParser(prog="make mutants", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help=f"draws {COUNT} mutants")
     parser.add_argument(

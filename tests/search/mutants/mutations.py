@@ -1,7 +1,8 @@
 """Lists the mutants of a source file: copies with one small change in one line.
 
-Only what the program decides with is changed: conditions, operators, numbers, the entries of tables
-and whole statements. Texts, annotations and decorators stay, so no test has to repeat a sentence.
+Only the program's logic is changed: conditions, operators, numbers, the entries of sets and tuples,
+and whole statements. Annotations and decorators are not changed. Neither are strings, so that tests
+need not check the exact wording of messages.
 """
 
 import ast
@@ -26,25 +27,28 @@ UNCHANGED_FIELDS: Final = {"annotation", "returns", "decorator_list", "bases"}
 _CLASS: Final = re.compile(r"(^|\.)[A-Z]\w*[a-z]\w*$")
 
 Change = tuple[ast.AST, str]
-"""A node, and the text that replaces it."""
+"""An AST node, and the source text that replaces it in a mutant."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """One change of a file."""
+    """A small change to one line of a source file, which the tests should detect."""
 
     file: str
     scope: str
     """The function or class that contains the change; empty at module level."""
     change: str
-    """`old => new`, with a number if the scope has that change more than once."""
+    """A description of the mutation, in the form `old => new`.
+
+    A suffix such as `#2` distinguishes identical mutations within one function or class.
+    """
     line: int
     text: str
     """The changed line."""
 
     @property
     def name(self) -> str:
-        """The mutant's name, which has no line number, so that edits elsewhere keep it."""
+        """The mutant's name. It has no line number, so unrelated edits do not change it."""
         return f"{self.file}::{self.scope}: {self.change}"
 
     def apply(self, source: str) -> str:

@@ -1,4 +1,4 @@
-"""The files that guard a secret, their quick tests, and the mutants that do no harm."""
+"""Lists the security-critical files to mutate, their tests, and the known harmless mutants."""
 
 import hashlib
 import tomllib
@@ -80,19 +80,23 @@ TESTS: Final = {
         "unit/agent/workload/test_server_attestation.py",
     ),
 }
-"""The tests for each file, as groups of patterns below `tests/`, the most specific first.
+"""Maps each source file to groups of test files, with the most specific group first.
 
-A group runs only for a mutant that has survived the earlier groups.
+A group is a string of glob patterns relative to `tests/`. A group runs only for a mutant that has
+survived the earlier groups.
 """
 FUNCTIONS: Final = {
     "cluster/control/operations/services.py": {"_usable", "check_reach"},
     "cluster/api/listener.py": {"bind_admin"},
 }
-"""The only functions to mutate in files that are just partly in the trusted base."""
+"""For each file that is only partly security-critical, the functions to mutate."""
 
 
 def list_test_groups(file: str) -> list[list[str]]:
-    """Return the test files of each group, without those that an earlier group has."""
+    """Expand each group of patterns in `TESTS[file]` to a list of test files.
+
+    A test file that matches several groups is listed only in the first group.
+    """
     groups: list[list[str]] = []
     for patterns in TESTS[file]:
         paths = [
@@ -127,7 +131,7 @@ def draw(mutants: list[Mutant], seed: int, count: int) -> list[Mutant]:
 
 
 def load_harmless() -> dict[str, str]:
-    """Return why each listed mutant does no harm, by its name."""
+    """Read `harmless.toml`, and map each mutant's name to the reason why it is harmless."""
     return {
         f"{scope}: {change}": reason
         for scope, reasons in tomllib.loads(HARMLESS.read_text()).items()
@@ -136,6 +140,6 @@ def load_harmless() -> dict[str, str]:
 
 
 def list_unexcused(survivors: Iterable[Mutant]) -> list[Mutant]:
-    """Return the survivors that are not listed as harmless."""
+    """Return the mutants in `survivors` that `harmless.toml` does not list."""
     harmless = load_harmless()
     return [mutant for mutant in survivors if mutant.name not in harmless]

@@ -25,7 +25,7 @@ blocks for ever reaches this limit.
 
 
 class CannotJudge(Exception):  # noqa: N818
-    """The tests do not pass without a mutant, so their failure would prove nothing."""
+    """The tests do not pass on the unchanged code, so they cannot be used to detect mutants."""
 
 
 @dataclass(slots=True)
@@ -88,7 +88,7 @@ class Trial:
 
 
 def _detach_mounts_below(directory: Path) -> None:
-    """Remove the mounts of a test that was ended before its teardown."""
+    """Unmount everything under `directory`, where a killed test may have left mounts."""
     for entry in reversed(linux.mount_table()):
         if Path(entry.mount_point).is_relative_to(directory.resolve()):
             linux.unmount(entry.mount_point, linux.MNT_DETACH)

@@ -1,10 +1,12 @@
-"""Runs tests in a copy of the checkout, each time in a fork of one process.
+"""A worker that runs tests in a copy of the checkout, and forks for each pytest run.
 
     python -m tests.search.mutants.worker MODULE
 
-Imports cost more than most tests. So this process imports all that the tests need, except MODULE
-and the modules that import it; each fork then loads those from the disk, with the current mutant.
-A line of JSON on standard input is a `Job`, and the line in response its `Outcome`.
+MODULE is the module being mutated. Imports take longer than most tests, so the worker preloads
+everything except MODULE and the modules that depend on MODULE. Each child process imports the rest
+from the disk, and so gets the current mutant.
+
+The worker reads one `Job` per line from standard input, and prints each `Outcome`, both as JSON.
 """
 
 import contextlib
@@ -40,19 +42,19 @@ class Job:
     """The directory for the tests' temporary files."""
     processor_s: float
     wall_s: float
-    """The wall-time limit; like `processor_s`, it applies to collection and to each test."""
+    """The wall-clock timeout, which applies separately to test collection and to each test."""
     order: dict[str, float]
-    """Tests with lower numbers run first."""
+    """Maps each test's id to a sort key. Tests with lower keys run first."""
     log: str = ""
-    """A file for pytest's report; without one, no time is spent on tracebacks."""
+    """The path for pytest's output. If empty, the output is discarded and tracebacks are off."""
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What happened in a job."""
+    """The result of one pytest run in the worker."""
 
     failure: str = ""
-    """The test that failed, or how else the job ended; empty if it passed."""
+    """The id of the failed test, or another reason why pytest failed. Empty on success."""
     skipped: list[str] = field(default_factory=list)
     durations_s: dict[str, float] = field(default_factory=dict)
     modules: list[str] = field(default_factory=list)
@@ -93,7 +95,7 @@ class _Plugin:
 
 
 class _Barrier:
-    """An import hook that refuses one module, and so all that import it."""
+    """An import hook that raises ImportError for one module, so its dependants fail as well."""
 
     def __init__(self, module: str) -> None:
         self._module = module
@@ -116,7 +118,7 @@ def preload(modules: list[str], mutated: str) -> None:
 
 
 def run_job(job: Job) -> Outcome:
-    """Run a job in a fork, and end every process that it leaves."""
+    """Run `job` in a forked child, and then kill any processes that the tests left running."""
     with tempfile.TemporaryFile("w+") as result:
         child = os.fork()
         if child == 0:

@@ -1,1 +1,4 @@
-"""Random changes on one node, judged by what real processes can read: docs/design/node-model.md."""
+"""Makes random changes on one node, and compares what processes can read with a model.
+
+See docs/design/node-model.md.
+"""

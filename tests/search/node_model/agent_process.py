@@ -1,7 +1,7 @@
-"""The whole agent in a process of its own, which handles one event whenever it is told to.
+"""Runs the real agent in a child process, where it handles one event at a time on request.
 
-Only its clock, its entropy and its network are replaced. Between two events it serves its sockets,
-as it does between two ticks.
+Only the agent's clock, random source and connections to managers are faked. While the agent waits
+for the next event, it serves its local sockets as usual.
 """
 
 import asyncio
@@ -30,9 +30,9 @@ _WITHOUT_EFFECT: Final = (
     *("stat", "lstat", "fstat", "list", "scandir", "read", "access", "get", "sysconf"),
     *("urandom", "fspath", "_path", "open", "close", "fsync", "major", "minor"),
 )
-"""The name prefixes of system calls that are not counted as points to kill the agent.
+"""The name prefixes of the system calls that the countdown to killing the agent ignores.
 
-A kill before such a call leaves the same state as a kill before the next write.
+Killing the agent before such a call leaves the same state as killing it before its next write.
 """
 _MOUNT_CALLS: Final = {
     function.__code__ for function in (linux.attach_mount, linux.clone_mount, linux.unmount)
@@ -67,7 +67,10 @@ class Turn:
 
 
 class _Countdown:
-    """Sends SIGKILL to this process before a system call, so that no handler runs."""
+    """Counts system calls, and kills the current process just before a chosen call.
+
+    It uses SIGKILL, so that no cleanup code runs.
+    """
 
     calls_left = 0
 
@@ -114,7 +117,10 @@ class _PipeConnections(ManagerConnections):
 
 
 def serve(config: AgentConfig, clock: Clock, calls: int, pipe: Connection) -> None:
-    """Run the agent, and kill it before system call number `calls`, unless that is 0."""
+    """Run the agent on the events that arrive on `pipe`.
+
+    If `calls` is N and not 0, the agent is killed just before its Nth counted system call.
+    """
     os.umask(0o077)  # as under its unit
     countdown = _Countdown()
     loop = asyncio.SelectorEventLoop()
@@ -134,6 +140,9 @@ def serve(config: AgentConfig, clock: Clock, calls: int, pipe: Connection) -> No
 
 
 def waits_for_file(pid: int) -> bool:
-    """Return whether the kernel lists a process as waiting for a lease or lock: proc_locks(5)."""
+    """Return whether `/proc/locks` shows that process `pid` waits for a file lock or lease.
+
+    See proc_locks(5).
+    """
     rows = (line.split() for line in Path("/proc/locks").read_text().splitlines())
     return any(row[1] == "->" and row[5] == str(pid) for row in rows)

@@ -1,7 +1,7 @@
-"""The desired state of the node: some secrets, and two services that refer to them.
+"""The desired state of the node under test: some secrets, and two services that use them.
 
-It is described twice, as assignments for the agent and as files for the model. An edit that a
-manager would refuse does nothing, so every part of a list of steps can be played.
+This state is converted to assignments for the agent, and to expected files for the model. An edit
+that a real manager would refuse is ignored, so any subset of a test's steps can be replayed.
 """
 
 from collections.abc import Iterator
@@ -89,7 +89,7 @@ class Catalogue:
             self._versions[secret] += 1
 
     def spoil(self, secret: str) -> None:
-        """Rotate to a value with which every template fails."""
+        """Rotate `secret` to a value that is not JSON, so that templates using it fail."""
         self.rotate(secret)
         self._spoiled.add((secret, self._versions[secret]))
 
@@ -163,7 +163,10 @@ class Catalogue:
         return wire.ServiceAssignment(*identity, 1, (*files,), certificate=service.has_certificate)
 
     def _list_versions(self, service: Service) -> Iterator[tuple[str, str, int, Reference]]:
-        """Yield target, source, version and reference of each file; templates come last."""
+        """Yield (file name, secret or template name, version, reference) for each file.
+
+        The plain secrets of `service` come first, and its templates last.
+        """
         for target in (*TARGETS, *TEMPLATES):
             if reference := service.references.get(target):
                 source = reference.secret or "-".join((target, *reference.inserts))

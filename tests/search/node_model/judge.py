@@ -1,4 +1,4 @@
-"""Lets each account try every path and socket, and compares what it gets with the model."""
+"""Reads every secret file and socket as each test account, and checks this against the model."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -12,7 +12,7 @@ from tests.search.node_model.violations import Violation
 from tests.search.node_model.witnesses import ACCOUNTS, Inode
 
 _CURRENT: Final = ("", "/..data")
-"""The two directories in which programs find the current files."""
+"""The suffixes that turn a mount's path into the two directories with the current files."""
 
 
 def find_violations(node: Node) -> Iterator[Violation]:
@@ -58,7 +58,7 @@ def _judge_readable(
 
 
 def _explain(node: Node, place: Place, name: str, text: str, is_current: bool) -> str:
-    """Return the kind of violation for a file that should not be there."""
+    """Return the name of the violation for a readable file that the model does not allow."""
     model = place.model
     ended = [file for file in model.ended if (file.target, file.content) == (name, text)]
     if not ended or any((file.target, file.content) == (name, text) for file in model.allowed):
@@ -85,10 +85,10 @@ def _judge_owed(place: Place, account: str, texts: Mapping[str, str]) -> Iterato
 
 
 def _judge_socket(node: Node, place: Place, account: str) -> Iterator[Violation]:
-    """Check which secrets an account gets from a workload socket.
+    """Request secrets as `account` from the workload socket of `place`; yield any violations.
 
-    A volume's socket serves every account that may read its files. A mount's socket serves only the
-    service.
+    A volume's socket must serve every account that may read the volume's files. A mount's socket
+    must serve only the service's own account.
     """
     model = node.places[place.service].model
     is_admitted = account == place.service
@@ -122,9 +122,10 @@ def _judge_socket(node: Node, place: Place, account: str) -> Iterator[Violation]
 def _judge_descriptors(
     node: Node, place: Place, contents: dict[Inode, bytes]
 ) -> Iterator[Violation]:
-    """Check what programs can read through the files that they hold open.
+    """Read through the file descriptors that programs hold open; yield any violations.
 
-    It also fills `contents`, because only the holder of a write lease can read that file.
+    Each file's content is also stored in `contents`, because a file with a write lease (F_SETLEASE)
+    can be read only by the lease's holder.
     """
     for held in place.descriptors:
         content, inode, names = node.run_as(held.account, witnesses.read_descriptor, held.fd)

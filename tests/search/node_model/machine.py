@@ -1,8 +1,9 @@
-"""The state machine that chooses the steps.
+"""The Hypothesis state machine that generates stories: random sequences of steps on a node.
 
-Hypothesis chooses the rules, and leaves some out of each story. Its usual driver plays a story many
-times with small differences, which is too slow for a node. So each story gets fresh seeded bytes,
-as from a fuzzer, and the words of its steps come from the same seed.
+Hypothesis chooses which of the machine's rules to run, and disables some rules in each story.
+Normally it would repeat a story many times with small variations, which is too slow with a real
+agent. So each story is generated from fresh pseudo-random bytes, through `fuzz_one_input`. These
+bytes and the steps' arguments are derived from the same seed.
 """
 
 from collections.abc import Callable, Collection
@@ -36,7 +37,7 @@ _EDITS: Final = {
 
 
 class _Ended(Exception):  # noqa: N818  # no error
-    """A story cannot go on after a violation."""
+    """Raised to stop the current sequence of test steps after a violation."""
 
 
 @dataclass
@@ -44,7 +45,7 @@ class Search:
     seed: int
     kinds: Collection[str]
     without: Collection[str]
-    """Steps with one of these words are left out."""
+    """The words given with `--without`. A test step that contains any of them is skipped."""
     is_over: Callable[["Search"], bool]
     stories: int = 0
     steps: int = 0
@@ -124,7 +125,10 @@ class NodeMachine(stateful.RuleBasedStateMachine):
             self._lose_the_managers()
 
     def _change_and_disturb(self, service: str, *repair: str) -> None:
-        """Change a service, add a random event, and usually play the `repair` steps."""
+        """Make a random change to `service`, followed by a random event such as an outage.
+
+        In three of four cases, the steps in `repair` are executed afterwards.
+        """
         if self._pick(True, False, False, False):
             self._hold_file(service)
             repair = "release", *repair

@@ -1,4 +1,4 @@
-"""A fake manager that sends the catalogue's values and issues certificates for services."""
+"""A fake manager that delivers the secrets in a `Catalogue`, and issues service certificates."""
 
 from datetime import timedelta
 from typing import Final
@@ -46,7 +46,10 @@ class Manager(TlsPeer):
         return [wire.ServiceCertificate(service.service_id, chain, anchors, _LIFE.total_seconds())]
 
     def _values(self, connection: int, services: tuple[wire.ServiceAssignment, ...]) -> wire.Values:
-        """Return the values to send; like a real manager, resend each until it is mounted."""
+        """Return a message with the encrypted secret values that `services` need.
+
+        As with a real manager, a value is resent until the agent reports it as mounted.
+        """
         sent = self._sent[connection]
         needed = {key for service in services for key in versions_of(service)}
         values = [

@@ -1,8 +1,8 @@
-"""What may be readable in one mount or volume, and what must be.
+"""A model of which files may be readable in one mount or volume, and which files must be.
 
-Written from docs/design/mounts.md and docs/how-to/nodes.md#leases; it imports nothing of the
-product. An update that was interrupted may or may not have happened, so the model has two bounds:
-`allowed` is the most that may be there, and `owed` with `replaced` the least.
+The model follows docs/design/mounts.md and docs/how-to/nodes.md#leases, and imports no product
+code. An interrupted update may or may not have taken effect, so the model has two bounds. Only the
+files in `allowed` may exist, and all files in `owed` and `replaced` must exist.
 """
 
 from collections.abc import Collection
@@ -17,7 +17,7 @@ class File:
     service_id: str
     target: str
     source: str
-    """The name of its secret or template."""
+    """The name of the secret or template from which this file's content comes."""
     content: str
     uid: int
     gid: int
@@ -34,7 +34,7 @@ class File:
         return self.source, self.target
 
     def permits(self, account: int) -> bool:
-        """Return whether the file's mode lets `account`, used as uid and gid, read it."""
+        """Return whether a process whose uid and gid are both `account` may read this file."""
         bit = 0o400 if account == self.uid else 0o040 if account == self.gid else 0o004
         return bool(self.mode & bit)
 
@@ -42,20 +42,26 @@ class File:
 @dataclass
 class Model:
     members: Collection[int]
-    """The accounts that may always enter the directory: the service, or a container's users."""
+    """The uids that may always enter the mount: the service's own, or all users of a container."""
     assigned: Collection[File] = ()
     allowed: dict[File, float] = field(default_factory=dict)
-    """The time until which each file may be readable; infinite if it may be current."""
+    """Maps each file that may be readable to the time by which it must be gone.
+
+    The time is infinite if the file may be the current version.
+    """
     owed: set[str] = field(default_factory=set)
     """The file names that must exist with a current value."""
     replaced: dict[File, float] = field(default_factory=dict)
-    """Until when each old file must stay."""
+    """Maps each replaced file to the time until which it must remain readable."""
     leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """The possible leases of each (source, target); several if it is uncertain which applies."""
+    """Maps (secret name, file name) to the file's possible lease durations, in seconds.
+
+    There are several durations if the model cannot know which the agent uses.
+    """
     swapped_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """The leases that each (source, target) had when its file was replaced."""
+    """Maps (secret name, file name) to the file's possible lease durations when it was replaced."""
     ended: dict[File, str] = field(default_factory=dict)
-    """Why a file is no longer allowed."""
+    """Maps each file that must no longer be readable to the reason, such as "detached"."""
 
     def current(self, target: str | None = None) -> list[File]:
         files = (file for file, until_s in self.allowed.items() if until_s == inf)
@@ -71,14 +77,18 @@ class Model:
         return (account in self.members or is_named) and is_permitted
 
     def may_lapse(self, file: File, silence_s: float) -> bool:
-        """Return whether the file's lease may have expired, `silence_s` after its renewal."""
+        """Return whether the lease of `file` may expire within `silence_s` without a renewal."""
         return any(silence_s >= min(self.leases[part.reference]) for part in file.parts)
 
     def must_lapse(self, file: File, silence_s: float) -> bool:
         return any(silence_s >= max(self.leases[part.reference]) for part in file.parts)
 
     def assign(self, files: Collection[File]) -> None:
-        """Record a new assignment; detaching and new leases apply even if the update fails."""
+        """Record that `files` are now assigned to the service.
+
+        Removals of secrets and changes of leases take effect at once, even if the agent fails to
+        write the new files.
+        """
         staying = {file.source for file in self.current() if _is_continued(file, files)}
         detached = {file.source for file in self.current() if not file.inserts} - staying
         self._release_unassigned(files)
@@ -107,25 +117,35 @@ class Model:
         self.owed = {file.target for file in files}
 
     def update_perhaps(self, files: Collection[File]) -> None:
-        """Record an uncertain update, after which each name may have its old or its new file."""
+        """Record an update to `files` that may or may not have taken effect.
+
+        Afterwards the model allows either the old or the new content under each file name.
+        """
         self._release_unassigned(files)
         self.allowed |= dict.fromkeys(files, inf)
         self._offer_leases(files)
 
     def release_swapped(self) -> None:
-        """Stop requiring replaced secrets, which a volume may lose if it cannot be updated."""
+        """Stop requiring files whose secret is no longer assigned under the same file name.
+
+        The agent may erase such files early from a volume that it cannot update.
+        """
         references = {file.reference for file in self.assigned}
         for file in self.allowed:
             if any(part.reference not in references for part in file.parts):
                 self._release(file)
 
     def restart(self, now_s: float) -> None:
-        """Record an agent's restart, which starts each replaced file's minute again."""
+        """Record an agent's restart, after which replaced files may stay for another minute."""
         self.allowed = {file: max(end_s, now_s + MINUTE_S) for file, end_s in self.allowed.items()}
         self._offer_swapped_leases(unless=self.current())
 
     def pass_time(self, now_s: float, silence_s: float) -> None:
-        """Stop requiring expired files, and all replaced files if any lease may have expired."""
+        """Advance the model to `now_s`, and stop requiring files that may have expired.
+
+        `silence_s` is the time since the last lease renewal. If any file's lease may have expired,
+        replaced files are no longer required either.
+        """
         self.replaced = {file: end_s for file, end_s in self.replaced.items() if now_s < end_s}
         files = *self.current(), *self.assigned  # a new lease counts for the name at once
         self.owed -= {file.target for file in files if self.may_lapse(file, silence_s)}
@@ -141,9 +161,10 @@ class Model:
                 self._end(file, "replaced")
 
     def _offer_leases(self, files: Collection[File]) -> None:
-        """Add the leases of `files` to the leases that may apply.
+        """Add the lease durations of `files` to the possible durations in `self.leases`.
 
-        A replaced file may expire with its successor's lease, but never outlives its own.
+        A replaced file may expire when the lease of its replacement ends, but must never stay
+        beyond the end of its own lease.
         """
         for file in files:
             self.leases.setdefault(file.reference, set())
@@ -152,9 +173,10 @@ class Model:
                     leases.add(file.lease_s)
 
     def _offer_swapped_leases(self, unless: Collection[File]) -> None:
-        """Let the old leases of replaced secrets apply again, except for secrets in `unless`.
+        """Add the original lease durations of replaced files back to `self.leases`.
 
-        The lease that such a secret has under another name counts only while it is assigned there.
+        A replaced file is skipped if a file in `unless` has the same secret. The lease of that
+        other file applies instead, but only while that file is assigned.
         """
         sources = {file.source for file in unless}
         for reference in self.swapped_leases.keys() - {file.reference for file in self.current()}:
@@ -183,5 +205,5 @@ class Model:
 
 
 def _is_continued(file: File, files: Collection[File]) -> bool:
-    """Return whether a file's secret is still assigned, or another replaces it under its name."""
+    """Return whether any of `files` has the same secret or the same file name as `file`."""
     return any(file.source == new.source or file.target == new.target for new in files)

@@ -48,7 +48,7 @@ class Node:
         self.agent: Child | None = None
         self.is_online = True
         self.calls_left = 0
-        """The number of the system call before which the agent is killed; 0 for never."""
+        """A countdown of system calls, at the end of which the agent is killed; 0 disables it."""
         self.deaths = 0
         self._events: deque[Event | None] = deque()
         self._connections: list[int] = []
@@ -82,9 +82,10 @@ class Node:
         return self._receive(self._witnesses[account])
 
     def is_hindered(self, place: Place) -> bool:
-        """Return whether the agent may be unable to update a mount or volume.
+        """Return whether the agent may be unable to update the mount or volume `place`.
 
-        A volume is copied from its service's mount, so the mount's obstacles apply to it too.
+        A volume is copied from its service's mount, so a problem that blocks the mount, such as a
+        full tmpfs, also blocks the volume.
         """
         mount = self.places[place.service]
         if place is not mount and (mount.is_unreadable or place.is_hindered(self.now_s)):
@@ -120,7 +121,7 @@ class Node:
         self._events += (Received(number, message) for number in self._connections)
 
     def pass_time(self, seconds: float) -> None:
-        """Move the clock; the agent gets no tick."""
+        """Advance the fake clock and the models by `seconds`, without letting the agent run."""
         self.clock.advance(seconds)
         for place in self.places.values():
             place.model.pass_time(self.now_s, self.now_s - self._saved_grant_s)
@@ -134,7 +135,7 @@ class Node:
                     held.unchanged = None
 
     def run(self) -> None:
-        """Give the agent a tick and the catalogue's changes, and go on until it is idle."""
+        """Send the agent a timer tick and any changed assignments, and run it until it is idle."""
         if self.agent is None:
             return
         self.manager.follow_catalogue()
@@ -200,7 +201,7 @@ class Node:
         self._connections = [number for number in self._connections if number not in turn.closed]
 
     def _expect_acknowledged(self, ack: wire.Ack) -> None:
-        """Require the files of each service that the agent acknowledged without an error."""
+        """Make the models expect the new files of each service that `ack` reports as updated."""
         names = (
             result.service_id.rstrip("0123456789") for result in ack.services if not result.error
         )
@@ -242,7 +243,10 @@ class Node:
         )
 
     def _add_volume(self, service: str) -> None:
-        """Create and mount a volume as a container engine does, for all four accounts."""
+        """Create and mount a volume for `service`, as Docker would.
+
+        All four test accounts count as users of the container.
+        """
         name, given = f"{service}-volume", _VOLUME_OPTIONS[service]
         options = {"service": service, "socket": "true", "allow-empty": "true", "wait": "0"}
         self._call_plugin("Create", Name=name, Opts=options | given)

@@ -1,4 +1,4 @@
-"""A service's mount or volume: its paths, its model, and any obstacles to updating it."""
+"""Tracks a service's mount or volume: paths, expected files, and whether updates are blocked."""
 
 import os
 from collections.abc import Iterable, Iterator
@@ -21,11 +21,15 @@ class Descriptor:
     target: str
     inode: Inode
     unchanged: File | None
-    """The model's file, or None once it may have been replaced."""
+    """The model's `File` for this descriptor, or None if the file may since have been replaced."""
     is_busy: bool = False
-    """Whether a program held a kernel lease on the file during the agent's last sweep."""
+    """Whether a program held a lease (F_SETLEASE) on the file when the agent last ran."""
     is_orphaned: bool = False
-    """Whether the agent died while the file was busy and deleted, so no agent can find it."""
+    """Whether the agent was killed after deleting this file, but before it could empty it.
+
+    A program's lease (F_SETLEASE) delays the emptying, and a restarted agent cannot find a deleted
+    file.
+    """
 
 
 @dataclass
@@ -35,29 +39,34 @@ class Place:
     socket: Path
     model: Model
     second_path: Path
-    """Another path to the files.
+    """A second directory through which the service's files can be reached.
 
-    For a mount, it is the view that a program keeps after its service was removed. For a volume, it
-    is the path on the host.
+    For a mount, this is a bind mount that simulates a program still running after its service was
+    removed. For a volume, this is the volume's path on the host.
     """
     volume_access: tuple[int, int, int] | None = None
     """The uid, gid and mode of all files, if this is a volume."""
     descriptors: list[Descriptor] = field(default_factory=list)
     is_full: bool = False
     saved_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """Every lease since the mount became full; a restarted agent may use any of them."""
+    """All lease durations that each file has had since the tmpfs became full.
+
+    A restarted agent may apply any of these durations.
+    """
     retry_at_s: float = 0.0
-    """The time by which the agent must have retried after an obstacle was removed."""
+    """The time by which the agent must have retried an update that is no longer blocked."""
 
     @property
     def is_unreadable(self) -> bool:
-        """Whether a program's lease keeps even the agent from reading a file."""
+        """Whether a program's write lease (F_SETLEASE) prevents the agent from reading a file."""
         return any(descriptor.grip == "write-lease" for descriptor in self.descriptors)
 
     def is_hindered(self, now_s: float) -> bool:
-        """Return whether a full tmpfs, a busy certificate or a pending retry delays updates.
+        """Return whether the agent may be unable to update this mount or volume at `now_s`.
 
-        Other busy files are no obstacle, because a manager can send their values again.
+        The causes are a full tmpfs, a program's write lease on a certificate file, and a retry that
+        is not yet due. A write lease on another file is harmless, because a manager can resend that
+        file's value.
         """
         busy = {held.target for held in self.descriptors if held.grip == "write-lease"}
         return self.is_full or not busy.isdisjoint(CERTIFICATE_MODES) or now_s < self.retry_at_s
@@ -68,14 +77,17 @@ class Place:
                 self.saved_leases.setdefault(reference, set()).update(leases)
 
     def adapt(self, files: Iterable[File]) -> list[File]:
-        """Return a service's files with the owner and mode that they have here."""
+        """Return `files` with the owner, group and mode that they get in this mount or volume."""
         if self.volume_access is None:
             return list(files)
         uid, gid, mode = self.volume_access
         return [replace(file, uid=uid, gid=gid, mode=mode) for file in files]
 
     def list_paths(self) -> list[str]:
-        """Return the path of every file, as listed by root, since an account could guess it."""
+        """Return the paths of all files in this mount or volume.
+
+        The listing is made as root, because an account could guess a path that it cannot list.
+        """
         return [
             path for top in (self.path, self.second_path) if top.exists() for path in _walk(top)
         ]

@@ -1,6 +1,7 @@
-"""Bugs in the node's files and sockets, for `make node-model-planted` to find.
+"""Deliberate bugs in the agent, which `make node-model-planted` plants and must then detect.
 
-The steps that find a bug must then pass on the product without the bug.
+The bugs affect secret files and sockets. The test steps that detect a bug must pass when they are
+replayed without the bug.
 """
 
 import re

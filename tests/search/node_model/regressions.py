@@ -1,4 +1,7 @@
-"""The steps with which `make node-model` has shown a fault. A short search could miss them."""
+"""Regression tests: the sequences of steps with which `make node-model` has found bugs.
+
+They are recorded here because a short random search might not generate them again.
+"""
 
 _LEASED = "create web + attach web y b 30s"
 _RENDERED = "create web + attach web y b none + attach web x a none + template web env x"

@@ -1,4 +1,7 @@
-"""Shortens a failing list of steps. Hypothesis's own shrinker needs too many replays for a node."""
+"""Shortens a failing sequence of test steps.
+
+The shrinker of Hypothesis is not used, because its many replays are too slow with a real agent.
+"""
 
 from collections.abc import Collection, Iterator
 

@@ -1,7 +1,8 @@
-"""Plays steps on a new node, and judges after each.
+"""Executes test steps on a new node, and compares the node with the model after each step.
 
-A step is text: one action with its words, or several joined by ` + `, which reach the agent as one
-change. An action is a method of `Story` or an edit of `Catalogue`.
+A step is a string with an action and its arguments, such as `rotate a`. Several actions can be
+joined with ` + `, and then reach the agent as one change. An action is the name of a method of
+`Story` or `Catalogue`.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -17,12 +18,15 @@ from tests.search.node_model.violations import Violation
 
 TICK_S: Final = 5
 RETRY_S: Final = 15 + TICK_S
-"""Failures are retried every 15 s: docs/design/mounts.md."""
+"""The longest time until the agent retries a failed update (docs/design/mounts.md)."""
 
 
 class Story:
     def __init__(self, cleanup: ExitStack, kinds: Collection[str]) -> None:
-        """Start a node; `kinds` are the violations to raise, beside a stuck or failed agent."""
+        """Start a node, and report only the types of violations listed in `kinds`.
+
+        An agent that hangs or crashes is always reported.
+        """
         self.node = Node(cleanup)
         self.steps: list[str] = []
         self._kinds = kinds
@@ -43,7 +47,7 @@ class Story:
     # --- actions --------------------------------------------------------------------------------
 
     def remove(self, service: str) -> None:
-        """Remove a service, but keep a view of its mount, as a running program would."""
+        """Remove `service`, but keep a bind mount of its files, as a running program would."""
         place = self.node.places[service]
         if place.path.is_mount():
             bind(place.path, place.second_path)
@@ -72,7 +76,7 @@ class Story:
         self.node.is_online = True
 
     def renew(self, name: str) -> None:
-        """Let the manager ask for a new certificate, which must then arrive."""
+        """Tell the agent to renew the certificate of service `name`, and check the new file."""
         node, service = self.node, self.node.catalogue.services.get(name)
         if service is None or not service.has_certificate:
             return
@@ -88,7 +92,10 @@ class Story:
                 self._raise_first([Violation("wrong-content", f"{place.path.name}/tls.crt is old")])
 
     def die(self, call: str) -> None:
-        """Kill the agent before system call number `call`, if the step makes that many."""
+        """Arrange for the agent to be killed just before its `call`-th system call in this step.
+
+        The agent survives if it makes fewer system calls.
+        """
         self.node.calls_left = int(call)
 
     def kill(self) -> None:
@@ -100,7 +107,11 @@ class Story:
             self.node.start_agent()
 
     def hold(self, name: str, target: str, grip: str) -> None:
-        """Let the first account that can open the file hold it."""
+        """Keep the file `target` of the mount or volume `name` open, as a program would.
+
+        `grip` names the lock or lease to take. The service's account is tried first, then the
+        account "owner".
+        """
         place = self.node.places[name]
         for account in (place.service, "owner"):
             if held := self.node.run_as(account, witnesses.hold, str(place.path / target), grip):
@@ -113,7 +124,7 @@ class Story:
                 return
 
     def release(self) -> None:
-        """End all leases and locks of programs; their files stay open."""
+        """Release all file locks and leases of the test programs, but leave the files open."""
         for place in self.node.places.values():
             if place.is_unreadable:
                 place.retry_at_s = self.node.now_s + RETRY_S
@@ -132,7 +143,10 @@ class Story:
 
 
 def replay(steps: Sequence[str], kinds: Collection[str]) -> tuple[list[str], Violation | None]:
-    """Return the steps up to the first violation, and that violation."""
+    """Execute `steps` on a new node until a violation occurs.
+
+    Returns the executed steps, and the violation or None.
+    """
     with ExitStack() as cleanup:
         story = Story(cleanup, kinds)
         try:

@@ -1,6 +1,6 @@
 """The functions that run as a test account to read files, query sockets and hold files open.
 
-Only the kernel and the agent decide what the account gets.
+Access control is not simulated: the real kernel and the real agent decide what the account reads.
 """
 
 import fcntl
@@ -17,7 +17,7 @@ ACCOUNTS: Final = {"web": 63_901, "other": 63_902, "owner": 63_903, "nobody": 65
 LEASES: Final = {"read-lease": fcntl.F_RDLCK, "write-lease": fcntl.F_WRLCK}
 GRIPS: Final = ("open", "lock", *LEASES)
 PATIENCE_S: Final = 120.0
-"""The real-time timeout for a process that hangs; no other check depends on real time."""
+"""The timeout for a child process to respond. All other checks use a fake clock."""
 _FLAGS: Final = os.O_RDONLY | os.O_NONBLOCK
 
 Inode = tuple[int, int]
@@ -57,9 +57,10 @@ def ask_socket(path: str, names: Iterable[str]) -> dict[str, bytes]:
 
 
 def hold(path: str, grip: str) -> tuple[int, str] | None:
-    """Open a file, and try to take the lock or lease that `grip` names.
+    """Open `path`, and try to take a lock or lease on the file.
 
-    Returns the descriptor and the grip that the kernel granted, or None if the file does not open.
+    `grip` is "open", "lock", "read-lease" or "write-lease". Returns (file descriptor, `grip`), with
+    "open" in place of `grip` if the kernel refused. Returns None if the file cannot be opened.
     """
     try:
         fd = os.open(path, _FLAGS)
@@ -85,6 +86,6 @@ def release(fd: int) -> None:
 
 
 def read_descriptor(fd: int) -> tuple[bytes, Inode, int]:
-    """Return the content, the inode and the number of its names."""
+    """Return the content, the inode and the hard link count of the open file `fd`."""
     status = os.fstat(fd)
     return os.pread(fd, 65_536, 0), (status.st_dev, status.st_ino), status.st_nlink

@@ -1,4 +1,4 @@
-"""`make scale`: many agents, secrets and services under churn, judged at the end."""
+"""The entry point of `make scale`, which keeps changing a large cluster and then checks it."""
 
 import sys
 

@@ -1,4 +1,7 @@
-"""Sends many concurrent requests over persistent connections, to join agents or fill the store."""
+"""An HTTPS client that sends many concurrent requests over persistent connections.
+
+The scale test uses it to add agents to the cluster, and to fill the store.
+"""
 
 import asyncio
 import re
@@ -14,7 +17,7 @@ _RESPONSE_S: Final = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One request."""
+    """An HTTP request to send to a manager."""
 
     method: str
     target: str
@@ -22,7 +25,7 @@ class Call:
 
 
 class Caller:
-    """A persistent HTTPS connection to one listener."""
+    """A persistent HTTPS connection to one of a manager's ports."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -56,7 +59,7 @@ class Caller:
 async def ask_all(
     endpoint: str, context: ssl.SSLContext, calls: Iterable[Call], callers: int
 ) -> int:
-    """Make every call, `callers` at once; return how many were made."""
+    """Send all `calls` over `callers` parallel connections; return the number of requests sent."""
     waiting = iter(calls)
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(_work(endpoint, context, waiting)) for _ in range(callers)]

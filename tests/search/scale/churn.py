@@ -1,7 +1,8 @@
 """The random changes during a scale run: rotations, updates, agent restarts and drains.
 
-All choices come from the seed. Each value is derived from the seed, name and version, so the
-expected content of every file can be computed from the records.
+All random choices derive from the run's seed. A secret's value derives from that seed and the
+secret's name and version, so the expected content of every file can be computed from the store's
+records.
 """
 
 import random
@@ -29,12 +30,15 @@ _PATIENCE_S: Final = 300.0
 
 
 def service_name(number: int) -> str:
-    """Return the name of a run's service."""
+    """Return the name of the test service with this `number`, such as "service-0007"."""
     return f"service-{number:04}"
 
 
 def service_draft(number: int, replicas: int, extra: str = "") -> dict[str, Any]:
-    """Return a service that refers to the secret of its number, and to `extra`."""
+    """Return the spec of the test service with this `number`.
+
+    The service uses the secret with the same number, and also the secret named `extra`, if given.
+    """
     sources = [name_of(number), *([extra] if extra else [])]
     return {
         "name": service_name(number),
@@ -46,7 +50,7 @@ def service_draft(number: int, replicas: int, extra: str = "") -> dict[str, Any]
 
 
 class Churn:
-    """Makes one change after another, and notes how each went."""
+    """Makes random changes to the cluster, one at a time, and records their timings."""
 
     def __init__(
         self, cluster: RunningCluster, fleet: SimulatedFleet, options: Options, findings: Findings
@@ -117,7 +121,7 @@ class Churn:
     def _longest_behind_s(
         self, rollout: str | None, taken: Mapping[str, Latency], started_s: float
     ) -> float:
-        """Return the longest time that any agent lacked the version assigned to it.
+        """Return the longest time that any agent took to acknowledge a newly assigned version.
 
         `started_s` is the Unix time at which the rotation was requested.
         """
@@ -130,14 +134,14 @@ class Churn:
         )
 
     def _update(self) -> None:
-        """Give a service one more secret, or take it away again."""
+        """Update a random service, randomly with or without an additional secret."""
         number = 1 + self._draw.randrange(self._options.services)
         extra = name_of(self._options.services + 1) if self._draw.random() < 0.5 else ""
         draft = service_draft(number, self._options.replicas, extra)
         self._cluster.ok("PUT", f"/v1/services/{service_name(number)}", {"spec": draft})
 
     def _leave(self) -> None:
-        """Let some agents go away, rotate, and let them return."""
+        """Stop some agents, rotate secrets for a few seconds, and restart those agents."""
         names = [name for name in self._fleet.running if name != self._drained]
         away = self._draw.sample(names, min(max(len(names) // 20, 1), 50, len(names) - 1))
         self._fleet.leave(away)
@@ -167,7 +171,7 @@ class Churn:
 
 
 def everywhere_draft() -> dict[str, Any]:
-    """Return the service that is on every node; a change of it goes out in groups."""
+    """Return the spec of a global service whose rollouts update `GROUP` nodes at a time."""
     return {
         "name": EVERYWHERE,
         "uid": EVERYWHERE_UID,

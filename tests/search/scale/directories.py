@@ -1,8 +1,8 @@
 """Gives simulated agents directories on one shared tmpfs, instead of a mount for each service.
 
-Thousands of mounts would lengthen the kernel's mount table for every process. So the agents use
-directories as their *given* volumes, and the tmpfs is verified only once. Planning, publishing and
-wiping files still use the agent's own code.
+Thousands of mounts would lengthen the kernel's mount table for every process. So the agents treat
+plain directories as volumes that are already mounted, and the security of the tmpfs is verified
+only once. The real agent's code still plans the updates, and writes and wipes the files.
 """
 
 import os
@@ -23,11 +23,14 @@ from strongroom.cluster.pki.node_envelope import NodeKeys, SealedValue
 from strongroom.cluster.protocol.wire import ServiceAssignment, VersionKey
 
 SWEEP_EVERY_S: Final = 5.0
-"""How often a simulated agent sweeps its mounts; a real agent does so twice a second."""
+"""How often a simulated agent removes outdated files; a real agent does so twice a second."""
 PREFIX: Final = "sr-fleet-"
-"""The prefix of a fleet's directory name, which the owner's process id follows."""
+"""The name prefix of the simulated agents' temporary directory. The creator's pid follows it."""
 MOUNT: Final = "m"
-"""The name of the tmpfs in a fleet's directory; short, as socket paths have only 107 bytes."""
+"""The name of the mount point of the tmpfs that the simulated agents share.
+
+It is short because the path of a Unix socket is limited to 107 bytes.
+"""
 _OPTIONS: Final = {"size": "4g", "nr_inodes": "4000000", "mode": "0700"}
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC | os.O_NOFOLLOW
 
@@ -61,7 +64,7 @@ def mounted_tmpfs(path: Path) -> Iterator[MountProof]:
 
 
 def remove_abandoned(parent: Path) -> None:
-    """Remove the tmpfs mounts of killed fleets, which would otherwise occupy memory for ever."""
+    """Remove the tmpfs mounts that killed test runs left under `parent`, to free their memory."""
     for base in parent.glob(f"{PREFIX}*-*"):
         owner = base.name.removeprefix(PREFIX).partition("-")[0]
         if not owner.isdecimal() or Path(f"/proc/{owner}").exists():
@@ -72,11 +75,11 @@ def remove_abandoned(parent: Path) -> None:
 
 
 class DirectoryMount(ServiceMount):
-    """A directory on the fleet's tmpfs that acts as a service's volume."""
+    """A directory that acts as a service's volume, on the tmpfs that simulated agents share."""
 
     @classmethod
     def of(cls, path: Path, service: str, proof: MountProof) -> "DirectoryMount":
-        """Return the volume of a service, made if it is not there."""
+        """Return the directory `path` as the volume of `service`, creating it if necessary."""
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         directory = os.open(path, _DIRECTORY_FLAGS)
         self = cls(MountKind.GIVEN, service, path, _Owner(None, os.fstat(directory).st_gid))
@@ -87,7 +90,7 @@ class DirectoryMount(ServiceMount):
 
 
 class DirectoryTable(MountTable):
-    """An agent's mount table over directories of the fleet's tmpfs."""
+    """A `MountTable` that gives each service a directory on a shared tmpfs instead of a mount."""
 
     def __init__(self, config: AgentConfig, proof: MountProof, written: Callable[[], None]) -> None:
         """Create the table; `written` is called after files are written and before the ack."""

@@ -2,9 +2,9 @@
 
     python -m tests.search.scale.filling DATA_DIRECTORY ENGINE FIRST COUNT SEED TEAMS < UNLOCK_KEY
 
-The records are the API's own, written through the manager's own store in larger transactions than
-callers make: a hundred thousand creations over the API take minutes of two processes. It runs as a
-separate process, so that the records it holds in memory are freed afterwards.
+Creating 100,000 secrets through the API would keep a client and a manager busy for minutes. So this
+program writes the same records directly with the manager's storage code, in larger transactions.
+It runs as a separate process, so that its memory is freed afterwards.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ _WRITES_AT_ONCE: Final = 16
 
 
 def value_of(seed: int, name: str, version: int) -> bytes:
-    """Return a version's value, derived from the seed so that any file can be checked."""
+    """Return the value for `version` of the secret `name`, derived reproducibly from `seed`."""
     return hashlib.sha256(f"{seed}/{name}/{version}".encode()).hexdigest().encode()
 
 
@@ -53,11 +53,11 @@ def name_of(number: int) -> str:
 def fill(
     manager: ManagerProcess, unlock_key: str, first: int, count: int, seed: int, teams: int = 0
 ) -> None:
-    """Write secrets directly into a manager's store.
+    """Write `count` secrets, numbered from `first`, directly into the store of `manager`.
 
-    With SQLite the manager must be stopped. With etcd it must be running, because it runs the
-    engine. If `teams` is not 0, the secrets get that many different labels `team=tN`, and different
-    times of their last change.
+    With SQLite, the manager must be stopped. With etcd, the manager must be running, because etcd
+    is its child process. If `teams` is not 0, each secret gets one of `teams` different labels
+    `team=tN`, and a random modification time.
     """
     data = manager.base / "data"
     engine = engine_socket(manager) if manager.running else data / "engine" / SQLITE_FILE
@@ -114,7 +114,7 @@ async def _work(store: SealedStore, waiting: Iterator[range], seed: int, teams: 
 
 
 def _steps(number: int, seed: int, now_s: float, teams: int) -> list[Step]:
-    """Return what `Secrets.create` writes."""
+    """Return the store writes that `Secrets.create` would make for the secret with `number`."""
     name, secret_id = name_of(number), SecretId(format_id(Entropy().token(16)))
     value = SecretBytes(value_of(seed, name, 1))
     record = SecretRecord(

@@ -1,4 +1,4 @@
-"""The measurements of a scale run, and the checks that turn them into faults. No I/O."""
+"""The measurements of a scale run, and functions that check them for problems, without I/O."""
 
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
@@ -9,7 +9,7 @@ FLAT: Final = 1.05
 FLAT_KB: Final = 8_192
 """The memory growth in kB that is tolerated from a run's middle third to its last third.
 
-Growth is a fault only if it exceeds both this and the factor `FLAT`.
+Growth is reported only if it exceeds both this amount and the relative limit `FLAT`.
 """
 RECEIPT_KB: Final = 2
 """The memory that a manager needs for each receipt.
@@ -21,7 +21,7 @@ LONG_ENOUGH_S: Final = 240.0
 _NAMED: Final = 5
 
 Files = Mapping[tuple[str, str], Mapping[str, bytes]]
-"""(agent, service) -> target -> content."""
+"""Maps (agent name, service name) to the service's files, as {file name: content}."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,9 +39,9 @@ class Rotated:
     manager_cpu_s: float
     """The manager's total CPU time during the rotation."""
     behind_s: float
-    """The longest time that any agent lacked the version assigned to it.
+    """The longest time that any agent took to acknowledge the newly assigned version.
 
-    The time that an agent waits for its group in a staged rollout does not count.
+    The time that an agent waits for its turn in a staged rollout does not count.
     """
 
 
@@ -67,7 +67,7 @@ class Sample:
     manager_cpu_s: float
     simulator_cpu_s: float
     simulator_lag_s: float
-    """The longest delay of the fleet's event loop since the previous sample."""
+    """The longest lag of the simulated agents' event loop since the previous sample."""
     manager_answer_s: float
     """The manager's longest response time for `/healthz` since the previous sample."""
     load: float
@@ -75,7 +75,7 @@ class Sample:
 
 @dataclass(slots=True)
 class Findings:
-    """All that a run measured."""
+    """The measurements of a scale run, and the problems that it found."""
 
     phases: dict[str, dict[str, float]] = field(default_factory=dict)
     """The wall and CPU seconds of each set-up phase."""
@@ -83,15 +83,16 @@ class Findings:
     returns: list[Returned] = field(default_factory=list)
     samples: list[Sample] = field(default_factory=list)
     changes: dict[str, int] = field(default_factory=dict)
-    """Kind of churn -> how often."""
+    """How many changes of each type, such as "rotate" or "drain", the run has made."""
     faults: list[str] = field(default_factory=list)
     files_judged: int = 0
 
 
 def memory_faults(samples: Sequence[Sample], rotations: Sequence[Rotated]) -> list[str]:
-    """Return a fault for each process whose memory keeps growing, not counting receipts.
+    """Return a message for each process whose memory keeps growing.
 
-    The last third of the run is compared with the middle third.
+    The last third of the run is compared with the middle third. The memory that the manager needs
+    for new receipts is subtracted first.
     """
     if len(samples) < 9 or samples[-1].at_s - samples[0].at_s < LONG_ENOUGH_S:
         return []
@@ -107,7 +108,10 @@ def memory_faults(samples: Sequence[Sample], rotations: Sequence[Rotated]) -> li
 
 
 def without_receipts_kb(sample: Sample, rotations: Sequence[Rotated]) -> int:
-    """Return the manager's memory, minus the estimated size of earlier rotations' receipts."""
+    """Return the manager's memory in `sample`, minus the estimated size of its receipts.
+
+    Only the receipts from `rotations` that began before the sample are subtracted.
+    """
     receipts = sum(rotated.agents for rotated in rotations if rotated.at_s < sample.at_s)
     return sample.manager_kb - receipts * RECEIPT_KB
 
@@ -118,7 +122,7 @@ def _thirds(sizes: Sequence[int]) -> tuple[float, float]:
 
 
 def late_faults(rotations: Sequence[Rotated], behind_s: float) -> list[str]:
-    """Return the rotations that left a running agent behind for too long."""
+    """Return messages about the rotations that took over `behind_s` to reach a running agent."""
     late = [rotation for rotation in rotations if rotation.behind_s > behind_s]
     return _truncate(
         f"{rotation.secret} {rotation.version}: one of {rotation.agents} agents was behind for "
@@ -132,10 +136,12 @@ def behind_s(
 ) -> float:
     """Return the longest time that any agent took to acknowledge a change.
 
-    All arguments are times on the same clock. `acked_s` is when each agent acknowledged,
-    `released_s` when a rollout released the change to its node, and `asked_s` when the change was
-    requested. The first group, or every agent if there are no groups, is timed from the request, so
-    that a manager's slow start counts too.
+    All times are on the same clock. `acked_s` is when each agent acknowledged the change.
+    `released_s` is when the rollout released the change to each agent. `asked_s` is when the change
+    was requested.
+
+    Agents in the rollout's first (or only) group are timed from `asked_s`, so that the manager's
+    delay in starting the rollout counts too. All other agents are timed from `released_s`.
     """
     first_s = min((moment for moment in released_s.values() if moment is not None), default=asked_s)
     later_s = {agent: moment for agent, moment in released_s.items() if moment and moment > first_s}
@@ -146,7 +152,7 @@ def behind_s(
 
 
 def file_faults(wanted: Files, found: Files) -> list[str]:
-    """Return the differences between the expected and the actual files, without any values."""
+    """Describe how the files in `found` differ from `wanted`, without quoting their contents."""
     faults = []
     for place in sorted(wanted.keys() | found.keys()):
         agent, service = place
@@ -160,7 +166,7 @@ def file_faults(wanted: Files, found: Files) -> list[str]:
 
 
 def _truncate(faults: Iterable[str]) -> list[str]:
-    """Return the first faults, and how many more there are."""
+    """Return the first few messages in `faults`, and a line that counts any omitted messages."""
     found = list(faults)
     more = len(found) - _NAMED
     return [*found[:_NAMED], f"and {more} more like it"] if more > 0 else found

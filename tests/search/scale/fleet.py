@@ -6,8 +6,9 @@
         version = cluster.rotate("db", b"new")
         latencies = fleet.wait_applied("db", version, since_s=started_s)
 
-Each agent is `agent.main.Agent` with its own key, certificate, address and directory; all share one
-event loop in a thread of its own, and one tmpfs. Every method may be called from any thread.
+Each agent is `agent.main.Agent` with its own key, certificate, address and directory. The agents
+share one tmpfs, and one event loop that runs in a background thread. The methods of
+`SimulatedFleet` may be called from any thread.
 """
 
 import asyncio
@@ -61,7 +62,7 @@ class Latency:
 
 @dataclass(slots=True)
 class _Member:
-    """One agent of the fleet, running or not."""
+    """The state of one simulated agent, which may be running or stopped."""
 
     name: str
     number: int
@@ -84,10 +85,11 @@ class SimulatedFleet:
         seed: int = 0,
         part: int = 0,
     ) -> None:
-        """Create a fleet without agents.
+        """Create a fleet that has no agents yet.
 
-        `new_token(n)` returns a worker's join token with n uses. `part` keeps the names and
-        addresses of fleets in different processes distinct.
+        `new_token(n)` must return a join token that is valid for n nodes. If fleets run in several
+        processes, each needs a different number `part`, so that the agents' names and IP addresses
+        are unique.
         """
         self._join_addresses = tuple(join_addresses)
         self._new_token = new_token
@@ -106,7 +108,7 @@ class SimulatedFleet:
 
     @classmethod
     def of(cls, cluster: RunningCluster, *, prefix: str = "fleet", seed: int = 0) -> Self:
-        """Return a fleet for a cluster; it joins by tokens of the cluster's operator."""
+        """Return an empty fleet whose agents will join `cluster` with newly created tokens."""
 
         def new_token(uses: int) -> str:
             made = cluster.ok("POST", "/v1/tokens", {"role": "worker", "uses": uses})
@@ -146,16 +148,16 @@ class SimulatedFleet:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Every agent that joined."""
+        """The names of all agents that have joined the cluster, including stopped agents."""
         return tuple(self._members)
 
     @property
     def running(self) -> tuple[str, ...]:
-        """Every agent that runs."""
+        """The names of the agents that are currently running."""
         return tuple(name for name, member in self._members.items() if member.task is not None)
 
     def join(self, count: int) -> None:
-        """Join `count` more agents, without starting them."""
+        """Add `count` new agents to the cluster, without starting them."""
         first = self._part * AGENTS_OF_A_PART + len(self._members)
         new = [self._new_member(number) for number in range(first, first + count)]
         callers = min(CALLERS, count)
@@ -166,14 +168,17 @@ class SimulatedFleet:
         self._members |= {member.name: member for member in new}
 
     def start(self, count: int, patience_s: float = PATIENCE_S) -> None:
-        """Join and start agents until `count` are running, and wait until they are synced."""
+        """Add and start agents until `count` run, and wait until they have their assignments."""
         if (missing := count - len(self._members)) > 0:
             self.join(missing)
         resting = [name for name, member in self._members.items() if member.task is None]
         self.return_(resting[: max(count - len(self.running), 0)], patience_s)
 
     def return_(self, names: Collection[str], patience_s: float = PATIENCE_S) -> dict[str, float]:
-        """Start agents that joined; return how many seconds each took until it was synced."""
+        """Start the stopped agents in `names`, and wait until they have their assignments.
+
+        Returns the number of seconds that each agent took.
+        """
         return self._call(self._start(list(names), patience_s), patience_s * 2)
 
     def leave(self, names: Collection[str]) -> None:
@@ -181,7 +186,10 @@ class SimulatedFleet:
         self._call(self._stop(list(names)), PATIENCE_S)
 
     def cut(self, names: Collection[str] = ()) -> None:
-        """Abort the connections of the named agents, or of all; wait until they are synced."""
+        """Abort the connections of the agents in `names` (by default, all running agents).
+
+        Returns once these agents have reconnected and received their assignments.
+        """
         self._call(self._cut(list(names or self.running)), PATIENCE_S * 2)
 
     def stop(self) -> None:
@@ -193,10 +201,10 @@ class SimulatedFleet:
     def wait_applied(
         self, secret: str, version: int, since_s: float, patience_s: float = PATIENCE_S
     ) -> dict[str, Latency]:
-        """Wait until the running agents with `secret` have `version`; return their latencies.
+        """Wait until every running agent that uses `secret` has acknowledged `version`.
 
-        `since_s`: a moment of CLOCK_MONOTONIC. Raises AssertionError, naming agents, if some do
-        not have it, or have not acknowledged it, after `patience_s` seconds.
+        Returns each agent's latency, measured from the `time.monotonic()` value `since_s`. After
+        `patience_s` seconds, raises an AssertionError that names the late agents.
         """
 
         def behind() -> list[str]:
@@ -216,13 +224,13 @@ class SimulatedFleet:
         }
 
     def holders(self, secret: str) -> tuple[str, ...]:
-        """Return the agents, running or not, that have a file of a secret."""
+        """Return the names of the agents, running or stopped, that have a file with `secret`."""
         return tuple(
             name for name, member in self._members.items() if secret in member.witness.held
         )
 
     def read(self, name: str, service: str) -> dict[str, bytes]:
-        """Return the files that an agent has for a service, by target."""
+        """Return the files of `service` on the agent `name`, as {file name: content}."""
         directory = self._members[name].base / "given" / service
         try:
             return {path.name: path.read_bytes() for path in directory.glob("[!.]*")}
@@ -250,7 +258,7 @@ class SimulatedFleet:
         return sum(agent.services_in_place for agent in agents if agent is not None)
 
     def services(self, name: str) -> frozenset[str]:
-        """Return the services of which an agent has files."""
+        """Return the names of the services that have files on the agent `name`."""
         directory = self._members[name].base / "given"
         found = directory.iterdir() if directory.is_dir() else ()
         return frozenset(path.name for path in found if (path / "..data").is_symlink())
@@ -374,7 +382,7 @@ def _handle_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any])
 
 
 async def _end_all() -> None:
-    """Cancel whatever still runs, and wait for its end."""
+    """Cancel all other asyncio tasks, and wait until they have finished."""
     tasks = asyncio.all_tasks() - {asyncio.current_task()}
     for task in tasks:
         task.cancel()
@@ -382,6 +390,6 @@ async def _end_all() -> None:
 
 
 def _raise_descriptor_limit() -> None:
-    """Allow this process as many descriptors as it may have."""
+    """Raise this process's soft limit on file descriptors to the hard limit."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))

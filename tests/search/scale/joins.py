@@ -1,7 +1,8 @@
-"""Joins a fleet's agents through the API, each with its own key.
+"""Adds simulated agents to a cluster through the join API, each with its own private key.
 
-After fifty requests from one address, the join listener accepts only five a second, so each caller
-changes its address before that. Keys and certificates are stored as the agent stores them.
+After fifty requests from one IP address, a manager accepts only five per second from that address.
+So each client switches to a new source address before it reaches the limit. Keys and certificates
+are saved in the real agent's format.
 """
 
 import asyncio
@@ -21,23 +22,28 @@ from tests.search.scale.calls import Call, Caller
 from tests.search.scale.sources import address_of, source_address
 
 CALLERS: Final = 16
-"""The number of concurrent joins.
+"""The number of agents that join the cluster concurrently.
 
-They share one processor, and a connection that waits for more than 5 s is closed.
+The number is limited because the joins share one CPU, and a manager closes a connection that stalls
+for more than 5 s.
 """
 _PER_ADDRESS: Final = 40
 _JOIN_ADDRESSES: Final = 2_000_000
-"""The index of the first source address for joining; running agents' addresses start at 0."""
+"""The number, as passed to `address_of`, of the first source address for join requests.
+
+Lower numbers are used for the sessions of running agents.
+"""
 _ADDRESSES_OF_A_CALLER: Final = 1_000
 
 
 async def join_all(
     managers: Sequence[str], tokens: Sequence[str], places: dict[str, Path], first: int = 0
 ) -> None:
-    """Join every agent in `places`, which maps names to data directories.
+    """Add every agent in `places`, which maps names to data directories, to the cluster.
 
-    Each concurrent caller gets one of `tokens`, so that callers do not contend for a token's use
-    count. `first` is the number of the first caller, which determines the source addresses.
+    One concurrent client runs for each join token in `tokens`, so that no two clients update the
+    same token's use count. The clients are numbered from `first`, and a client's number determines
+    its source addresses.
     """
     token = JoinToken.parse(tokens[0])
     cluster = await asyncio.to_thread(ProvenCluster.prove, managers, token.root_digest)
@@ -51,7 +57,7 @@ async def join_all(
 
 
 class _Joiner:
-    """One caller of the join listener."""
+    """A client that adds agents to the cluster, one after another, with one join token."""
 
     def __init__(self, endpoint: str, token: str, bundle: TrustBundle, number: int) -> None:
         self._endpoint = endpoint
@@ -63,7 +69,7 @@ class _Joiner:
         self._caller: Caller | None = None
 
     async def work(self, waiting: Iterator[tuple[str, Path]]) -> None:
-        """Join agents until none waits."""
+        """Add agents to the cluster until the shared iterator `waiting` is exhausted."""
         for name, data_dir in waiting:
             await self._join(name, data_dir)
         if self._caller is not None:

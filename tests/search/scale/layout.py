@@ -1,10 +1,10 @@
-"""Estimates what a large cluster needs, by multiplying measured unit costs.
+"""Estimates the memory and CPU that a large cluster needs, from measured costs per item.
 
     python -m tests.search.scale.layout [--nodes 10000] [--secrets 10000] [--publish]
 
-Pure but for `--publish`, which writes the table into docs/design/sizing.md. The costs are the
-highest of the runs in docs/design/reliability.md, unless one names another source: `make
-scale` measures them, and here they change.
+The estimates are printed as a table. `--publish` also writes the table into docs/design/sizing.md.
+Each cost is the highest value of the runs in docs/design/reliability.md, unless the cost's
+docstring names another source. To update the costs, run `make scale` and edit `UnitCosts`.
 """
 
 import argparse
@@ -38,16 +38,20 @@ class UnitCosts:
     node_kb: float = 14
     """The memory that a manager needs for each node that has joined."""
     sealed_kb: float = 0.5
-    """A receipt's size in the engine, computed from its key and its sealed, padded content."""
+    """The size of a receipt in the storage engine: its key plus its padded, encrypted value."""
     session_ms_each_s: float = 0.08
-    """The processor time per session and second, from a run with 5,000 agents and churn."""
+    """The CPU milliseconds that a manager spends per second on each connected agent.
+
+    This was measured with 5,000 agents while the cluster was being changed continuously.
+    """
     join_ms: float = 8.0
     first_session_ms: float = 8.5
     delivery_ms: float = 3.8
-    """The processor time to deliver a rotation to one agent: receipt, value and report.
+    """A manager's CPU time for delivering a rotated secret to one agent.
 
-    It is the time of three managers in `make bench ARGS=groups`, multiplied by the growth from 500
-    to 5,000 agents.
+    It covers storing the receipt, sending the value, and handling the agent's report. It was
+    measured with three managers by `make bench ARGS=groups`, and multiplied by the factor by which
+    the cost grows from 500 to 5,000 agents.
     """
 
 
@@ -69,12 +73,12 @@ class Layout:
         return (self.managers - 1) // 2
 
     def sessions(self, down: int = 0) -> int:
-        """Return how many agents each manager serves while some are down."""
+        """Return the number of agents per running manager while `down` managers are down."""
         return -(-self.nodes // (self.managers - down))
 
     @property
     def memory_mb(self) -> float:
-        """A manager's memory while the largest possible minority is down.
+        """A manager's memory use while as many managers are down as the cluster can tolerate.
 
         It assumes one task, one task status and one receipt for each node.
         """
@@ -86,7 +90,7 @@ class Layout:
 
     @property
     def cores(self) -> float:
-        """The cores that a manager needs for sessions and churn while all managers are up."""
+        """The CPU cores that each manager needs to serve its agents while all managers are up."""
         return self.costs.session_ms_each_s * self.sessions() / 1_000
 
     @property
@@ -107,7 +111,7 @@ class Layout:
 
     @property
     def version_mb(self) -> tuple[float, float]:
-        """The size of one version's receipts for all nodes: in the engine, and in memory."""
+        """The size of the receipts for one secret version on all nodes, as (stored, in memory)."""
         return (
             self.costs.sealed_kb * self.nodes / 1_000,
             self.costs.receipt_kb * self.nodes / 1_000,
@@ -115,7 +119,7 @@ class Layout:
 
 
 def as_table(layouts: Sequence[Layout]) -> str:
-    """Return the layouts side by side, as Markdown."""
+    """Return a Markdown table with one column of estimates for each item in `layouts`."""
     head = " | ".join(f"{layout.managers} managers" for layout in layouts)
     rows = [
         ("agents of each manager", [f"{layout.sessions():,}" for layout in layouts]),
@@ -159,7 +163,10 @@ SECRETS: Final = 10_000
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Print the table, or publish the one for 10,000 nodes."""
+    """Print the sizing table, and return the exit code.
+
+    With `--publish`, also write the table for 10,000 nodes into docs/design/sizing.md.
+    """
     parser = argparse.ArgumentParser(prog="python -m tests.search.scale.layout")
     parser.add_argument("--nodes", type=int, default=NODES)
     parser.add_argument("--secrets", type=int, default=SECRETS)

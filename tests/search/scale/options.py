@@ -1,4 +1,4 @@
-"""The options of a run, and the command that repeats it."""
+"""Parses the options of a scale run, and builds the command line that repeats the run."""
 
 import argparse
 import secrets
@@ -31,7 +31,7 @@ class Options:
         return min(3, self.agents)
 
     def replay(self) -> str:
-        """Return the command that draws the same churn again."""
+        """Return the command line that repeats this run with the same seed and options."""
         return (
             f"python -m tests.search.scale --agents {self.agents} --secrets {self.secrets} "
             f"--services {self.services} --minutes {self.minutes:g} --engine {self.engine} "
@@ -40,7 +40,7 @@ class Options:
 
 
 def parse(arguments: Sequence[str]) -> Options:
-    """Return the options in a command line."""
+    """Parse the command-line `arguments` of a scale run."""
     parser = argparse.ArgumentParser(prog="python -m tests.search.scale")
     parser.add_argument("--agents", type=int, default=1_000)
     parser.add_argument("--secrets", type=int, default=10_000)

@@ -13,7 +13,7 @@ from tests.search.scale.options import Options
 
 
 def as_table(options: Options, findings: Findings) -> str:
-    """Return what was found, as Markdown."""
+    """Return the measurements in `findings` as a Markdown table."""
     title = (
         f"{options.agents} agents, {options.secrets} secrets, {options.services} services, "
         f"{options.engine}, {options.minutes:g} minutes, seed {options.seed}"

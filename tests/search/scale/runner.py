@@ -1,7 +1,7 @@
 """Performs one scale run: builds a large cluster, changes it at random, and checks the result.
 
-Exit 0: everything held. Exit 1: something did not; the faults, the seed and the replay command are
-printed.
+The exit code is 0 if all checks pass. Otherwise it is 1, and the problems are printed with the
+command that repeats the run.
 """
 
 import asyncio
@@ -32,14 +32,14 @@ from tests.search.scale.sources import SourceLoop
 
 CALLERS: Final = 32
 FILLED_DIRECTLY: Final = 2_000
-"""The number of secrets from which a SQLite store is filled directly, bypassing the API."""
+"""With at least this many secrets, a SQLite store is filled directly, not through the API."""
 JUDGE_AGAIN_S: Final = 5.0
-"""The pause between checks of all files, which slow down the agents in this process."""
+"""The pause between two checks of all agents' files. Each check slows the agents down."""
 _PATIENCE_S: Final = 900.0
 
 
 def run(options: Options) -> int:
-    """Run, report, and return the exit code."""
+    """Perform a scale run, print and save the results, and return the exit code."""
     findings = Findings()
     _report(options.replay())
     try:
@@ -95,7 +95,7 @@ def _fill(cluster: RunningCluster, options: Options, findings: Findings) -> None
 def _populate(
     cluster: RunningCluster, fleet: SimulatedFleet, options: Options, findings: Findings
 ) -> None:
-    """Join and start the agents, and place the services."""
+    """Add and start the simulated agents, create the services, and wait for their files."""
     with _phase(cluster, findings, "join the agents"):
         fleet.join(options.agents)
     with _phase(cluster, findings, "start the agents"):
@@ -136,7 +136,10 @@ def _churn(
 def _judge_files(
     cluster: RunningCluster, fleet: SimulatedFleet, options: Options, findings: Findings
 ) -> None:
-    """Wait until every agent's files match the records, and record any differences that stay."""
+    """Wait until every agent has exactly the files that the manager assigned to it.
+
+    Differences that remain after a timeout are added to `findings`.
+    """
     names = [EVERYWHERE, *(service_name(n) for n in range(1, options.services + 1))]
 
     def lacking() -> list[str]:
@@ -158,7 +161,10 @@ def _judge_files(
 def _fetch_expected_files(
     cluster: RunningCluster, names: list[str], seed: int
 ) -> dict[tuple[str, str], dict[str, bytes]]:
-    """Return the files that the records assign, by agent and service."""
+    """Ask the manager which files the services in `names` should have on each agent.
+
+    The result maps (agent, service) to {file name: content}.
+    """
     wanted: dict[tuple[str, str], dict[str, bytes]] = {}
     for service in names:
         for task in cluster.ok("GET", f"/v1/services/{service}/tasks")["tasks"]:

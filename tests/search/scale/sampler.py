@@ -22,7 +22,7 @@ _TIMEOUT_S: Final = 60.0
 
 
 class Sampler:
-    """Samples until it is stopped; `samples` grows meanwhile."""
+    """Periodically appends the resource usage of the manager and the simulator to `samples`."""
 
     def __init__(
         self, manager_pid: int, join_address: str, fleet: SimulatedFleet, every_s: float

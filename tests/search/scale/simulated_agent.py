@@ -1,7 +1,7 @@
-"""One agent of a fleet: the real agent without its control socket and workload sockets.
+"""An agent for scale tests: the real agent without its control socket and workload sockets.
 
-Its session, connections, certificates, mount table and loop are those of `agent.main`. In addition
-it records when each version was written and acknowledged.
+The session, connections, certificates, mount table and event handling come from `agent.main`. In
+addition, this agent records when it wrote and acknowledged each secret version.
 """
 
 import asyncio
@@ -18,17 +18,21 @@ from strongroom.cluster.host.system import Clock, Entropy
 from tests.search.scale.directories import DirectoryTable
 
 TICK_S: Final = 1.0
-"""The tick interval: the longest that the session allows, as ticks dominate a fleet's work."""
+"""The interval between a simulated agent's timer ticks.
+
+It is the longest interval that the session code allows, because ticks use most of the simulator's
+CPU time.
+"""
 
 
 @dataclass(slots=True)
 class HeldVersion:
-    """A version in an agent's files. Moments are CLOCK_MONOTONIC seconds."""
+    """A secret version on an agent, with the monotonic times of its write and its ack."""
 
     version: int
     written_s: float
     acked_s: float | None = None
-    """When the ack had been handed to the connection."""
+    """When the agent sent its ack for this version, or None if it has not done so yet."""
 
 
 class Witness:
@@ -39,7 +43,7 @@ class Witness:
         self.applied = 0
 
     def written(self, versions: dict[str, int]) -> None:
-        """Note what is in the files now."""
+        """Record that the agent's files now contain `versions`, keyed by secret name."""
         self.applied += 1
         now_s = time.monotonic()
         for gone in self.held.keys() - versions.keys():
@@ -58,7 +62,7 @@ class Witness:
 
 
 class SimulatedAgent(Agent):
-    """An agent in the fleet's process."""
+    """An agent without local sockets, which shares its process with many other agents."""
 
     def __init__(
         self, base: Path, proof: MountProof, witness: Witness, clock: Clock, entropy: Entropy
@@ -80,7 +84,7 @@ class SimulatedAgent(Agent):
 
     @property
     def connections_opened(self) -> int:
-        """How many connections it has opened since it started."""
+        """The number of connections to managers that this agent has opened since its start."""
         return self._connections._count
 
     def cut(self) -> None:

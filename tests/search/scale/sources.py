@@ -1,8 +1,8 @@
-"""An event loop that gives each task's connections their own source address.
+"""An event loop in which each asyncio task can connect from its own source IP address.
 
 A manager limits the unauthenticated requests from each address. So the thousands of agents in one
-process connect from different addresses in 127.0.0.0/8. Every task that an agent starts inherits
-its address, without any change to the agent's code.
+process connect from different addresses in 127.0.0.0/8. Every asyncio task that an agent starts
+inherits the agent's address, without any change to the agent's code.
 """
 
 from contextvars import ContextVar
@@ -12,10 +12,10 @@ import uvloop
 
 _PER_BYTE: Final = 250
 _FIRST: Final = 10
-"""The second byte of the first address; the manager and other tests use lower addresses."""
+"""The lowest N for source addresses 127.N.x.y. The manager and other tests use a lower N."""
 
 source_address: ContextVar[str] = ContextVar("source_address", default="")
-"""The source address of this task's connections; if empty, the kernel chooses."""
+"""The source IP address for the current asyncio task. If empty, the kernel chooses."""
 
 
 class SourceLoop(uvloop.Loop):
@@ -23,14 +23,14 @@ class SourceLoop(uvloop.Loop):
 
     # Any: it passes on whatever asyncio's own takes and returns.
     async def create_connection(self, *args: Any, **kwargs: Any) -> Any:
-        """Connect from the task's own address."""
+        """Open a connection from the IP address in the context variable `source_address`."""
         if (address := source_address.get()) and "sock" not in kwargs:
             kwargs.setdefault("local_addr", (address, 0))
         return await super().create_connection(*args, **kwargs)
 
 
 def address_of(number: int) -> str:
-    """Return a distinct loopback address for each number from 0."""
+    """Return a loopback IP address that is unique to the non-negative integer `number`."""
     high, low = divmod(number, _PER_BYTE)
     higher, high = divmod(high, _PER_BYTE)
     return f"127.{_FIRST + higher}.{high + 1}.{low + 1}"

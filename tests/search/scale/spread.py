@@ -1,7 +1,7 @@
 """`SpreadFleet`: simulated agents, spread over several processes.
 
 One interpreter uses one processor, so a fleet in a single process would be the bottleneck of a
-measurement. Each process has a `SimulatedFleet`, to which the methods here forward.
+measurement. `SpreadFleet` forwards its method calls to one `SimulatedFleet` in each process.
 """
 
 import itertools
@@ -64,7 +64,7 @@ class SpreadFleet:
             process.shutdown()
 
     def start(self, count: int, patience_s: float = PATIENCE_S) -> None:
-        """Have `count` agents run in all; return once each has synced."""
+        """Start agents until `count` run in total, and wait until they have their assignments."""
         share, more = divmod(count, self._count)
         shares = [share + (part < more) for part in range(self._count)]
         for part, process in enumerate(self._processes):
@@ -75,7 +75,7 @@ class SpreadFleet:
         self._ask([methodcaller("start", size, patience_s) for size in shares])
 
     def cut(self) -> None:
-        """Cut every agent's connection; return once each has opened another and is synced."""
+        """Abort every agent's connection, and wait until all have reconnected and synced."""
         self._ask_all("cut")
 
     def wait_applied(
@@ -86,7 +86,7 @@ class SpreadFleet:
         return {name: latency for part in found for name, latency in part.items()}
 
     def holders(self, secret: str) -> tuple[str, ...]:
-        """Return the agents that have a file of a secret."""
+        """Return the names of the agents that have a file with `secret`."""
         return tuple(itertools.chain(*self._ask_all("holders", secret)))
 
     def in_place(self) -> int:
@@ -94,7 +94,7 @@ class SpreadFleet:
         return sum(self._ask_all("in_place"))
 
     def longest_lag_s(self) -> float:
-        """Return the longest delay of any of the event loops since the last call."""
+        """Return the longest event loop lag in any worker process since the previous call."""
         return max(itertools.chain((0.0,), *self._ask_all("take_lags")))
 
     def _ask_all(self, method: str, *arguments: object) -> list[Any]:

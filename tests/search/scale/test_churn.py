@@ -1,4 +1,4 @@
-"""A small run with a fixed seed; `make scale` runs larger ones."""
+"""Runs the scale test on a small cluster with a fixed seed. `make scale` uses a large cluster."""
 
 import json
 import os
@@ -13,7 +13,7 @@ SIZE = "--agents 50 --secrets 500 --services 20 --minutes 0.3 --seed 11 --behind
 
 @pytest.mark.needs_root
 def test_files_are_what_the_records_want_after_churn(tmp_path: Path) -> None:
-    """Rotations, updates, agents that leave and return and drains, at a small size."""
+    """All agents have the right files after rotations, updates, agent restarts and drains."""
     if os.geteuid() != 0:
         pytest.skip("needs root: a fleet mounts a tmpfs")
     argv = [sys.executable, "-m", "tests.search.scale", *SIZE.split(), "--output", str(tmp_path)]

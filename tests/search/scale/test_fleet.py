@@ -1,4 +1,4 @@
-"""The simulated fleet's agents act as real nodes, and its waits fail if they fall behind."""
+"""Tests that simulated agents act as real nodes, and that waiting for a late agent times out."""
 
 import asyncio
 import os

@@ -1,4 +1,7 @@
-"""`make simulate`: plays the stories of `make stories`, with faults, on the simulated cluster."""
+"""The entry point of `make simulate`, which runs random operator actions on a simulated cluster.
+
+It uses the same actions as `make stories`, and also injects faults.
+"""
 
 import contextlib
 import gc

@@ -1,4 +1,7 @@
-"""Bugs in delivery rules, rotations, rights and presence, for `make simulate-planted` to find."""
+"""Deliberate bugs that `make simulate-planted` plants in the product and must then detect.
+
+They affect delivery rules, rotations, permissions, and the detection of unreachable nodes.
+"""
 
 import sys
 from typing import Final

@@ -1,4 +1,8 @@
-"""Runs stories on the simulated cluster, where faults can be injected. Redis is a real process."""
+"""Runs stories (random sequences of operator actions) on a simulated cluster.
+
+The simulation allows faults to be injected. The Redis server whose passwords are rotated is a real
+process.
+"""
 
 import asyncio
 import contextlib
@@ -34,14 +38,14 @@ from tests.search.stories.stage import ACCOUNTS, Stage
 BEHIND_S: Final = 16 * HOUR
 """How far in the past the simulated clock starts.
 
-This is more than a story moves the clock, and less than the lifetime of a node's certificate.
+This is more than any test advances the clock, and less than the lifetime of a node's certificate.
 """
 _LAGS_S: Final = {"lagging": 2.0, "far-behind": 20.0}
 _LATE_WRITES_S: Final = (10.001, 0.0, 12.0)
-"""The delays of three writes whose outcome the manager does not learn.
+"""The commit delays of three simulated writes for which the manager gets no response.
 
-The first commits just after the timeout, the second at once but without a response, and the third
-after the manager has asked for its outcome.
+The first write commits just after the manager's timeout, and the second commits at once. The third
+is delayed until after the manager has asked whether it committed.
 """
 _PROGRAMS: Final = (("n1", "web", "db"), ("n2", "shop", "cache"), ("n3", "shop", "cache"))
 

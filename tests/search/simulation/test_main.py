@@ -1,4 +1,4 @@
-"""`make simulate` repeats a story exactly, and saves what it observed."""
+"""Tests that `make simulate` replays steps deterministically, and saves its observations."""
 
 import re
 import subprocess

@@ -23,9 +23,10 @@ _ISOLATE = (
     ('ip link set lo up; mount -t tmpfs tmpfs /dev/shm; mount -t tmpfs -o mode=755 tmpfs "$TMPDIR";'
     ' exec "$@"'), "sh",
 )  # fmt: skip
-"""The command prefix that runs the stories in their own namespaces, with files on tmpfs.
+"""The command prefix that runs the tests in new Linux namespaces, with their files on tmpfs.
 
-Ports, mounts and processes then end with the run, however it ends, and no step waits for a disk.
+All ports, mounts and processes then disappear when the run ends, even after a crash. No test step
+has to wait for a disk.
 """
 
 

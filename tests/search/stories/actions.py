@@ -1,8 +1,8 @@
-"""The operator actions that stories are made of.
+"""The operator actions from which stories (random test sequences) are built.
 
-Each action runs its commands, checks their output, and updates the model. Stories draw from the
-table `ACTIONS`. An action begins with `require` for the state that it needs. Afterwards,
-`Story.wait_until_stable` checks the promises.
+`ACTIONS` lists all actions. An action first calls `require`, which skips the action unless its
+preconditions hold. The action then runs commands, checks their output, and updates the model of the
+cluster. Afterwards, `Story.wait_until_stable` compares the cluster with the model.
 """
 
 import json
@@ -56,9 +56,10 @@ SECONDS: Final = {
     "200m": 200 * MINUTE,
 }  # fmt: skip
 LONGEST_S: Final = 7 * HOUR
-"""The clock offset after which `pass_time` is skipped.
+"""How far the fake clock may be ahead before further `pass_time` actions are skipped.
 
-Certificates are renewed by monotonic timers, which do not follow the fake clock.
+Without a limit, certificates would expire: their renewal uses monotonic timers, which ignore the
+fake clock.
 """
 PINNING_SERVICES: Final = {"blue": ("batch", "n1"), "red": ("export", "n3")}
 
@@ -67,7 +68,7 @@ PINNING_SERVICES: Final = {"blue": ("batch", "n1"), "red": ("export", "n3")}
 
 
 def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
-    """`secret rotate --generate`: replaces the value now, or says that it is queued."""
+    """Run `secret rotate --generate`, which must replace the value or report a queued rotation."""
     model, modelled = story.model, story.model.secrets[secret]
     require(modelled.hook or modelled.period_s)
     _require_delivered(story, modelled)
@@ -100,7 +101,7 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
 
 
 def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str) -> None:
-    """`secret rotate` with a new value, the current one, or an earlier one."""
+    """Run `secret rotate` with a new value, the current value, or an earlier value."""
     modelled = story.model.secrets[secret]
     require(not story.model.is_hook_down(modelled))
     _require_delivered(story, modelled)
@@ -125,7 +126,7 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
 
 
 def roll_back(story: Story, secret: str, back: str, by: str) -> None:
-    """`secret rollback --to`: works unless the value is destroyed."""
+    """Run `secret rollback --to`, which must succeed unless that version's value is destroyed."""
     modelled = story.model.secrets[secret]
     earlier = sorted(modelled.versions.keys() - {modelled.primary}, reverse=True)
     require(len(earlier) >= int(back) and not story.model.is_hook_down(modelled))
@@ -167,7 +168,7 @@ def give_up(story: Story, secret: str) -> None:
 
 
 def set_overlap(story: Story, secret: str, overlap: str) -> None:
-    """`secret update --overlap`: for later rotations only."""
+    """Run `secret update --overlap`, which must affect only future rotations."""
     modelled = story.model.secrets[secret]
     story.run(f"secret update {secret} --overlap {overlap}")
     if modelled.requests:
@@ -180,7 +181,10 @@ def set_keep(story: Story, secret: str, keep: str) -> None:
 
 
 def prune(story: Story, secret: str, by: str) -> None:
-    """`secret prune --keep 0`: destroys what it lists, and nothing that is in use."""
+    """Run `secret prune --keep 0`, and check the result.
+
+    Every version that the command lists must be destroyed, and every version in use must remain.
+    """
     modelled = story.model.secrets[secret]
     line, operator = f"secret prune {secret} --keep 0 --format json", _operator(modelled, by)
     if _is_denied(story, line, operator, modelled):
@@ -193,7 +197,7 @@ def prune(story: Story, secret: str, by: str) -> None:
 
 
 def add_waiting_secrets(story: Story, count: str) -> None:
-    """Create unrelated secrets that each wait in the overlap of their first rotation."""
+    """Create `count` unused secrets whose first rotation stays open for an overlap of one day."""
     require(len(story.seen.secrets) < 12)
     for _ in range(int(count)):
         story.run_and_wait(
@@ -203,18 +207,20 @@ def add_waiting_secrets(story: Story, count: str) -> None:
 
 
 def _require_delivered(story: Story, secret: Secret) -> None:
-    """Skip the step if a node is away and the secret is rotating or its value is unknown.
+    """Skip the step if a node is unreachable and the model may not know the value of `secret`.
 
-    The model learns a generated value only once a node has it.
+    The value is uncertain during a rotation, and until a generated value has appeared in a node's
+    file.
     """
     if story.model.away:
         require(secret.value and not story.seen.secrets[secret.name].is_busy)
 
 
 def _is_overtaken(secret: Secret, said: str) -> bool:
-    """Return whether a manual change was superseded by a queued rotation.
+    """Return whether the output `said` shows that a queued rotation superseded a manual change.
 
-    The change lets that rotation start, which may happen before the nodes have confirmed it.
+    A manual change of `secret` unblocks a queued rotation, which may then start before the nodes
+    have confirmed the manual change.
     """
     return bool(secret.queued or secret.requests) and "superseded by a newer change" in said
 
@@ -229,7 +235,10 @@ def _operator(secret: Secret, by: str) -> str:
 
 
 def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: str = "") -> bool:
-    """If the operator does not control the secret, type the command and expect a refusal."""
+    """Return whether `operator` lacks the right to change `secret`.
+
+    If so, also run the command `line` as that operator, and check that it is denied.
+    """
     if story.model.allows(operator, "control", secret.team):
         return False
     story.run(line, DENIED, by=operator, stdin=stdin)
@@ -237,9 +246,10 @@ def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: st
 
 
 def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -> None:
-    """Check that a rotation reached a node, and that no reachable node has the old value.
+    """Check that a rotation reached some node, and that no reachable node has the old value.
 
-    `earlier`: the value of a rollback, which a node that is away may still have.
+    For a rollback, `earlier` is the restored value. An unreachable node that still has that value
+    counts as reached.
     """
     model, files = story.model, story.stage.read_files()
     detail = f"exit code 0, but every node of {secret.name} is away"
@@ -257,7 +267,10 @@ def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -
 
 
 def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
-    """Create or update a team's second service, which pins one version or follows the primary."""
+    """Create or update an extra service of `team` that pins a version of `secret`.
+
+    If `version` is "none", the service follows the primary version instead.
+    """
     model, modelled = story.model, story.model.secrets[secret]
     name, node = PINNING_SERVICES[team]
     number = {"primary": modelled.primary, "previous": modelled.before, "none": None}[version]
@@ -314,9 +327,10 @@ def toggle_unhealthy_service(story: Story) -> None:
 
 
 def evict(story: Story, node: str) -> None:
-    """Run `node evict --rotate`, and check its report.
+    """Run `node evict --rotate`, and check the command's report.
 
-    If it exits with 0, every value that the node had must be useless or listed in `must_rotate`.
+    If the command succeeds, every value that the node had must be revoked or out of use, unless its
+    secret is reported as "must be rotated".
     """
     model = story.model
     _require_spare(story, node)
@@ -383,7 +397,7 @@ def activate(story: Story, node: str) -> None:
 
 
 def _require_spare(story: Story, node: str) -> None:
-    """Skip the step unless `web` and `shop` each have another node.
+    """Skip the step unless the services `web` and `shop` each run on a node other than `node`.
 
     The model learns generated values from the files of these services.
     """
@@ -396,7 +410,7 @@ def _require_spare(story: Story, node: str) -> None:
 
 
 def change_grant(story: Story, team: str, level: str) -> None:
-    """Change what a team may do with the other team's objects."""
+    """Give `team` the access `level` to the objects of the cluster's only other team."""
     (other,) = MEMBERS.keys() - {team}
     require(story.model.grants.get((team, other), "none") != level)
     flag = f"--no-grant team={other}" if level == "none" else f"--grant team={other}:{level}"
@@ -453,7 +467,7 @@ def restart_redis(story: Story) -> None:
 
 
 def add_password(story: Story, secret: str) -> None:
-    """Somebody gives the account a password that no manager knows."""
+    """Add a password to the Redis account of `secret`, without the managers' knowledge."""
     modelled = story.model.secrets[secret]
     require(modelled.hook and story.model.redis_runs)
     password = f"extra-{story.next_number()}"
@@ -462,7 +476,7 @@ def add_password(story: Story, secret: str) -> None:
 
 
 def remove_passwords(story: Story, secret: str) -> None:
-    """The database's administrator removes the passwords that no service needs."""
+    """Remove manually added passwords that no service needs from the Redis account of `secret`."""
     model, modelled = story.model, story.model.secrets[secret]
     require(modelled.hook and model.redis_runs)
     pins = model.pins(modelled, previous_too=True)
@@ -485,11 +499,17 @@ def pass_time(story: Story, duration: str) -> None:
 class Action:
     perform: Callable[..., None]
     weight: int
-    """How likely the action is on real processes; see `steps.SIMULATED` for the simulation."""
+    """The relative frequency of this action in `make stories`.
+
+    `make simulate` uses the frequencies in `steps.SIMULATED`.
+    """
     choices: Mapping[str, tuple[str, ...]]
-    """The possible values of each argument; the simplest is first, and likelier values repeat."""
+    """The possible values of each of the action's arguments, with the simplest value first.
+
+    A value that is listed several times is chosen more often.
+    """
     fits_recovery: bool = False
-    """Whether the action may run between a restore and the last decision about lost values."""
+    """Whether the action may run after a restore, before all lost versions are dealt with."""
     fits_absence: bool = True
     """Whether the action may run while a node is stopped or isolated."""
 

@@ -20,7 +20,11 @@ from tests.search.stories.story import Wait
 
 
 def judge(wait: Wait) -> list[Violation]:
-    """Return a wait's first permanent violations, or else those of its last observation."""
+    """Check the observations saved in `wait` against the model, and return the violations.
+
+    If an observation has violations that waiting cannot fix, these are returned at once. Otherwise
+    the violations of the last observation are returned.
+    """
     violations = []
     for saved in wait.comparisons:
         model, seen = pickle.loads(saved)  # noqa: S301  # a run of ours wrote it
@@ -31,7 +35,7 @@ def judge(wait: Wait) -> list[Violation]:
 
 
 def main(paths: Sequence[str]) -> int:
-    """Judge each story; return the exit code."""
+    """Check the saved observations in each file in `paths` again, and return the exit code."""
     if not paths:
         sys.stderr.write(__doc__)
         return 2

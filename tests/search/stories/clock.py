@@ -11,7 +11,10 @@ _FILE = "FAKETIME_TIMESTAMP_FILE"
 
 
 def clock_environment(file: Path) -> dict[str, str]:
-    """Return the variables with which a process reads the offset in `file` at every call."""
+    """Return the environment variables that give a process a fake wall clock.
+
+    The process reads the clock's offset from `file` whenever it asks for the time.
+    """
     file.write_text("+0")
     return {
         "LD_PRELOAD": str(need_faketime()),

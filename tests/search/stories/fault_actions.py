@@ -1,4 +1,7 @@
-"""Faults that last while the story goes on. Only the simulated cluster can have them."""
+"""Test actions that inject faults which stay active during later steps.
+
+These actions work only on the simulated cluster.
+"""
 
 import time
 from typing import Final
@@ -10,11 +13,14 @@ from tests.search.stories.story import Story, require
 
 LEASED: Final = "till"
 _LEASE_OVER_S: Final = 32
-"""A wait that is slightly longer than the shortest lease."""
+"""The time to wait until the shortest file lease in these tests (30 s) has expired."""
 
 
 def toggle_lease(story: Story, secret: str, seconds: str) -> None:
-    """Create a service on every node whose file ends with its lease, or remove it."""
+    """Create the global service `LEASED`, or remove it if it exists.
+
+    The service's file with `secret` is wiped when its lease of `seconds` expires.
+    """
     model = story.model
     if LEASED in model.services:
         story.run(f"service rm {LEASED}")
@@ -48,14 +54,17 @@ def repair_manager(story: Story) -> None:
 
 
 def interrupt_manager(story: Story, node: str, how: str, seconds: str) -> None:
-    """The manager of a node's session fails, and returns before the next step."""
+    """Make the manager to which `node` is connected fail for `seconds`, then repair it."""
     require(not story.model.outages.managers)
     fail_manager(story, node, how, seconds)
     repair_manager(story)
 
 
 def fail_site(story: Story, node: str, how: str) -> None:
-    """Make a node fail together with its manager, which then cannot report the failure."""
+    """Make `node` fail together with the manager to which it is connected.
+
+    That manager therefore cannot report the node's failure.
+    """
     model = story.model
     require(not model.nodes[node].evicted and node not in model.away and model.redis_runs)
     fail_manager(story, node, how, "0")
@@ -82,7 +91,7 @@ def toggle_slow_disks(story: Story) -> None:
 
 
 def fail_nodes(story: Story, nodes: str, how: str, seconds: str) -> None:
-    """Isolate nodes or stop their agents; the story goes on after `seconds`."""
+    """Isolate `nodes` from the network or stop their agents, and then wait for `seconds`."""
     model = story.model
     names = [node for node in nodes.split("+") if not model.nodes[node].evicted]
     require(names and not model.away & {*names} and model.redis_runs)

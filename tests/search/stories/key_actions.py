@@ -1,6 +1,7 @@
-"""The story actions that rotate keys and certificate authorities.
+"""The test actions that rotate encryption keys and certificate authorities.
 
-A rotation must change no secret's file, and must make a new backup due.
+Such a rotation must not change any secret file. Afterwards, the cluster must report that a new
+backup is needed.
 """
 
 import json
@@ -13,11 +14,14 @@ from tests.search.stories.story import Story, expect
 
 OPERATORS: Final = frozenset({"admin", *MEMBERS.values()})
 ROTATION_S: Final = 40.0
-"""The time allowed for the three timer-driven steps of an authority's rotation."""
+"""The time allowed for a CA rotation, whose three steps each wait for a timer."""
 
 
 def rotate_unlock_key(story: Story) -> None:
-    """`key unlock rotate`: the old key is refused; the next restart uses the new one."""
+    """Run `key unlock rotate`, and check that the old unlock key is refused.
+
+    The next restart of a manager uses the new unlock key.
+    """
     keys, file = story.model.keys, f"unlock-{story.next_number()}.key"
     name = story.stage.call("GET", "/v1/unlock-keys")["unlock_keys"][0]["name"]
     story.run(f"key unlock rotate {name} --output {file}")
@@ -38,7 +42,7 @@ def toggle_recovery_key(story: Story) -> None:
 
 
 def rotate_store_key(story: Story, key: str) -> None:
-    """`key rotate`: the record key, or the root key too."""
+    """Rotate the key that encrypts the records, and also the root key if `key` is "root"."""
     if key == "record":
         story.run("key rotate")
     else:
@@ -49,7 +53,7 @@ def rotate_store_key(story: Story, key: str) -> None:
 
 
 def rotate_authority(story: Story, role: str, wait: str) -> None:
-    """Run `ca rotate`; if `wait` is "no", the story continues during the rotation."""
+    """Run `ca rotate` for the CA `role`, and check the result unless `wait` is "no"."""
     stage, awaited = story.stage, story.model.awaited
     old, certificates = stage.find_authorities(role), stage.read_certificates()
     done = story.run(f"ca rotate {role} --detach --format json")
@@ -68,7 +72,7 @@ def rotate_authority(story: Story, role: str, wait: str) -> None:
 
 
 def rotate_root_authority(story: Story, wait: str) -> None:
-    """Run `ca rotate root`, which starts nothing while another rotation is in progress."""
+    """Run `ca rotate root`, which must start a rotation unless a CA is already being rotated."""
     stage, roles = story.stage, ("control", "workload")
     old, was_rotating = stage.find_authorities("root"), any(map(stage.find_rotation, roles))
     node_roots, certificates = _read_node_roots(story), stage.read_certificates()
@@ -97,7 +101,10 @@ def _read_node_roots(story: Story) -> dict[str, str]:
 
 
 def _wait_for_rotation(story: Story, role: str) -> bool:
-    """Wait for an authority's rotation; return False if unadmitted nodes block it."""
+    """Wait for the rotation of the CA `role`, and return whether it finished.
+
+    Returns False if the rotation is blocked by nodes that have not been admitted after a restore.
+    """
     stage, awaited = story.stage, story.model.awaited
 
     def is_finished_or_blocked() -> bool:

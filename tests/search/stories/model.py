@@ -1,8 +1,9 @@
-"""The model of a cluster: the state that the operators' actions should produce. No I/O.
+"""The model of a cluster: the state that the operators' actions should produce.
 
-The model predicts only what the manual promises. What the managers decide by themselves (a
-generated value, the moment of a scheduled rotation) it learns from an observation, in `follow`.
-`promises.py` compares the two.
+The model predicts only what the manual promises. It cannot predict the managers' own decisions,
+such as a generated value or the time of a scheduled rotation. `Model.follow` learns those decisions
+by observing the cluster. `promises.py` compares the model with the observed cluster. This module
+does no I/O.
 """
 
 import copy
@@ -21,16 +22,19 @@ MEMBERS: Final = {"blue": "alice", "red": "bob"}
 LEVELS: Final = ("none", "view", "use", "control")
 PREVIOUS: Final = ".previous"
 PLACED: Final = "pay"
-"""The service with one task, which the managers place."""
+"""The name of the service that has a single task, whose node the managers choose."""
 
 
 @dataclass(frozen=True)
 class Violation:
     kind: str
-    """The promise that is broken; failures of one kind count as the same."""
+    """The name of the violated guarantee. Violations with the same name count as one failure."""
     detail: str
     waits_for_timer: bool = False
-    """Whether a manager's timer may fix the violation, so that moving the clock saves waiting."""
+    """Whether the violation may disappear when one of a manager's timers fires.
+
+    If so, the test can advance the fake clock instead of waiting.
+    """
     is_final: bool = False
     """Whether the violation is permanent, so that waiting cannot fix it."""
 
@@ -46,12 +50,12 @@ class Version:
     owed: bool = False
     """Whether the managers must revoke the version, because a rotation by hook replaced it."""
     may_wait: bool = False
-    """Whether the revocation may stay pending, as long as `status` reports it.
+    """Whether this version's revocation may stay pending, provided that `status` reports it.
 
-    That is so after an operator cancelled the attempts or stored the same value again.
+    This is allowed after an operator ran `secret rotate --give-up`, or stored the same value again.
     """
     awaits_task: bool = False
-    """Whether the version must keep working until some task has its successor."""
+    """Whether this replaced version must stay valid until a task has received the new version."""
 
 
 @dataclass
@@ -60,36 +64,46 @@ class Secret:
     team: str
     versions: dict[int, Version]
     hook: bool = False
-    """Whether it is the password of the Redis account of the same name."""
+    """Whether a hook rotates this secret, as the password of the Redis account of the same name."""
     period_s: float = 0.0
     overlap_s: float | None = None
     has_previous_file: bool = False
     primary: int = 1
     replaced: list[int] = field(default_factory=list)
-    """The versions that were primary, in that order."""
+    """The numbers of the former primary versions, in the order in which they were replaced."""
     next_at: float = math.inf
     """The time of the next scheduled rotation, as the managers last reported it."""
     seen_due_at: float = math.inf
-    """When the scheduled rotation was last seen to be due after a restore.
+    """The last time, after a restore, at which a scheduled rotation was due but had not run.
 
-    No check waits for the rotation then, so it may have happened at any time since.
+    After a restore the checks do not wait for rotations, so the rotation may have happened at any
+    later time.
     """
     requests: list[float | None] = field(default_factory=list)
-    """The overlap of each requested rotation that may still happen; None: the secret's own."""
+    """The overlap, in seconds, of each requested rotation that may still happen.
+
+    An item is None if that rotation uses the secret's default overlap.
+    """
     queued: bool = False
-    """Whether a rotation must happen as soon as no overlap is running."""
+    """Whether a rotation is queued, and must start when the previous rotation's overlap ends."""
     failing: bool = False
-    """A rotation was requested while Redis is stopped."""
+    """Whether a requested rotation must be failing because the Redis server is stopped."""
     exposed: set[str] = field(default_factory=set)
     """Values that a node had when it was evicted."""
     marked: set[str] = field(default_factory=set)
-    """The exposed values that managers can recognise, as they were not yet destroyed."""
+    """The values that the managers know to be exposed by an evicted node.
+
+    This excludes values that were destroyed before the eviction.
+    """
     revoked: set[str] = field(default_factory=set)
     """Passwords that Redis was seen to refuse."""
     unmanaged: set[str] = field(default_factory=set)
     """Passwords that an operator added or replaced without the hook."""
     unnoticed: set[str] = field(default_factory=set)
-    """The unmanaged passwords added since the last revocation, which managers cannot know yet."""
+    """The passwords that were added to Redis by hand since the hook last revoked a password.
+
+    The managers cannot know about these passwords yet.
+    """
     kept_off: str | None = None
     """The node that the secret's confinement excludes, if any."""
 
@@ -99,7 +113,10 @@ class Secret:
 
     @property
     def before(self) -> int | None:
-        """The version that `NAME.previous` may have; a rollback skips the later ones."""
+        """The number of the version that may be in the file `NAME.previous`, or None.
+
+        After a rollback, versions newer than the primary version are ignored.
+        """
         return next((number for number in reversed(self.replaced) if number < self.primary), None)
 
     def values_of(self, numbers: set[int]) -> set[str]:
@@ -111,20 +128,21 @@ class Secret:
         } | self.unmanaged
 
     def overlap_may_run(self, now: float) -> bool:
-        """Return whether a rotation with the hook may still wait for its overlap to end."""
+        """Return whether the overlap of any rotation by hook may still be running at `now`."""
         return any(version.owed and now < version.ends_at for version in self.versions.values())
 
     def overlap_must_run(self, now: float) -> bool:
-        """Return whether the latest rotation certainly waits for its overlap to end."""
+        """Return whether the latest rotation's overlap is certainly still running at `now`."""
         left = self.versions.get(self.before or 0)
         return left is not None and left.owed and now < left.valid_until
 
     def replace_primary(
         self, number: int, overlaps: list[float | None], earliest: float, latest: float
     ) -> Version:
-        """Make a version primary and return the one that it replaces.
+        """Make version `number` primary, and return the version that was primary before.
 
-        `overlaps`: one of these applies. The change happened between `earliest` and `latest`.
+        `overlaps` lists the possible lengths of the overlap. The change happened at some time
+        between `earliest` and `latest`.
         """
         left = self.versions[self.primary]
         lengths = [self.overlap_s if overlap is None else overlap for overlap in overlaps]
@@ -144,7 +162,10 @@ class Secret:
     def set_by_hand(
         self, number: int, value: str, overlap_s: float | None, earliest: float, latest: float
     ) -> None:
-        """Record a manual rotation or a rollback, for which the operator updates Redis."""
+        """Record that a manual rotation or a rollback made version `number` primary.
+
+        No hook runs in these cases: the operator changes the password in Redis.
+        """
         self.versions[number] = Version(value)
         for version in self.versions.values():
             version.may_wait |= version.value == value
@@ -160,7 +181,7 @@ class Secret:
         self.unnoticed.add(password)
 
     def cut_overlaps(self, now: float, *, certainly: bool) -> None:
-        """Record that the running overlaps may end now, or must end now if `certainly`."""
+        """Record that this secret's overlaps may end at `now`, or must end if `certainly`."""
         for number, version in self.versions.items():
             version.valid_until, version.awaits_task = 0.0, False
             if certainly and number != self.primary:
@@ -177,7 +198,7 @@ class Service:
     previous_references: dict[str, int | None] = field(default_factory=dict)
     with_previous: tuple[str, ...] = ()
     lease_s: float = 0.0
-    """The lease after which the service's files are wiped, or 0 if they are never wiped."""
+    """How long the service's files stay on a node that reaches no manager; 0 means forever."""
 
 
 @dataclass
@@ -201,13 +222,13 @@ class SecretReport:
     destroyed: frozenset[int] = frozenset()
     must_rotate: bool = False
     step: str = ""
-    """The current step of the latest rotation."""
+    """The current step of the secret's latest rotation, such as "retire" or "done"."""
     failing: bool = False
     is_busy: bool = False
     """Whether a rotation or revocation is in progress, other than waiting for an overlap."""
     next_at: float = math.inf
     deadlines: tuple[float, ...] = ()
-    """When overlaps end and when the schedule is due."""
+    """The times at which the secret's overlaps end and its next scheduled rotation is due."""
 
 
 @dataclass(frozen=True)
@@ -224,50 +245,53 @@ class Observation:
     """The evicted nodes whose certificates still open a session."""
     secrets: Mapping[str, SecretReport]
     findings: tuple[str, ...]
-    """The findings that `strongroom status` reports."""
+    """The problems and warnings that `strongroom status` reports."""
     ready_nodes: int
     placed: tuple[str, ...] = ()
-    """The nodes on which the managers say that `PLACED` runs."""
+    """The nodes that run the service `PLACED`, according to the managers."""
     mounted: Mapping[Place, int] = field(default_factory=dict)
-    """The versions that `service ps` reports; after a restore, of every service."""
+    """The version in each secret file, according to `service ps`.
+
+    All services are included only after a restore.
+    """
     lost: frozenset[tuple[str, str, str, int]] = frozenset()
-    """Node, service, secret and version of each file in `backup lost`."""
+    """A (node, service, secret, version) tuple for each file that `backup lost` lists."""
     distrust: tuple[str, ...] = ()
-    """Which certificates of a service its other tasks reject."""
+    """A message for each task whose certificate another task of the same service rejects."""
     monotonic_s: float = 0.0
     sessions: Mapping[str, str | None] = field(default_factory=dict)
-    """The manager of each node that is reported as ready."""
+    """Maps each node that is reported as ready to the manager to which it is connected."""
     interrupted: frozenset[Place] = frozenset()
-    """The files that were missing at any moment since the cluster was last at rest."""
+    """The files that were missing at any moment since the cluster last matched the model."""
     listing_managers: frozenset[str] = frozenset()
     """The managers that still serve the list of secrets although they have no majority."""
     programs: Mapping[Place, str | None] = field(default_factory=dict)
-    """The password with which each restarted program runs."""
+    """The password currently used by each test program that restarts when its secret changes."""
     failed_logins: frozenset[tuple[Place, str]] = frozenset()
-    """Each program and password that Redis refused since the cluster was last stable."""
+    """The (program, password) of each Redis login that failed since the last stable state."""
 
 
 @dataclass(frozen=True)
 class Turn:
-    """The state before a team member's step, used to check what that step changed."""
+    """The cluster's state before a team member's command, saved to check the command's effects."""
 
     member: str
     files: Mapping[Place, str]
     kept_off: Mapping[str, str | None]
-    """The node that each secret's confinement excluded, by secret."""
+    """Maps each secret's name to the node that was not allowed to receive it, or to None."""
     rotating: frozenset[str]
-    """The secrets that the managers may rotate meanwhile, by a schedule or an earlier request."""
+    """The secrets whose scheduled or queued rotation may run during the team member's command."""
 
 
 @dataclass
 class Model:
     now: float
-    """When the current step began, or the calendar was last moved."""
+    """The wall-clock time at which the current step began, or the fake clock last jumped."""
     secrets: dict[str, Secret]
     services: dict[str, Service]
     nodes: dict[str, Node] = field(default_factory=lambda: {name: Node() for name in NODES})
     grants: dict[tuple[str, str], str] = field(default_factory=dict)
-    """The access level that each team has to the other team's objects."""
+    """Maps (team A, team B) to the access level that A has to the objects of B."""
     removed_members: set[str] = field(default_factory=set)
     unhealthy_services: set[str] = field(default_factory=set)
     redis_runs: bool = True
@@ -286,7 +310,7 @@ class Model:
 
     @property
     def awaited(self) -> set[str]:
-        """The nodes that await admission."""
+        """The nodes that have not yet been admitted after a restore."""
         return {*self.recovery.awaited} if self.recovery else set()
 
     def allows(self, operator: str, level: str, team: str) -> bool:
@@ -312,7 +336,7 @@ class Model:
         return {*self.nodes_of(replace(self.services[PLACED], nodes=NODES))}
 
     def followers(self, secret: Secret) -> list[Place]:
-        """Return the files that follow a secret's primary version."""
+        """Return the (node, service, file name) of each file that has `secret` without a pin."""
         return [
             (node, service, secret.name)
             for node, service, referred, pin in self.references()
@@ -320,7 +344,7 @@ class Model:
         ]
 
     def is_out_of_reach(self, secret: Secret) -> bool:
-        """Return whether only nodes that are away could receive a new version."""
+        """Return whether all nodes that would get a new version of `secret` are unreachable."""
         return bool(self.away) and all(place[0] in self.away for place in self.followers(secret))
 
     def begin_turn(self, member: str, files: Mapping[Place, str]) -> None:
@@ -340,7 +364,10 @@ class Model:
                     yield node, name, self.secrets[secret], pin
 
     def pins(self, secret: Secret, *, previous_too: bool) -> set[int]:
-        """Return the versions that services pin; with `previous_too`, also in previous specs."""
+        """Return the versions of `secret` that any service pins.
+
+        If `previous_too` is true, pins in each service's previous spec are included.
+        """
         specs = [service.references for service in self.services.values()]
         if previous_too:
             specs += [service.previous_references for service in self.services.values()]
@@ -353,7 +380,7 @@ class Model:
         return {number for name, number in self.nodes[node].had if name == secret.name}
 
     def expose(self, secret: Secret, node: str, seen: Observation) -> None:
-        """Mark the values of `secret` that an evicted node had as exposed."""
+        """Mark as exposed all values of `secret` that the evicted `node` had received."""
         if had := self.had(node, secret):
             destroyed = seen.secrets[secret.name].destroyed - {secret.primary}
             secret.exposed |= secret.values_of(had)
@@ -418,7 +445,10 @@ class Model:
             secret.requests.clear()
 
     def _learn_value(self, secret: Secret, seen: Observation) -> None:
-        """Learn a generated value from a node's file, if the secret never had that value."""
+        """If the generated primary value of `secret` is unknown, take it from a file in `seen`.
+
+        Files that still contain an older value are ignored.
+        """
         held = {file.content for file in self.recovery.files.values()} if self.recovery else set()
         for node, service, referred, pin in self.references():
             if referred is secret and pin is None and secret.value is None:
