@@ -1,13 +1,12 @@
-"""Finds the old receipts that need attention, without reading all receipts.
+"""Indexes receipts so that their periodic cleanup need not read all of them.
 
-A receipt records that a node was sent a version of a secret, and it outlives that version. A
-periodic *sweep* marks the receipt (`orphaned_at`) once the version has left the secret's record,
-and removes it long after. Reading every receipt for that would cost more with every day of the
-cluster's life. But a receipt without a mark matters only after a change of it or of its secret, and
-one with a mark only when the mark is old. So the first are grouped by secret, and the others by the
-hour of their mark.
+A receipt records that a node was sent a version of a secret. When the secret no longer lists that
+version, the cleanup marks the receipt as *orphaned* (`orphaned_at`), and much later deletes the
+receipt. Scanning all receipts for this would get slower as the cluster ages.
 
-Pure.
+An unmarked receipt needs checking only after the receipt or its secret has changed, so unmarked
+receipts are grouped by secret. A marked receipt needs checking only when its mark is old, so marked
+receipts are grouped by the hour of the mark. This module does no I/O.
 """
 
 from collections import defaultdict
@@ -22,7 +21,7 @@ from strongroom.cluster.store.tables import Stored
 HOUR_S: Final = 3_600.0
 
 _Group = dict[str, Stored[Record]]
-"""Records by id."""
+"""A group of records that contain receipts, keyed by record id."""
 K = TypeVar("K")
 
 
@@ -32,12 +31,15 @@ class ReceiptAges:
     def __init__(self) -> None:
         self._unmarked = defaultdict[SecretId, _Group](dict)
         self._marked = defaultdict[float, _Group](dict)
-        """The records with orphaned receipts, by the hour of their `orphaned_at`."""
+        """The records with receipts for removed versions, grouped by the hour of `orphaned_at`."""
         self._unchecked: dict[SecretId, None] = {}
-        """The secrets to check for newly orphaned receipts, in the order of their changes."""
+        """The secrets whose receipts must be checked for removed versions, oldest change first."""
 
     def move(self, before: Stored[Record] | None, after: Stored[Record] | None) -> None:
-        """Update the groups after a change of one record; None: it does not exist."""
+        """Update the index for a record that changed from `before` to `after`.
+
+        `before` is None for a new record, and `after` is None for a removed record.
+        """
         if before is not None:
             for delivered in _versions(before.record):
                 if delivered.orphaned_at is not None:
@@ -55,14 +57,14 @@ class ReceiptAges:
                 self._unchecked[delivered.secret_id] = None
 
     def note_change(self, secret_id: SecretId) -> None:
-        """Note that a secret or config was written or removed."""
+        """Schedule a check of the receipts of a secret or config that was written or removed."""
         if secret_id in self._unmarked:
             self._unchecked[secret_id] = None
 
     def to_mark(
         self, versions_of: Callable[[SecretId], frozenset[VersionNumber]]
     ) -> Iterator[Stored[Record]]:
-        """Yield the records with an unmarked receipt for a version that its secret no longer has.
+        """Yield the records with a receipt whose version is gone but whose `orphaned_at` is unset.
 
         `versions_of` returns the versions that a secret has. A record may be yielded more than
         once. Consume or drop the iterator before any record changes.
@@ -83,7 +85,7 @@ class ReceiptAges:
                 del self._unchecked[secret_id]
 
     def marked_until(self, at: float) -> Iterator[Stored[Record]]:
-        """Yield the records with a receipt that was orphaned in the hour of `at` or earlier.
+        """Yield the records with a receipt whose `orphaned_at` is in the hour of `at` or earlier.
 
         A record may be yielded more than once. Consume or drop the iterator before any record
         changes.

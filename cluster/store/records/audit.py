@@ -1,13 +1,14 @@
-"""Records of the audit, and the stored responses that make a repeated request harmless.
+"""The records of the audit log, and the stored responses that make requests idempotent.
 
-An audit is worth little if an entry can be removed unnoticed. So the entries of each transaction
-form an *audit record*, which contains the digest of the audit record before it. One such *chain*
-for the cluster would make every write wait for the one before. So there is a chain for each
-manager, each of its starts (`boot`), and each of its queues of writes (`lane`).
+Nobody must be able to remove an audit entry unnoticed. So the entries of each transaction form an
+*audit record*, which contains the digest of the previous audit record. The records thus form a
+*chain*. With a single chain for the cluster, every write would wait for the previous write. So
+there is a separate chain for each combination of manager, process start (`boot`) and sender of
+transactions (`lane`).
 
-Chains cannot grow for ever. To *trim* them, a manager exports their older audit records to a file,
-deletes those audit records, and stores a *checkpoint* that says where each chain continues. Source:
-ADR 0011.
+To limit the size of the chains, a manager *trims* them. It exports the older audit records to a
+file, deletes them from the store, and stores a *checkpoint* that says where each chain continues.
+Source: ADR 0011.
 """
 
 import msgspec
@@ -19,16 +20,18 @@ CHECKPOINT_ID = "checkpoint"
 
 
 class RequestRecord(Record, frozen=True, kw_only=True):
-    """The response to an operator's write; id is the request id.
+    """The stored response to an operator's write request. The id is the request id.
 
-    A client whose response was lost repeats the request, and gets this instead of a second write.
+    If the client repeats the request, it gets this response, and the write is not executed again.
     """
 
     kind = Kind.REQUEST
     caller: str
     digest: str
-    """SHA-256 of method, path and body, keyed by the index key, because the body may hold a
-    value."""
+    """A keyed SHA-256 digest of the request's method, path and body.
+
+    The digest is keyed (with the keyring's index key) because the body may contain a secret value.
+    """
     status: int
     answer: bytes
     """The response body as JSON. It contains no secret value."""
@@ -40,35 +43,42 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     at: float
     caller: str
-    """SPIFFE id, `local-root`, or `anonymous@address`."""
+    """Who made the request: a SPIFFE id, `local-root`, or `anonymous@address`."""
     action: str
     resource: str
     allowed: bool
     detail: str = ""
     count: int = 1
-    """Number of equal refusals that this entry represents."""
+    """The number of identical refused requests that this audit entry represents."""
     request_id: str = ""
-    """Id of the request. For a step of a rotation: the request that started it, or the rotation's
-    own id if it started by schedule. Empty for refusals and other automatic actions of managers."""
-    node: str = ""
-    """For a delivery, the name of the node. Format 3."""
-    delivered: tuple[str, ...] = ()
-    """For a delivery, `secret/NAME` or `config/NAME` for each id in `detail`. Format 3.
+    """The id of the request that caused the audited action.
 
-    An earlier release would drop both fields, and so compute another digest of the audit record.
+    For a step of a secret's rotation, this is the id of the request that started the rotation, or
+    the rotation's id if a schedule started it. Empty for refused requests, and for the other
+    actions that managers take automatically.
+    """
+    node: str = ""
+    """The name of the receiving node, if this entry records a delivery. Added in store format 3."""
+    delivered: tuple[str, ...] = ()
+    """The secrets and configs sent to a node, if this entry records a delivery.
+
+    There is one `secret/NAME` or `config/NAME` for each id in `detail`. This field and `node` need
+    store format 3, because an older release would drop them and compute a different digest of the
+    audit record.
     """
     writes: tuple[tuple[bytes, int], ...] = ()
-    """(blinded key, generation) of each written record; generation 0 means removed.
+    """The engine key and generation (write counter) of each record that the action changed.
 
-    The check at a manager's start compares the store with these.
+    Generation 0 means that the record was removed. At startup, a manager verifies the store against
+    these pairs.
     """
 
 
 class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The audit entries of one engine transaction, stored as one element of an audit chain.
 
-    The next audit record contains the digest of its encoding. Default values are omitted, so that a
-    field added later does not change the encoding of older audit records.
+    Each audit record contains a digest of the previous record's encoding. The encoding omits
+    default values, so that adding a field does not change the digests of older records.
     """
 
     manager_id: ManagerId
@@ -77,10 +87,10 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     sequence: int
     """The record's position in its chain, counted from 1 without gaps."""
     previous: bytes
-    """SHA-256 of the previous audit record; 32 zero bytes in the first."""
+    """The SHA-256 of the previous audit record, or 32 zero bytes at the start of a chain."""
     entries: tuple[AuditEntry, ...]
     writes: tuple[tuple[bytes, int], ...] = ()
-    """Like `AuditEntry.writes`, for records that were written without an entry."""
+    """Like `AuditEntry.writes`, but for the changed records that no audit entry lists."""
 
     @property
     def stream(self) -> str:
@@ -102,7 +112,7 @@ class AuditStreamRecord(Record, frozen=True, kw_only=True):
 
 
 class TrimmedHead(msgspec.Struct, frozen=True):
-    """The end of a chain at a checkpoint: its audit records up to `sequence` are trimmed."""
+    """The position up to which one audit chain was exported and deleted at a checkpoint."""
 
     stream: str
     manager_id: ManagerId
@@ -110,37 +120,45 @@ class TrimmedHead(msgspec.Struct, frozen=True):
     lane: int
     sequence: int
     digest: bytes
-    """SHA-256 of audit record `sequence`."""
+    """The SHA-256 of the last audit record that was trimmed from the chain."""
     since: int
-    """The number of the first checkpoint that lists this chain; it orders a manager's starts."""
+    """The number of the first checkpoint that lists this audit chain.
+
+    Comparing these numbers shows which of a manager's chains began after a later restart.
+    """
     finished: bool = False
-    """Whether the chain has ended, so that its registration is deleted with its last record."""
+    """Whether the audit chain will never grow again, so its `AuditStreamRecord` can be deleted."""
 
 
 class AuditCheckpointRecord(Record, frozen=True, kw_only=True):
-    """Marks how far all audit chains are trimmed. There is only one, with id `CHECKPOINT_ID`.
+    """Records up to where the audit chains have been exported and deleted (trimmed).
 
-    Its summary replaces the trimmed audit records: it lists all records that existed at `revision`.
+    The store has at most one checkpoint, with the id `CHECKPOINT_ID`. The checkpoint refers to a
+    *summary*, a list of all records that existed at `revision`. Integrity checks use the summary in
+    place of the deleted audit records.
     """
 
     kind = Kind.AUDIT_CHECKPOINT
     number: int
-    """How often the audit has been trimmed, including this time."""
+    """How many times the audit log has been trimmed, including the trim of this checkpoint."""
     revision: int
     """Engine revision up to which audit records are exported and trimmed."""
     at: float
     heads: tuple[TrimmedHead, ...]
     summary: str
-    """Id of the summary, part of the ids of its pieces."""
+    """The id that is shared by all `AuditSummaryRecord`s of this checkpoint."""
     pieces: int
     exported_by: ManagerId
-    """The manager whose data directory contains the export."""
+    """The manager whose data directory contains the file with the exported audit records."""
     export: str
-    """Name of the export file."""
+    """The name of the file to which the trimmed audit records were exported."""
 
 
 class AuditSummaryRecord(Record, frozen=True, kw_only=True):
-    """One piece of a checkpoint's summary; id is `summary_id()`."""
+    """One piece of the list of all records that existed at an audit checkpoint.
+
+    The id comes from `summary_id()`.
+    """
 
     kind = Kind.AUDIT_SUMMARY
     summary: str
@@ -149,10 +167,10 @@ class AuditSummaryRecord(Record, frozen=True, kw_only=True):
 
 
 def summary_id(summary: str, piece: int) -> str:
-    """Return the id of a piece; pieces count from 0."""
+    """Return the record id of an `AuditSummaryRecord`. `piece` counts from 0."""
     return f"{summary}.{piece}"
 
 
 def audit_stream(manager_id: ManagerId, boot: str, lane: int) -> str:
-    """Return the name of a chain's append stream."""
+    """Return the name of the audit chain with the given manager, boot id and lane number."""
     return f"audit/{manager_id}/{boot}/{lane}"

@@ -1,11 +1,12 @@
 """Records about the cluster itself: its settings, keys, certificate authorities and managers.
 
-Replacing a key takes several steps, and the manager that began may stop between them. So the
-current step is stored here, and any manager can continue.
+A key rotation takes several steps, and the manager that started it may stop halfway. So the current
+step is stored in these records, and any manager can continue the rotation.
 
-An *incarnation* is one life of the store: a restore, a migration or a quorum recovery starts the
-next. After a restore, keys and settings that give access *wait* until an operator admits them,
-because they may have been removed since the backup. docs/design/keys.md explains each key.
+An *incarnation* is one unbroken history of the store. A restore, a migration or a quorum recovery
+starts a new incarnation. After a restore, keys and settings that give access are disabled (they
+*wait*) until an operator admits them, because they may have been removed since the backup.
+docs/design/keys.md explains each key.
 """
 
 from enum import StrEnum
@@ -24,7 +25,7 @@ CLUSTER_ID = "cluster"
 class Outage(msgspec.Struct, frozen=True):
     """A period in which the cluster was not available.
 
-    Nodes whose certificates expired during it may return afterwards.
+    A node whose certificate expired during an outage may still get a new certificate afterwards.
     """
 
     started_at: float
@@ -35,11 +36,11 @@ class UnlockKeyEntry(msgspec.Struct, frozen=True, kw_only=True):
     """The name, public key and verifier of one of the cluster's unlock keys."""
 
     name: str
-    """The name of the person or place that has the key."""
+    """The name of the person or place that keeps this unlock key."""
     public_key: bytes
     """The X25519 public key (32 bytes) that is derived from the unlock key."""
     verifier: SecretBytes
-    """32 bytes by which the cluster recognises the key, and which do not reveal it."""
+    """A 32-byte value with which the cluster can verify the unlock key without storing the key."""
     created_at: float
     created_by: str
 
@@ -50,9 +51,9 @@ class RootKeyStep(StrEnum):
     SHARE = "share"
     """Every manager saves the new root key beside the old key."""
     RESEAL = "reseal"
-    """The new root key opens the keyring, and every record is sealed again under a new epoch."""
+    """The keyring is encrypted with the new root key, and all records with a new record key."""
     DROP = "drop"
-    """The record keys from before the rotation are destroyed."""
+    """The keys that encrypted records before the root key rotation are destroyed."""
 
 
 class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,32 +63,41 @@ class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
     key_id: str = ""
     """The id of the new root key; empty until a manager has made it."""
     epoch: int = 0
-    """The first key epoch that only the new root key opens; 0 in the first step."""
+    """The first key epoch that the old root key cannot decrypt; 0 during the `SHARE` step."""
 
 
 class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
-    """The keys that `backup restore --new-authorities` replaced, and the audit's state then."""
+    """Describes the CAs and keys that `backup restore --new-authorities` replaced.
+
+    It also records where the audit log ended in the restored backup.
+    """
 
     replaced_at: float
     as_of: float
-    """When the backup was made. The incarnation and audit fields below describe that backup."""
+    """When the restored backup was made.
+
+    The incarnation and audit fields of this struct describe the same backup.
+    """
     incarnation_counter: int
     incarnation_unique: str
     last_links: dict[str, int]
-    """The sequence number of the last audit record, by audit chain."""
+    """The sequence number of the last record of each audit chain in the restored backup."""
     checkpoint_number: int
-    """The number of the audit's last checkpoint; 0 if it was never trimmed."""
+    """The number of the last audit checkpoint in the restored backup; 0 if it had none."""
     checkpoint_digest: bytes
     control: tuple[bytes, ...]
-    """The certificates of the control authorities, without their keys."""
+    """The certificates of the replaced control authorities, without their private keys."""
     root_key_ids: tuple[str, ...]
     index_key: SecretBytes
-    """The old index key, if exposed values were destroyed: they are known only by digests that were
-    made with it. Otherwise empty."""
+    """The old keyring's key for computing digests, or empty if that key is no longer needed.
+
+    The key is needed if exposed secret values were destroyed before the restore. Only their digests
+    remain, and these were computed with the old key.
+    """
 
 
 class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """The only record about the whole cluster; id is `CLUSTER_ID`."""
+    """The cluster-wide settings and state. There is one such record, with the id `CLUSTER_ID`."""
 
     kind = Kind.CLUSTER
     cluster_id: str
@@ -97,7 +107,7 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     incarnation_counter: int
     incarnation_unique: str
     unlock_verifier: SecretBytes
-    """Recognises the cluster's first unlock key. It is ignored once `unlock_keys` has entries."""
+    """A value that verifies the cluster's first unlock key; ignored once `unlock_keys` is set."""
     node_ttl_s: float = 86_400.0
     operator_ttl_s: float = 30 * 86_400.0
     manager_ttl_s: float = 90 * 86_400.0
@@ -106,36 +116,59 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """How long after its certificate has expired a node may still get a new one."""
     lease_s: float = 60.0
     alive_at: float = 0.0
-    """Written every few minutes by the manager with the placement duty; a gap is an outage."""
+    """When the cluster was last known to be available.
+
+    The manager that places tasks updates this time every few minutes. A longer gap counts as an
+    outage.
+    """
     outages: tuple[Outage, ...] = ()
     first_service_id: int = FIRST
     last_service_id: int = LAST
     first_version: int = 1
-    """The lowest number that a rotation may give a version. A restore raises it, so that the
-    numbers of versions that were lost with the old store are not used again."""
+    """The lowest version number that the rotation of a secret may assign.
+
+    A restore increases this number, so that the numbers of lost versions are not reused.
+    """
     unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     """The cluster's unlock keys.
 
-    In an upgraded cluster it is empty until a manager has recorded its key after `strongroom
-    upgrade finish`.
+    In an upgraded cluster, the tuple is empty until `strongroom upgrade finish` has run and a
+    manager has recorded its own unlock key.
     """
     previous_incarnation: str = ""
-    """The incarnation from which this store was copied. Its managers may still be running."""
+    """The incarnation from which this store was copied.
+
+    Managers of that earlier incarnation may still be running.
+    """
     root_rotation: RootKeyRotation | None = None
     root_key_at: float = 0.0
     """When the last rotation of the root key ended."""
     root_key_since: int = 0
-    """A revision since which the current root key has been in use; 0 if it always was."""
+    """A store revision from which on only the current root key is needed.
+
+    It is 0 if this is true of all revisions.
+    """
     backed_up_keys: dict[str, str] = msgspec.field(default_factory=dict)
-    """A digest of each type of key as of the last stored backup (`cluster.backup.due`)."""
+    """A digest of each type of cluster key at the time of the last saved backup.
+
+    `cluster.backup.due` compares these digests to decide whether a new backup is needed.
+    """
     root_key_fresh: bool = False
-    """Whether no key, operator or manager was removed since the last rotation of the root key
-    began. Format 3."""
+    """Whether the root key was rotated after the last removal of a key, operator or manager.
+
+    Only a rotation that began after the removal counts. Added in store format 3.
+    """
     waiting_unlock_keys: tuple[UnlockKeyEntry, ...] = ()
-    """Keys that open nothing until they are admitted after a restore. Format 3."""
+    """The unlock keys that are disabled after a restore, until an operator admits them.
+
+    Added in store format 3.
+    """
     former_authorities: tuple[FormerAuthorities, ...] = ()
     longer_certificates_end_at: float = 0.0
-    """When all certificates from before a reduction of `service_ttl_s` have expired. Format 6."""
+    """When the last service certificate issued before `service_ttl_s` was reduced will expire.
+
+    Added in store format 6.
+    """
 
     @property
     def service_ids(self) -> IdRange:
@@ -149,33 +182,40 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class AuthorityStep(StrEnum):
-    """The steps in which a new authority replaces the old one of its role."""
+    """The steps of a CA rotation, in which a new certificate authority replaces the old CA."""
 
     NONE = ""
     TRUST = "trust"
-    """Both authorities are trusted, and the old authority signs."""
+    """Both the old and the new CA are trusted, and the old CA signs certificates."""
     SIGN = "sign"
-    """Both authorities are trusted, and the new authority signs."""
+    """Both the old and the new CA are trusted, and the new CA signs certificates."""
     FORGET = "forget"
     """The old authority is deleted, and is removed from the trust bundles."""
 
 
 class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """A certificate authority with its key; id is `<role>-<its or its root's serial>`."""
+    """A certificate authority with its private key.
+
+    The id is `<role>-<serial>`, with the serial number of this CA's certificate or of its root CA's
+    certificate.
+    """
 
     kind = Kind.AUTHORITY
     role: str
-    """"root", "control" or "workload"."""
+    """The purpose of this certificate authority: "root", "control" or "workload"."""
     certificate: bytes
     private_key: SecretBytes
-    """PKCS#8 DER; sealed with the record."""
+    """The CA's private key as PKCS#8 DER, which is encrypted along with the whole record."""
     active: bool = True
-    """Whether it signs new certificates; an inactive authority is only trusted."""
+    """Whether this CA signs new certificates. An inactive CA is still trusted."""
     anchor: bytes = b""
-    """For a workload authority: a self-signed certificate with the same name and key, which is the
-    trust anchor of services. With the root they would also trust control certificates."""
+    """The self-signed certificate that services trust; set only for a workload authority.
+
+    The certificate has this authority's name and key. If services trusted the root CA instead, they
+    would also accept certificates of the control authority.
+    """
     step: AuthorityStep = AuthorityStep.NONE
-    """The current step, while this authority replaces the old one of its role."""
+    """The current step of the CA rotation in which this authority replaces its predecessor."""
     step_since: float = 0.0
 
 
@@ -193,7 +233,10 @@ class RecoveryKeyRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     created_at: float
     created_by: str
     waiting: bool = False
-    """Whether the key awaits admission after a restore, and so opens no new backup. Format 3."""
+    """Whether this recovery key is disabled after a restore, until an operator admits it.
+
+    New backups are not encrypted for a disabled key. Added in store format 3.
+    """
 
 
 class RootKeyRecord(Record, frozen=True, kw_only=True):
@@ -208,16 +251,19 @@ class RootKeyShare(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """A manager's progress in getting the new root key: requested, sent, or saved."""
 
     public_key: bytes = b""
-    """X25519, 32 bytes; the private key is only in the manager's memory."""
+    """The X25519 public key (32 bytes) with which a manager requests the new root key.
+
+    The matching private key exists only in that manager's memory.
+    """
     sealed: bytes = b""
     """The new root key, sealed to `public_key` by another manager."""
     key_id: str = ""
-    """The id of the new root key, once that is in the manager's seal file."""
+    """The id of the new root key; empty until the manager has saved the key in its seal file."""
 
 
 SIGN_ON_ID = "provider"
 WAITING_SIGN_ON_ID = "waiting"
-"""The id under which a provider's settings are stored while a restore has suspended them."""
+"""The record id of sign-on settings that are disabled after a restore, until they are admitted."""
 
 
 class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -225,7 +271,7 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
     kind = Kind.SIGN_ON
     issuer: str
-    """The provider's https URL, as it appears in ID tokens."""
+    """The identity provider's https URL, as it appears in ID tokens."""
     client_id: str
     name_claim: str
     """The claim of an ID token that names the operator."""
@@ -235,32 +281,45 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     ttl_s: float
     """The lifetime of the certificate that a person gets by signing on."""
     authorities: str = ""
-    """The CA certificates (PEM) that verify the provider; if empty, the system's are used."""
+    """The CA certificates (PEM) that verify the identity provider; empty for the system's CAs."""
     device_codes: bool = False
-    """Whether the device code flow is allowed, whose ID tokens are not bound to a client's key."""
+    """Whether the OAuth device code flow is allowed.
+
+    ID tokens from that flow are not bound to the key of the client that logs in.
+    """
     port: int = 0
     """The loopback port to which the provider redirects the browser; 0 for any port."""
     created_by: str = ""
-    """The operator who configured the provider. Format 3, like the fields below."""
+    """The operator who configured the identity provider. Added in store format 3."""
     required_groups: tuple[str, ...] = ()
     """If set, only members of these groups or of the admin group may sign on."""
     required_domains: tuple[str, ...] = ()
     """If set, only people with a verified email address in these lower-case domains may sign on."""
     scopes: tuple[str, ...] = ()
-    """The scopes to request besides `openid`; if empty, chosen from the provider's list."""
+    """The OAuth scopes to request besides `openid`.
+
+    If empty, they are chosen from the scopes that the identity provider supports.
+    """
     client_secret: SecretText | None = None
     """The OAuth client secret, which is never shown.
 
-    If it is set, managers call the token endpoint instead of the users' machines.
+    If it is set, requests to the token endpoint come from the managers, not from the users'
+    machines.
     """
     directory: Directory | None = None
-    """Set if people sign on at an LDAP directory, and not at an OpenID Connect provider."""
+    """The LDAP settings, or None if people sign on at an OpenID Connect provider."""
     client_secret_in_form: bool = False
-    """Whether the secret is sent as `client_secret_post` in any case. Format 4."""
+    """Whether the OAuth client secret is always sent in the form body (`client_secret_post`).
+
+    Added in store format 4.
+    """
 
     @property
     def place(self) -> str:
-        """The provider's or directory's URLs, shown to an admin who decides whether to trust it."""
+        """The URL of the identity provider, or the URLs of the LDAP servers.
+
+        An admin sees this text when deciding whether to trust the sign-on settings.
+        """
         return ", ".join(self.directory.urls) if self.directory else self.issuer
 
     def __repr__(self) -> str:
@@ -279,23 +338,23 @@ class ManagerState(StrEnum):
 
 
 class PendingJoin(msgspec.Struct, frozen=True):
-    """An accepted join and its reply, stored so that a repeated request gets the same reply."""
+    """An accepted request to join the cluster, stored so that a retry gets the same reply."""
 
     token_id: TokenId
     public_key_digest: str
     reply: bytes
-    """The whole reply; secrets in it are encrypted to the joining machine's key with HPKE."""
+    """The reply to the join request. Its secrets are HPKE-encrypted for the joining machine."""
     expires_at: float
 
 
 class BackupStatus(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The scheduled backups of a manager."""
+    """The interval and the latest result of a manager's scheduled backups."""
 
     every_s: float
     good_at: float = 0.0
     """When the last successful backup was taken; 0 if there is none yet."""
     error: str = ""
-    """Why the last attempt failed; empty if it did not."""
+    """Why the last scheduled backup failed; empty if it succeeded."""
 
     def is_overdue(self, now_s: float) -> bool:
         """Return whether at least one scheduled backup was missed."""
@@ -309,14 +368,14 @@ class ManagerRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     name: str
     state: ManagerState
     api_address: str
-    """host:port of the listener that requires a certificate (7443)."""
+    """The `host:port` of the manager's API, which requires a client certificate (port 7443)."""
     join_address: str
-    """host:port of the listener for joining (7444)."""
+    """The `host:port` at which the manager accepts requests to join the cluster (port 7444)."""
     peer_address: str = ""
-    """host:port of the engine's peer listener; empty on SQLite."""
+    """The `host:port` at which the manager's etcd listens for its peers; empty with SQLite."""
     joined_at: float
     serials: tuple[str, ...] = ()
-    """Serial numbers, in hex, of its newest certificate and the previous one."""
+    """The serial numbers, in hex, of the manager's two newest certificates."""
     pending: PendingJoin | None = None
     renewed_in: str = ""
     """The step of a CA rotation during which the manager's newest certificate was issued."""
@@ -325,10 +384,16 @@ class ManagerRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     unlocked_by: str = ""
     """The source of the manager's unlock key (a `KeySource`); empty if an operator enters it."""
     unlock_keys: dict[str, str] = msgspec.field(default_factory=dict)
-    """The unlock keys that open its seal file, id -> name; empty if it has not reported them."""
+    """The names of the unlock keys that open the manager's seal file, by key id.
+
+    Empty if the manager has not reported its unlock keys.
+    """
     root_key_share: RootKeyShare | None = None
     """The manager's progress in getting a new root key; None unless that key is being rotated."""
     source_key_id: str = ""
-    """The id of the unlock key with which the manager unlocks itself, if it does. Format 3."""
+    """The id of the unlock key with which the manager unlocks itself automatically, if any.
+
+    Added in store format 3.
+    """
     created_by: str = ""
-    """The operator who created the manager's join token. Format 3."""
+    """The operator who created the manager's join token. Added in store format 3."""

@@ -27,13 +27,14 @@ _REPEATED: Final = (
     "node_name",
     "service_name",
 )
-"""Fields with values that many receipts share."""
+"""The `ReceiptRecord` fields whose strings are interned, because many receipts share them."""
 
 
 def _intern(struct: msgspec.Struct, fields: Iterable[str]) -> None:
-    """Intern the strings in these fields, so that equal strings are in memory only once.
+    """Intern the strings in `fields` of `struct`, so that equal strings share memory.
 
-    There is a receipt per node and version. Copies would take a third of a manager's memory.
+    There is a receipt for each node and version, so duplicate strings would take a third of a
+    manager's memory.
     """
     for name in fields:
         msgspec.structs.force_setattr(struct, name, sys.intern(getattr(struct, name)))
@@ -42,8 +43,8 @@ def _intern(struct: msgspec.Struct, fields: Iterable[str]) -> None:
 class ReceiptRecord(Record, frozen=True, kw_only=True, gc=False):
     """The durable record that a node may have received a version for a service.
 
-    Id is `receipt_id()`. It is written before a manager sends the value; the agent's ack completes
-    it.
+    The receipt is stored before a manager sends the value, and updated when the agent acknowledges
+    the delivery. The id comes from `receipt_id()`.
     """
 
     kind = Kind.RECEIPT
@@ -54,19 +55,22 @@ class ReceiptRecord(Record, frozen=True, kw_only=True, gc=False):
     issued_at: float
     issued_by: ManagerId
     acked_at: float | None = None
-    """When the agent last reported the file written."""
+    """When the agent last reported that it had written the version's file."""
     dropped_at: float | None = None
     """When the agent reported that it has removed the version."""
     error: str = ""
     """The agent's last error, for `service ps`."""
     first_issued_at: float | None = None
-    """When the version was first sent to the node, if it was removed and sent again since."""
+    """When the version was first sent, if the node later removed it and was sent it again."""
     secret_name: str = ""
     node_name: str = ""
     service_name: str = ""
-    """The service's name. Receipts copy all three names, to show them after a removal too."""
+    """The service's name, copied so that it can still be shown after the service is removed."""
     orphaned_at: float | None = None
-    """When its secret was found to be removed; the receipt itself expires some time after."""
+    """When the periodic cleanup found that the receipt's secret or version no longer exists.
+
+    The receipt is deleted some time later.
+    """
     config: bool = False
     """Whether the receipt is for a config, not a secret."""
 
@@ -77,7 +81,7 @@ class ReceiptRecord(Record, frozen=True, kw_only=True, gc=False):
 
     @property
     def since(self) -> float:
-        """When the node may have received the version first."""
+        """The earliest time at which the node may have received the version."""
         return self.issued_at if self.first_issued_at is None else self.first_issued_at
 
 
@@ -89,11 +93,14 @@ def receipt_id(
 
 
 RECEIPTS_TOGETHER: Final = 64
-"""The most receipts in one `DeliveryRecord`; the whole record is rewritten when nodes report."""
+"""The maximum number of receipts in one `DeliveryRecord`.
+
+The number is limited because a change to any receipt rewrites the whole record.
+"""
 
 
 class DeliveredVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A version that a `DeliveryRecord` is about."""
+    """A version of a secret or config whose receipts are in a `DeliveryRecord`."""
 
     secret_id: SecretId
     version: VersionNumber
@@ -102,24 +109,24 @@ class DeliveredVersion(msgspec.Struct, frozen=True, array_like=True, gc=False):
     orphaned_at: float | None = None
 
     def __post_init__(self) -> None:
-        """Share repeated strings."""
+        """Intern the secret's id and name to save memory."""
         _intern(self, ("secret_id", "name"))
 
 
 class DeliveredNode(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A node that a `DeliveryRecord` is about."""
+    """A node whose receipts are in a `DeliveryRecord`."""
 
     id: NodeId
     name: str
 
     def __post_init__(self) -> None:
-        """Share repeated strings, as `ReceiptRecord` does."""
+        """Intern the node's id and name to save memory."""
         msgspec.structs.force_setattr(self, "id", sys.intern(self.id))
         msgspec.structs.force_setattr(self, "name", sys.intern(self.name))
 
 
 class DeliveryState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What is known of one version on one node; fields as in `ReceiptRecord`."""
+    """The state of one version's delivery to one node. See `ReceiptRecord` for the fields."""
 
     acked_at: float | None = None
     dropped_at: float | None = None
@@ -128,9 +135,9 @@ class DeliveryState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """The receipts for the same versions of one service on many nodes, stored as one record.
+    """One record with the receipts of many nodes that got the same versions for one service.
 
-    Id is random. A version that is issued again has a receipt in another record.
+    The id is random. If a version is sent to a node again, the new receipt goes into a new record.
     """
 
     kind = Kind.DELIVERY
@@ -144,13 +151,13 @@ class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """One state for each pair of node and version, ordered by node and then by version."""
 
     def __post_init__(self) -> None:
-        """Refuse a record whose parts do not belong together, and share repeated strings."""
+        """Check that there is one state per node and version, and intern repeated strings."""
         if not self.versions or len(self.states) != len(self.nodes) * len(self.versions):
             raise ValueError("a delivery has one state for each version on each node")
         _intern(self, ("service_id", "service_name", "issued_by"))
 
     def receipt(self, place: int) -> ReceiptRecord:
-        """Return the receipt whose state is at an index of `states`."""
+        """Return the `ReceiptRecord` that corresponds to `states[place]`."""
         at, number = divmod(place, len(self.versions))
         node, of, state = self.nodes[at], self.versions[number], self.states[place]
         return ReceiptRecord(
@@ -173,14 +180,17 @@ class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=F
         )
 
     def with_receipts(self, changed: Mapping[int, ReceiptRecord]) -> "DeliveryRecord":
-        """Return the record with the states of changed receipts, by index of `states`."""
+        """Return a copy with updated receipts. `changed` is keyed by the index in `states`."""
         states = list(self.states)
         for place, receipt in changed.items():
             states[place] = _state(receipt)
         return msgspec.structs.replace(self, states=tuple(states))
 
     def with_versions(self, retained: Mapping[int, DeliveredVersion]) -> "DeliveryRecord | None":
-        """Return a copy with only the `retained` versions (by index), or None if there are none."""
+        """Return a copy that has only the versions in `retained`, or None if `retained` is empty.
+
+        `retained` is keyed by the index in `versions`.
+        """
         if not retained:
             return None
         count = len(self.versions)
@@ -242,7 +252,7 @@ class RolloutState(StrEnum):
 
     RUNNING = "running"
     PAUSED = "paused"
-    """No more tasks are released until an operator resumes it or rolls it back."""
+    """No further task gets the change until an operator resumes or rolls back the rollout."""
     FINISHED = "finished"
     FAILED = "failed"
     """The rollout has ended incomplete, and `reason` says what was not done."""
@@ -257,7 +267,7 @@ class TargetState(StrEnum):
     PENDING = "pending"
     """The task still has the previous version or spec."""
     RELEASED = "released"
-    """The task gets the change, which is not yet confirmed to work."""
+    """The task may now get the change, but has not yet confirmed that the change works."""
     DONE = "done"
     FAILED = "failed"
     UNREACHABLE = "unreachable"
@@ -265,7 +275,7 @@ class TargetState(StrEnum):
     BACK = "back"
     """The task was rolled back to the previous version or spec."""
     GONE = "gone"
-    """The task was removed meanwhile, or is no longer affected."""
+    """The task was removed during the rollout, or the change no longer affects the task."""
 
 
 class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
@@ -277,14 +287,17 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     at: float = 0.0
     error: str = ""
     released_at: float | None = None
-    """When the task was allowed to get the change; None while it stays on `before`."""
+    """When the rollout allowed the task to get the change; None if it has not done so yet."""
     before: int | None = None
-    """The task's version or spec number until it is released; None for the rollout's default."""
-    healthy_since: float | None = None
-    """Since when the task has been healthy with the change.
+    """The number of the version or spec that the task uses until it gets the change.
 
-    In a rollout without a policy: since when the task has had the files, if its programs had not
-    loaded them yet.
+    None means the rollout's `before_version` or `before_spec_number`.
+    """
+    healthy_since: float | None = None
+    """The time since which the task has been healthy with the new version or spec.
+
+    In a rollout without an update policy, this is instead the time at which the task got the new
+    files. It is then set only if the task's programs had not loaded those files yet.
     """
 
 
@@ -296,15 +309,15 @@ class EarlierSpec(msgspec.Struct, frozen=True):
 
 
 class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """A rollout with the state of each task; id is its RolloutId.
+    """A rollout with the state of each of its tasks. The id is a `RolloutId`.
 
-    While `finished_at` is None it is open, and may hold tasks back.
+    Until `finished_at` is set, the rollout may keep tasks on an earlier version or spec.
     """
 
     kind = Kind.ROLLOUT
     what: RolloutKind
     name: str
-    """Name of the secret or service."""
+    """The name of the secret or service whose change is rolled out."""
     secret_id: SecretId | None = None
     version: VersionNumber | None = None
     service_id: ServiceId | None = None
@@ -320,28 +333,34 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     policy: UpdatePolicy | None = None
     """The update policy. If None, all tasks get the change at once, and health is ignored."""
     before_version: VersionNumber | None = None
-    """For a new secret version: the last good version before it."""
+    """In the rollout of a new secret version, the last version that was known to work."""
     before_spec_number: int | None = None
-    """For a service update: number of the last good spec before it, which is in `held_specs`."""
+    """In the rollout of a service update, the number of the last spec that was known to work.
+
+    That spec is stored in `held_specs`.
+    """
     held_specs: tuple[EarlierSpec, ...] = ()
     canary_passed: bool = False
     rested_since: float | None = None
     """When the last group of tasks finished; the delay before the next group counts from then."""
     back_spec_number: int | None = None
-    """The new number of the previous spec after a rollback."""
+    """The new spec number under which a rollback restored the service's previous spec."""
     steps: int = 0
     """The number of the last `RolloutStepRecord` that has been applied to this record."""
     patience_s: float | None = None
-    """Overrides each service's timeout for applying the change, if `policy` is None. Format 5."""
+    """How long a task may take to apply the change, overriding each service's own timeout.
+
+    Used only if `policy` is None. Added in store format 5.
+    """
 
 
 class RolloutStepRecord(Record, frozen=True, kw_only=True):
-    """What one step changed in a large rollout; id is `rollout_journal.step_id`."""
+    """An incremental update to a large `RolloutRecord`. The id is `rollout_journal.step_id`."""
 
     kind = Kind.ROLLOUT_STEP
     rollout_id: str
     number: int
     targets: tuple[tuple[int, RolloutTarget], ...]
-    """The changed and the added targets, each with its index, in order."""
+    """The changed or added items of `RolloutRecord.targets`, as ordered `(index, item)` pairs."""
     canary_passed: bool
     rested_since: float | None

@@ -7,40 +7,56 @@ from strongroom.cluster.store.records.kinds import Kind, Record
 
 
 class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """An LDAP directory; part of `SignOnRecord`. Format 3."""
+    """The settings for sign-on with an LDAP directory, as part of a `SignOnRecord`.
+
+    Added in store format 3.
+    """
 
     urls: tuple[str, ...]
     preset: str
     base: str
-    """The normalised DN below which people are searched."""
+    """The normalised base DN for LDAP searches for people."""
     group_base: str
     name_attribute: str
     reader: str
-    """The account with which managers search the directory."""
+    """The account with which managers search the LDAP directory."""
     reader_password: SecretBytes
     max_failures: int
-    """How many wrong passwords for one person are forwarded to the directory in one period."""
+    """How many wrong passwords per person reach the LDAP server in one rate-limit period."""
     full_schema: bool = False
-    """Whether POSIX and 389 DS accounts, `memberUid` and primary groups are used too. Format 4."""
+    """Whether LDAP searches cover more types of accounts and group memberships.
+
+    The additions are POSIX accounts, 389 Directory Server accounts, `memberUid` and primary groups.
+    Added in store format 4.
+    """
     person_filter: str = ""
-    """The LDAP filter that selects people; if empty, the preset's object classes do. Format 4."""
+    """The LDAP filter that selects people; empty to use the object classes of `preset`.
+
+    Added in store format 4.
+    """
     id_attribute: str = ""
-    """The attribute with a person's permanent id; if empty, the preset's is used. Format 4."""
+    """The LDAP attribute with a person's permanent id; empty to use the default of `preset`.
+
+    Added in store format 4.
+    """
     failure: str = ""
-    """Why the last periodic check could not use the directory."""
+    """Why the last periodic check of operators' LDAP accounts could not query the directory."""
     doubts: tuple[str, ...] = ()
-    """What the last periodic check could not decide, and its warnings about the settings."""
+    """The warnings from the last periodic check of operators' LDAP accounts.
+
+    A warning describes either an inconclusive result or a problem with the LDAP settings.
+    """
 
     @property
     def settings(self) -> "Directory":
-        """A copy with only the admin's settings, without the results of the periodic check."""
+        """A copy with only the LDAP settings, without the status fields `failure` and `doubts`."""
         return msgspec.structs.replace(self, failure="", doubts=())
 
 
 class FailedLoginsRecord(Record, frozen=True, kw_only=True):
-    """The recent logins of one address or entry that have not succeeded. Format 3.
+    """The times of recent failed or unfinished logins of one client address or LDAP account.
 
-    The id is formed by `sign_on.ldap.failures`.
+    `sign_on.ldap.failures` builds the id. Added in store format 3.
     """
 
     kind = Kind.FAILED_LOGINS

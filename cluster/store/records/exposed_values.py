@@ -5,7 +5,10 @@ from strongroom.cluster.store.records.kinds import Kind, Record
 
 
 class ExposedValueRecord(Record, frozen=True, kw_only=True):
-    """The digest of an exposed version's value; id is `value_id()`. It outlives the secret."""
+    """The digest of a secret value that an evicted node had. The id comes from `value_id()`.
+
+    This record remains after the secret is removed.
+    """
 
     kind = Kind.EXPOSED_VALUE
     secret_id: SecretId
@@ -13,13 +16,16 @@ class ExposedValueRecord(Record, frozen=True, kw_only=True):
     digest: bytes
     """The value's keyed digest (`Keyring.value_digest`). The API never returns it."""
     labels: dict[str, str]
-    """The secret's labels. With `has_hook`, they decide who may compare values once it is gone."""
+    """A copy of the secret's labels, for access checks after the secret is removed.
+
+    The labels and `has_hook` determine who may learn that a new value equals the exposed value.
+    """
     has_hook: bool
     exposed_at: float
     exposed_by: str
     """The name of the evicted node that had the value."""
     inherited: bool
-    """Whether the version was stored after the eviction, with the value of an exposed one."""
+    """Whether this version was created after the eviction, but reuses an exposed value."""
 
     def __repr__(self) -> str:
         return f"ExposedValueRecord(id={self.id!r})"

@@ -1,7 +1,7 @@
 """The kinds of records, and their base class.
 
-The store is like a database with one table for each kind, in which a record is found by its id. The
-kind is part of what a record is sealed with, so no record can pass for one of another kind.
+The store is like a database with one table for each kind of record, keyed by record id. A record's
+encryption also authenticates its kind, so an attacker cannot pass a record off as a different kind.
 """
 
 from enum import StrEnum
@@ -10,7 +10,7 @@ from typing import ClassVar, Self
 import msgspec
 
 FORMAT = 1
-"""The value of `ClusterRecord.format`. Upgrades do not raise it: they raise `Keyring.format`."""
+"""The fixed value of `ClusterRecord.format`. Upgrades increase `Keyring.format` instead."""
 _REUSES_IDS = True
 
 
@@ -18,8 +18,11 @@ class Kind(StrEnum):
     """The kinds of records; each has its own keyspace."""
 
     reuses_ids: bool
-    """Whether an id may be used again after its removal, as a name may. For the other kinds, a
-    record that reappears can only be an old copy that somebody put back (`store.history`)."""
+    """Whether a new record of this kind may have the id of a removed record.
+
+    If not, a record that reappears must be an old copy that somebody put back (see
+    `store.history`).
+    """
 
     def __new__(cls, name: str, reuses_ids: bool = False) -> Self:
         """Create an enum member from its stored name and its `reuses_ids` flag."""

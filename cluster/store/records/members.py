@@ -1,7 +1,7 @@
-"""Records about those who may talk to the cluster, and about what they may do.
+"""The records of the cluster's members (nodes and operators) and of their rights.
 
-A certificate proves only an id. Whether its owner is still a member, and with which rights, is in
-these records, which `control.callers` reads at each request:
+A certificate proves only an identity. The following records say whether that identity is still a
+member, and which rights it has. `control.callers` reads them for each request:
 
     NodeRecord       a machine that gets secrets; NodeStatusRecord has what its agent reports
     OperatorRecord   a person or program that gives commands
@@ -10,8 +10,8 @@ these records, which `control.callers` reads at each request:
     ProjectRecord    limits how many objects may have a label
     NameRecord       keeps a name unique
 
-A restored backup may contain members that were removed after it was made. So after a restore they
-*wait*, without access, until an operator admits them.
+A backup may contain members that were removed after the backup was made. So after a restore,
+members have no access (they *wait*) until an operator admits them.
 """
 
 from enum import IntEnum, StrEnum
@@ -38,13 +38,19 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     labels: dict[str, str] = msgspec.field(default_factory=dict)
     availability: Availability = Availability.ACTIVE
     availability_by: str = ""
-    """The operator who last set `availability`; named in the reason when tasks move."""
+    """The operator who last set `availability`, named in the message that says why a task moved."""
     revoked_at: float | None = None
-    """Set by `node rm`; afterwards the node gets no session or renewal, and cannot return."""
+    """When `node rm` removed the node; None if the node is still a member.
+
+    A removed node can neither connect nor renew its certificate, and cannot be reinstated.
+    """
     created_at: float
     serials: tuple[str, ...] = ()
-    """Serial numbers, in hex, of the certificates of the last two keys, newest first; only these
-    are accepted. Empty after a restore, until the node is admitted."""
+    """The hex serial numbers of the certificates for the node's last two keys, newest first.
+
+    Only these certificates are accepted. After a restore, the tuple is empty until the node is
+    admitted.
+    """
     public_keys: tuple[str, ...] = ()
     """SPKI digests of the certificates in `serials`."""
     not_after: float = 0.0
@@ -52,9 +58,12 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     renewed_in: str = ""
     """The step of a CA rotation during which the node's newest certificate was issued."""
     created_by: str = ""
-    """The operator who created the node's join token. Format 3."""
+    """The operator who created the node's join token. Added in store format 3."""
     reserved_for: tuple[str, ...] = ()
-    """If set, the node takes only services with one of these labels (`KEY=VALUE`). Format 3."""
+    """If set, the node takes only services with one of these labels (`KEY=VALUE`).
+
+    Added in store format 3.
+    """
 
     @property
     def waits(self) -> bool:
@@ -71,28 +80,35 @@ class NodeState(StrEnum):
 
 
 class LostVersion(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A version that a node has, by its own report, and that a restored store never issued."""
+    """A secret version that a node reports having, but that the restored store never issued."""
 
     secret_id: str
     version: int
     name: str
-    """The secret's name, by the node's report; empty from an agent of 0.1.0."""
+    """The secret's name as the node reported it; empty if the agent has release 0.1.0."""
     services: tuple[str, ...] = ()
-    """The names of some services that have the version. Format 3, like the next two fields."""
+    """The names of some of the node's services that have the lost version.
+
+    Added in store format 3.
+    """
     config: bool = False
     is_dropped: bool = False
     """Whether the node has removed the version. A third party may still accept its value."""
 
 
 class BlockedStart(msgspec.Struct, frozen=True):
-    """A container that, as its node reports, cannot start because its volume was refused."""
+    """A node's report that a container cannot start because its secrets volume was refused."""
 
     container: str
     """The container's name; empty if the agent cannot query the container engine."""
     volume: str
-    """The refused volume. If empty, `container` describes a program that runs without its files."""
+    """The name of the volume that the agent refused to mount.
+
+    If empty, this report is instead about a program that runs without its secret files, and
+    `container` describes that program.
+    """
     service: str
-    """The service that the volume's options name, which may not exist."""
+    """The service name from the volume's options. A service with that name may not exist."""
     reason: str
 
 
@@ -105,12 +121,12 @@ class EngineState(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """The session of a node's agent; id is its NodeId."""
+    """The connection state and latest reports of a node's agent. The id is the `NodeId`."""
 
     kind = Kind.NODE_STATUS
     state: NodeState
     manager_id: ManagerId
-    """The manager with the current or last session."""
+    """The manager to which the node's agent is connected, or was last connected."""
     session_id: str
     since: float
     address: str = ""
@@ -118,23 +134,34 @@ class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     mounts: str = ""
     """Who mounts the node's tmpfs: the agent ("kernel") or the container engine ("given")."""
     strength: str = ""
-    """"secure" or "weak": the protection of its mounts, as tested by the agent."""
+    """How well the node's mounts protect secrets, by the agent's own test: "secure" or "weak"."""
     boot_id: str = ""
     agent: str = ""
-    """A digest that differs for each agent process; empty before `strongroom upgrade finish`."""
+    """A digest that identifies the running agent process; empty in store format 1."""
     serial: str = ""
-    """The serial of the session's certificate; empty before `strongroom upgrade finish`."""
+    """The serial number of the agent's certificate in this session; empty in store format 1."""
     rival: str = ""
-    """`<manager id>/<session id>` of another running agent with the same identity, as after cloning
-    a machine."""
+    """The session of a second agent that uses this node's identity, as on a cloned machine.
+
+    The format is `<manager id>/<session id>`.
+    """
     rival_address: str = ""
     lost: tuple[LostVersion, ...] = ()
     unacknowledged_since: float | None = None
-    """Since when an acknowledgement has been missing; set only once it is overdue. Format 3."""
+    """Since when the manager has been waiting for the agent to acknowledge an update.
+
+    None unless the acknowledgement is overdue. Added in store format 3.
+    """
     engine: EngineState | None = None
-    """What the agent last reported of its container engine in this session. Format 3."""
+    """What the agent last reported of its container engine in this session.
+
+    Added in store format 3.
+    """
     checks_images: bool | None = None
-    """Whether the agent enforces signing policies; None: not recorded yet. Format 3."""
+    """Whether the agent enforces image signing policies; None if that is not recorded yet.
+
+    Added in store format 3.
+    """
 
 
 class OperatorRole(StrEnum):
@@ -144,37 +171,47 @@ class OperatorRole(StrEnum):
     DEPLOYER = "deployer"
     AUDITOR = "auditor"
     BACKUP = "backup"
-    """The role for taking backups. Like MEMBER, it needs format 2: 0.1.0 cannot read it."""
+    """The role of an operator who takes backups.
+
+    This role and `MEMBER` need store format 2, because release 0.1.0 cannot decode them.
+    """
     MEMBER = "member"
     """An operator who has only the rights that their teams grant."""
 
 
 class Person(msgspec.Struct, frozen=True):
-    """A person's identity at the sign-on provider. Unlike a name, a subject is never reassigned."""
+    """A person's identity at the identity provider, as an issuer and a subject.
+
+    Unlike a user name, a subject is never reassigned to another person.
+    """
 
     issuer: str
     subject: str
 
 
 class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The claim that an operator's name comes from; it identifies them if their subject changes."""
+    """The ID token claim from which an operator's name was derived.
+
+    The claim lets the cluster recognise the operator if the identity provider changes the `sub`
+    claim.
+    """
 
     value: str
     """The claim's value, exactly as the provider sent it."""
     verified: bool = False
-    """Whether the value is an email address that the provider has verified."""
+    """Whether the claim is an email address that the identity provider has verified."""
     client_id: str = ""
-    """The client for which the subject was issued."""
+    """The id of the OAuth client for which the person's `sub` claim was issued."""
     account: str = ""
-    """The provider's id of the person for all clients, where subjects differ by client."""
+    """The person's account id at an identity provider whose `sub` claim differs by OAuth client."""
     entry: str = ""
     """For LDAP: the normalised DN at which the person was last found."""
     why_ended: str = ""
-    """For LDAP: why the periodic check ended the person's access."""
+    """Why the periodic check of LDAP accounts ended this person's access."""
 
 
 class TakenIdToken(msgspec.Struct, frozen=True):
-    """An ID token that cannot be used again."""
+    """An ID token that was used to sign on, remembered so that it cannot be replayed."""
 
     digest: str
     """The SHA-256 of the token's signed part, in hex."""
@@ -183,17 +220,19 @@ class TakenIdToken(msgspec.Struct, frozen=True):
 
 
 NOT_ADMITTED = 0.0
-"""The `removed_at` of an operator who was not removed, but waits for admission after a restore.
-Every release takes such an operator for a removed one."""
+"""The special value of `removed_at` for an operator who awaits admission after a restore.
+
+Because `removed_at` is set, managers of every release treat the operator as removed.
+"""
 
 
 class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """An operator; id is the name."""
+    """An operator's role and credentials. The id is the operator's name."""
 
     kind = Kind.OPERATOR
     role: OperatorRole
     labels: dict[str, str] = msgspec.field(default_factory=dict)
-    """For a deployer: access is limited to objects with all of these labels."""
+    """The labels that an object must all have for this operator to access it, as a deployer."""
     created_at: float
     serials: tuple[str, ...] = ()
     not_after: float = 0.0
@@ -202,15 +241,25 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     renewed_in: str = ""
     """The step of a CA rotation during which the operator's newest certificate was issued."""
     groups: tuple[str, ...] = ()
-    """The groups that the sign-on provider named last."""
+    """The operator's groups, as last reported by the identity provider."""
     person: Person | None = None
-    """The operator's identity at the sign-on provider. If set, their certificate is not renewed."""
+    """The operator's identity at the identity provider; None if they do not use sign-on.
+
+    An operator who uses sign-on cannot renew a certificate, and must sign on again instead.
+    """
     taken: tuple[TakenIdToken, ...] = ()
     """The unexpired ID tokens that the operator has already exchanged for a certificate."""
     created_by: str = ""
-    """Who added the operator, or configured the provider of their first sign-on. Format 3."""
+    """The operator who added this operator.
+
+    If the record was created by a first sign-on, this is the operator who configured the identity
+    provider. Added in store format 3.
+    """
     claim: NameClaim | None = None
-    """The name claim from the operator's last sign-on. Format 3."""
+    """The ID token claim that gave the operator's name at the last sign-on.
+
+    Added in store format 3.
+    """
 
     @property
     def waits(self) -> bool:
@@ -230,10 +279,10 @@ class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     accepted: tuple[str, ...]
     """The ids of the leftovers that an admin chose to retain (`control.rules.rights.leftovers`)."""
     name_reused_at: float | None = None
-    """When a new operator with the same name was added. Format 5.
+    """When a new operator was added under the removed operator's name.
 
-    The new operator's record normally has this time. It is copied here when a restore leads to the
-    replacement of that record.
+    This time is normally read from the new operator's record. It is copied here before that record
+    is replaced after a restore. Added in store format 5.
     """
 
 
@@ -254,22 +303,28 @@ class JoinTokenRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     expires_at: float
     uses_left: int
     name: str = ""
-    """If set, the only name it admits; always set for an operator."""
+    """The only name under which the token's user may join; empty to allow any name.
+
+    A token for an operator always has a name.
+    """
     networks: tuple[str, ...] = ()
-    """If set, the CIDR networks it may be used from."""
+    """The networks (CIDR) from which the token may be used; empty to allow any network."""
     drained: bool = False
-    """Whether admitted nodes get no tasks until an operator activates them."""
+    """Whether nodes that join with this token get no tasks until an operator activates them."""
     reserved_for: tuple[str, ...] = ()
-    """The labels for which nodes that join with this token are reserved. Format 3."""
+    """The labels for which nodes that join with this token are reserved.
+
+    Added in store format 3.
+    """
     created_at: float
     created_by: str
 
 
 class ReservedName(msgspec.Struct, frozen=True):
-    """Reserves the name of a removed service for those who had access to it."""
+    """Reserves a removed service's name for the operators who had access to the service."""
 
     labels: dict[str, str]
-    """Labels of the removed service; operators with access to them may reuse the name."""
+    """The removed service's labels. Operators with rights for these labels may reuse the name."""
     since: float
     uid: int = 0
     """The removed service's uid, which may still own files on the nodes; 0 if unknown."""
@@ -277,28 +332,36 @@ class ReservedName(msgspec.Struct, frozen=True):
 
 
 class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """A name in use; id is `name_id()`.
+    """Marks a name as taken. The id comes from `name_id()`.
 
-    Every object with a name creates this record, so two managers cannot assign the same name twice.
+    The record is created together with the named object, so two managers cannot both assign the
+    name.
     """
 
     kind = Kind.NAME
     owner: str
-    """Id of the object with this name, or the last one that had it. Names of the kind `cluster`
-    have other content here, which may include keys
-    (`control.rules.rights.waiting_rights_format2`)."""
+    """The id of the object that has this name, or that last had it.
+
+    Name records of the kind `cluster` use this field for other data, which may include
+    cryptographic keys (see `control.rules.rights.waiting_rights_format2`).
+    """
     taken_by: str = ""
-    """The operator whose limit a service's name counts towards; empty for names from older
-    releases."""
+    """The operator who took this service name; empty if an older release stored the name.
+
+    Each operator may take only a limited number of service names.
+    """
     kept: ReservedName | None = None
     """The reservation of the name after its service was removed; None while the service exists."""
     former_labels: tuple[str, ...] = ()
-    """Labels, as `KEY=VALUE`, that an operator with a grant for them removed from the object.
-    Format 3."""
+    """The labels (`KEY=VALUE`) that were removed from the named object.
+
+    A label is listed only if the operator who removed it had a grant for that label. Added in store
+    format 3.
+    """
 
     @property
     def name(self) -> str:
-        """The name, in lower case."""
+        """The name that this record marks as taken, in lower case."""
         return self.id.partition("/")[2]
 
     def __repr__(self) -> str:
@@ -307,12 +370,12 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def name_id(kind: Kind, name: str) -> str:
-    """Return the record id of a name, ignoring case."""
+    """Return the id of the `NameRecord` for `name`, ignoring case."""
     return f"{kind.value}/{name.lower()}"
 
 
 class Level(IntEnum):
-    """What a team may do with the objects that carry a label; each level includes those below."""
+    """A team's level of access to the objects with a label. Higher levels include lower levels."""
 
     NONE = 0
     """No access: the team cannot even see the objects. This is the default, and is never stored."""
@@ -331,14 +394,20 @@ class TeamRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
     kind = Kind.TEAM
     members: dict[str, Level]
-    """Names of operators, each with the highest level that the team's grants give them."""
+    """The team's members by name, each with the highest access level they can get from the team."""
     groups: dict[str, Level]
-    """The sign-on groups whose people belong to the team, each with its highest level."""
+    """The identity provider's groups whose members belong to the team.
+
+    Each group maps to the highest access level that its members can get from the team.
+    """
     grants: dict[str, Level]
-    """The level that the team has on the objects with each label, which is written `KEY=VALUE`."""
+    """Maps a label (`KEY=VALUE`) to the team's level of access to the objects with that label."""
     created_at: float
     waiting_members: dict[str, Level] = msgspec.field(default_factory=dict)
-    """Members who get nothing until they are admitted after a restore. Format 3."""
+    """The members who get no rights from the team until they are admitted after a restore.
+
+    Added in store format 3.
+    """
     waiting_groups: dict[str, Level] = msgspec.field(default_factory=dict)
 
 
@@ -353,10 +422,13 @@ class ProjectRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     label: str
     """The label of the project's objects, as `KEY=VALUE`. No two projects have the same label."""
     max_secrets: int | None = None
-    """The most secrets and configs together. None: no limit."""
+    """The maximum combined number of secrets and configs in the project; None for no limit."""
     max_bytes: int | None = None
     """The limit for the total size of all stored versions of the project's secrets and configs."""
     max_services: int | None = None
     created_at: float
     closed: bool = False
-    """Whether only admins and operators with rights for the label may apply it. Format 3."""
+    """Whether adding the project's label to an object is restricted.
+
+    If so, only admins and operators with rights for that label may add it. Added in store format 3.
+    """

@@ -1,15 +1,16 @@
 """Records of secrets and configs, and of the automatic rotations of secrets.
 
-A secret's description is listed, logged and shown all the time, and its value must be in none of
-these. So they are separate records. A `SecretRecord` has the name and the list of versions, and no
-field for a value. Each version's value is a `SecretValueRecord`, which stays sealed in memory.
+A secret's metadata is often listed and logged, but its value must never be. So metadata and values
+are separate records. A `SecretRecord` has the name and the list of versions, and no field for a
+value. Each version's value is a `SecretValueRecord`, which stays sealed in memory.
 
-A rotation adds a version, which becomes *primary*: the one that tasks get. The one before stays
-*active* while it is still needed, and is then *retired* and no longer issued. A *hook* is a program
-that changes the credential at a *third party*, such as a database, and revokes the old one there.
+A rotation adds a version and makes it *primary*, which means that tasks get this version. The
+previous version stays *active* while it is still needed, and is then *retired* and no longer sent
+to nodes. A *hook* is a program that sets the new credential at a *third party*, such as a database,
+and revokes the old credential there.
 
-A config is delivered like a secret, but operators can read it. It has its own kind, so that a
-lookup of configs never returns a secret, or the reverse.
+A config is delivered like a secret, but operators can read its value. Configs are a separate kind
+of record, so that a lookup cannot confuse a config with a secret.
 """
 
 from enum import StrEnum
@@ -35,7 +36,7 @@ class HookCheck(msgspec.Struct, frozen=True):
 
     checked: bool
     reason: str = ""
-    """Why the result was not verified."""
+    """Why the hook's result was not verified with a test login."""
 
 
 class Revoked(msgspec.Struct, frozen=True):
@@ -44,30 +45,42 @@ class Revoked(msgspec.Struct, frozen=True):
     at: float
     check: HookCheck
     open_sessions: int | None = None
-    """Sessions that were still open and may have logged in with the version; None: unknown."""
+    """How many sessions that may have used the revoked version were open at the third party.
+
+    None if the number is unknown.
+    """
 
 
 class OwedRevocation(msgspec.Struct, frozen=True):
-    """A pending revocation: the version is not primary, but the third party may still accept it."""
+    """A replaced version that a hook must still revoke, because the third party may accept it."""
 
     version: VersionNumber
     hook: str
     operation: str
     """The operation id that is passed to the hook; it is the same in every attempt."""
     successor: VersionNumber | None = None
-    """The version that the third party accepts instead; None: the hook has confirmed none yet."""
+    """The version that replaces the version to be revoked at the third party.
+
+    None if the hook has not confirmed a replacement yet.
+    """
     is_rollback: bool = False
-    """Whether a failed rotation created the version, so that the hook's action is `rollback`."""
+    """Whether the version comes from a failed rotation, so the hook is called with `rollback`."""
     attempts: int = 0
     next_try_at: float = 0.0
     error: str = ""
-    """Why the last attempt failed."""
+    """Why the last attempt to revoke the version failed."""
     is_by_hand: bool = False
-    """Whether no rotation handles this revocation, as after a manual value or a rollback."""
+    """Whether this revocation is independent of any automatic rotation.
+
+    That is the case after an operator has supplied a new value or rolled the secret back.
+    """
 
 
 class QueuedRotation(msgspec.Struct, frozen=True):
-    """A requested rotation that starts after the open one; fields as in `RotationRecord`."""
+    """A requested rotation of a secret that waits for the running rotation to end.
+
+    See `RotationRecord` for the fields.
+    """
 
     operation: str
     generator: str
@@ -80,11 +93,14 @@ class QueuedRotation(msgspec.Struct, frozen=True):
 
 
 class ValueMark(msgspec.Struct, frozen=True):
-    """A digest by which an operator recognises a value that they imported; never returned."""
+    """A digest with which an operator can check whether a secret still has an imported value.
+
+    The API never returns the digest.
+    """
 
     digest: bytes
     mismatches: int = 0
-    """How many comparisons with it have failed."""
+    """How many times a client has sent a digest that did not match this digest."""
 
     def __repr__(self) -> str:
         # The digest is no key, but it is derived from the value.
@@ -92,7 +108,7 @@ class ValueMark(msgspec.Struct, frozen=True):
 
 
 class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A version's metadata, without a field for the value."""
+    """The metadata of one version of a secret. The value is stored separately."""
 
     number: VersionNumber
     state: VersionState
@@ -100,35 +116,44 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     created_at: float
     created_by: str
     retire_at: float | None = None
-    """When an active version retires; None: when nothing needs it any more."""
+    """When this active version will be retired; None to retire it once it is no longer needed."""
     expires_at: float | None = None
-    """When the credential itself expires, as set by the operator; only causes warnings."""
+    """When the credential expires, according to the operator. This is used only for warnings."""
     warned: str = ""
     """The last warning about `expires_at`: "expiring" or "expired"."""
     destroyed: bool = False
-    """Whether the value was deleted, so that a rollback to it is impossible."""
+    """Whether this version's value was deleted, which rules out a rollback to this version."""
     left_turn: int = 0
-    """The position, from 1, in the order in which versions stopped being primary.
+    """A counter that records the order in which a secret's versions stopped being primary.
 
-    It is 0 for a version that is primary or never was. Version numbers do not give this order after
-    a rollback.
+    The first version to be replaced gets 1. A version that is primary, or never was primary, has 0.
+    After a rollback, this order differs from the order of the version numbers.
     """
     taken_back: bool = False
     """Whether a rollback replaced this version; later rollbacks then skip it by default."""
     exposed_at: float | None = None
-    """When a node that had it was evicted as compromised; a live version must then be rotated."""
+    """When a node that had this version was evicted as compromised.
+
+    If the version is still in use, the secret must be rotated.
+    """
     exposed_by: str = ""
-    """The name of the evicted node, or `FORMER_MANAGER` after a restore with new authorities."""
+    """The name of the evicted node that had this version.
+
+    After `backup restore --new-authorities`, the value is `FORMER_MANAGER` instead.
+    """
     request_id: str = ""
-    """Id of the request that created it or made it primary again; empty if a manager did so itself,
-    or if it is no longer issued."""
+    """The id of the request that created this version or made it primary again.
+
+    Empty if a manager made the change automatically, or if the version is no longer sent to nodes.
+    """
     revoked: Revoked | None = None
     public_key: str = ""
-    """The public half of a private key that a manager generated."""
+    """The matching public key, if this version's value is a private key generated by a manager."""
     mark: ValueMark | None = None
-    """The digest by which an import recognises the value. Format 3.
+    """A digest with which a repeated import can check whether the value has changed.
 
-    It is set only while the version is primary, so that it never outlives the value.
+    The digest is stored only while the version is primary, so that it never outlives the value.
+    Added in store format 3.
     """
 
 
@@ -138,17 +163,20 @@ class RotationSchedule(msgspec.Struct, frozen=True):
     every_s: float
     """The time between two rotations; 0 if the secret is rotated only on request."""
     generator: str
-    """"password", "hex", "rsa" or "ed25519"."""
+    """The type of value to generate: "password", "hex", "rsa" or "ed25519"."""
     length: int = 0
-    """Characters of a password or hex, bits of an rsa key; 0: the generator's default."""
+    """The length of the generated value; 0 for the generator's default.
+
+    The unit is characters for a password or hex string, and bits for an RSA key.
+    """
     hook: str = ""
-    """Name of the hook that changes the credential at the third party first."""
+    """The name of the hook that sets each new value at the third party before tasks get it."""
     next_at: float | None = None
-    """When the next rotation begins; None: on request."""
+    """When the next rotation begins; None if the secret is rotated only on request."""
 
 
 class VersionedRecord(Record, frozen=True, kw_only=True):
-    """Metadata of a secret or config, which references point to; id is a SecretId."""
+    """The base class for the metadata of a secret or config. The id is a `SecretId`."""
 
     name: str
     labels: dict[str, str] = msgspec.field(default_factory=dict)
@@ -163,13 +191,13 @@ class VersionedRecord(Record, frozen=True, kw_only=True):
 
     @property
     def before_primary(self) -> SecretVersion | None:
-        """The previous primary version: see `before`."""
+        """The version that was primary before the current primary version, or None."""
         return self.before(self.primary)
 
     def before(self, version: SecretVersion) -> SecretVersion | None:
-        """Return the version that was primary before `version`, in any state.
+        """Return the version that was primary before `version`, even if it is retired now.
 
-        Ignores later versions that were rolled back from.
+        Versions with a higher number than `version`, which a rollback has undone, are ignored.
         """
         earlier = (
             candidate
@@ -182,7 +210,7 @@ class VersionedRecord(Record, frozen=True, kw_only=True):
 
 
 class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=True):
-    """A secret's metadata. Numbers are never reused."""
+    """A secret's metadata. The secret's version numbers are never reused."""
 
     kind = Kind.SECRET
     next_number: int
@@ -193,14 +221,19 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
     schedule: RotationSchedule | None = None
     queued: QueuedRotation | None = None
     revocations: tuple[OwedRevocation, ...] = ()
-    """The versions that a hook has yet to revoke. Their values are retained, whatever `keep`
-    says."""
+    """The versions that a hook has yet to revoke.
+
+    Their values are retained regardless of `keep`.
+    """
     other_passwords: tuple[str, ...] = ()
-    """Descriptions, never values, of the account's other passwords at the last revocation."""
+    """Descriptions of additional passwords that the account at the third party accepts.
+
+    The hook reported them at the last revocation. They never contain the passwords themselves.
+    """
     confined_to: tuple[str, ...] = ()
-    """Constraints that a node must satisfy to get any version. Format 3."""
+    """The constraints that a node must satisfy to get this secret. Added in store format 3."""
     owner_decides: bool = False
-    """Whether other teams' services have no say in this secret's rotations.
+    """Whether rotations ignore the update policies and health checks of other teams' services.
 
     See `control.rules.secrets.ownership`.
     """
@@ -217,9 +250,9 @@ class ConfigRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class SecretValueRecord(Record, frozen=True, kw_only=True):
-    """The value of one version of a secret or a config; id is `value_id()`.
+    """The value of one version of a secret or config. The id comes from `value_id()`.
 
-    Stays sealed in memory until it is issued or a config is read.
+    The value stays encrypted in memory until it is sent to a node, or an operator reads the config.
     """
 
     kind = Kind.SECRET_VALUE
@@ -232,7 +265,7 @@ def value_id(secret_id: SecretId, version: VersionNumber) -> str:
 
 
 class RotationStep(StrEnum):
-    """The next step of a rotation."""
+    """The steps of a secret's automatic rotation."""
 
     GENERATE = "generate"
     PREPARE = "prepare"
@@ -240,7 +273,7 @@ class RotationStep(StrEnum):
     CONFIRM = "confirm"
     RETIRE = "retire"
     REVERT = "revert"
-    """The third party did not confirm: the previous version becomes primary again."""
+    """The hook did not confirm the new credential, so the old version becomes primary again."""
     ROLLBACK = "rollback"
     """The third party revokes the new credential."""
     DONE = "done"
@@ -248,16 +281,17 @@ class RotationStep(StrEnum):
 
 
 class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """One rotation; id is the operation id passed to hooks, the same in every attempt.
+    """The progress of one automatic rotation of a secret.
 
-    Before the push step only this record contains the new version, so it cannot be referred to or
-    issued.
+    The id is passed to hooks as the operation id, and stays the same across retries. Until the
+    `PUSH` step, the secret does not list the new version, so no service can refer to that version
+    or receive it.
     """
 
     kind = Kind.ROTATION
     secret_id: SecretId
     name: str
-    """Name of the secret."""
+    """The name of the secret that is being rotated."""
     generator: str
     length: int = 0
     hook: str = ""
@@ -268,7 +302,7 @@ class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     size: int = 0
     step: RotationStep = RotationStep.GENERATE
     attempts: int = 0
-    """How often the hook was called in this step."""
+    """How many times the hook has been called in the rotation's current step."""
     next_try_at: float = 0.0
     error: str = ""
     """Why the rotation or its last attempt failed. It never contains a hook's output."""
@@ -278,14 +312,21 @@ class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     started_by: str
     finished_at: float | None = None
     request_id: str = ""
-    """The id for audit entries: that of the starting request, or else the rotation's own id."""
+    """The request id to put into this rotation's audit entries.
+
+    It is the id of the request that started the rotation, or the rotation's id if there was no
+    request.
+    """
     overlap_s: float | None = None
-    """How long the previous version stays active; None: the secret's own overlap."""
+    """How long the previous version stays active; None to use `SecretRecord.overlap_s`."""
     on_failure: FailureAction | None = None
     """What the rollout does when a task fails; overrides the services' update policies."""
     login: HookCheck | None = None
     """Whether a login with the new version was verified; None until the hook has succeeded."""
     public_key: str = ""
-    """The public key of the new version, if that is a generated private key."""
+    """The matching public key, if the new version's value is a generated private key."""
     exposed_at: float | None = None
-    """When all keys of the cluster were replaced, if the new value was stored before that."""
+    """When the rotation's new value was marked as exposed; None if it was not.
+
+    The value is marked if it was already stored when all of the cluster's keys were replaced.
+    """

@@ -1,14 +1,14 @@
-"""Records of services and their tasks: what should be on which node, and what is there.
+"""The records of services and their tasks, with the desired and the reported state.
 
-A secret goes to a node only because a program there needs it. Three records say so, each with
-another author, and none contains a value:
+A secret is sent to a node only if a program there needs it. Three records track this. Each comes
+from a different source, and none contains a secret value:
 
     ServiceRecord      an operator's settings (the *spec*): which secrets, as which files, where
-    TaskRecord         placement's decision that the service runs on one node
+    TaskRecord         a manager's decision that the service runs on one node
     TaskStatusRecord   the report of that node's agent: which versions it has mounted
 
-Rollouts and `service ps` compare the last with the first two. A `TaskHistoryRecord` keeps the tasks
-that have ended, with node, time and reason.
+Rollouts and `service ps` compare the agent's report with the other two records. A
+`TaskHistoryRecord` lists the tasks that have ended, each with its node, end time and reason.
 """
 
 from collections.abc import Iterable
@@ -31,20 +31,23 @@ class OnChange(msgspec.Struct, frozen=True):
     """How the agent notifies a service of a changed file: a signal or a command."""
 
     signal: str = ""
-    """"HUP", "USR1", ...; sent to the process `exec` started."""
+    """The signal, such as "HUP", to send to the process that `strongroom-agent exec` started."""
     command: tuple[str, ...] = ()
-    """The command to run, with the service's uid and gid."""
+    """The command to run when a secret file changes. It runs with the service's uid and gid."""
     timeout_s: float = 10.0
 
 
 class SecretReference(msgspec.Struct, frozen=True):
-    """A service's reference to a secret or config. Results in one file, or two with `previous`."""
+    """A service's reference to a secret or config, which is delivered as a file.
+
+    If `previous` is set, a second file holds the previous version.
+    """
 
     secret_id: SecretId
     source: str
     """The name that the secret or config had when the reference was made."""
     target: str
-    """The name of the file."""
+    """The name of the file in which the service gets the secret or config."""
     uid: int | None = None
     gid: int | None = None
     mode: int = 0o440
@@ -52,23 +55,28 @@ class SecretReference(msgspec.Struct, frozen=True):
     """The pinned version, or None to follow the primary version."""
     on_lease_loss: LeaseLoss = LeaseLoss.KEEP
     lease_s: float | None = None
-    """How long a file with `on_lease_loss` "wipe" outlives the last renewal; None: the node's
-    lease."""
+    """How long the node keeps the file after the last renewal of its lease.
+
+    This applies only if `on_lease_loss` is "wipe". None means the node's default lease.
+    """
     previous: bool = False
-    """Whether `TARGET.previous` contains the previous version while it is active."""
+    """Whether the service also gets the previous version, while active, as `TARGET.previous`."""
     config: bool = False
-    """Whether it refers to a config, whose names are separate from those of secrets."""
+    """Whether this reference is to a config. Configs and secrets have separate namespaces."""
 
     @property
     def targets(self) -> tuple[str, ...]:
-        """The possible files: the target, then that of the previous version."""
+        """The reference's file names: `target`, plus `TARGET.previous` if `previous` is set."""
         return (self.target, f"{self.target}.previous") if self.previous else (self.target,)
 
 
 def inserted_reference(
     references: Iterable[SecretReference], name: str, *, config: bool = False
 ) -> SecretReference | None:
-    """Return the reference that `name` means in a template: by file name, or else by source."""
+    """Return the reference that a template's placeholder `name` stands for, or None.
+
+    A match on the file name (`target`) takes priority over a match on the secret's name (`source`).
+    """
     candidates = [reference for reference in references if reference.config is config]
     by_target = [reference for reference in candidates if reference.target == name]
     return next(
@@ -91,7 +99,7 @@ class UpdatePolicy(msgspec.Struct, frozen=True):
     parallelism: int = 0
     """How many tasks are updated at once; 0 for all."""
     delay_s: float = 0.0
-    """The pause between two groups of tasks."""
+    """How long a rollout pauses between updating one group of tasks and the next."""
     canary: int = 0
     """Number of tasks that get the change first."""
     monitor_s: float = 0.0
@@ -105,11 +113,14 @@ class Health(msgspec.Struct, frozen=True):
     """The health check of a service: exactly one of `command`, `url` and `process`."""
 
     command: tuple[str, ...] = ()
-    """Runs on the node with the service's uid and gid; exit status 0 means healthy."""
+    """The health check command, for which exit status 0 means healthy.
+
+    It runs on the node with the service's uid and gid.
+    """
     url: str = ""
-    """Fetched on the node, http on loopback only; 2xx and 3xx mean healthy."""
+    """The loopback http URL that the agent fetches; a 2xx or 3xx status means healthy."""
     process: bool = False
-    """Whether the process started by `exec` is running."""
+    """Whether the health check tests that the process of `strongroom-agent exec` is running."""
     interval_s: float = 1.0
     timeout_s: float = 5.0
     retries: int = 3
@@ -122,9 +133,12 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     references: tuple[SecretReference, ...] = ()
     constraints: tuple[str, ...] = ()
-    """`node.labels.KEY==VALUE`, `node.name!=VALUE`, ...: all must hold."""
+    """The conditions that a node must all meet to get a task, such as `node.labels.KEY==VALUE`."""
     placement_prefs: tuple[str, ...] = ()
-    """`spread=node.labels.KEY`, ...: spreads new tasks evenly over a label's values."""
+    """The preferences for placing new tasks.
+
+    For example, `spread=node.labels.KEY` spreads tasks evenly over the values of a node label.
+    """
     replicas: int | None = 1
     """The number of tasks, or None for one task on every node that meets the constraints."""
     uid: int = 65534
@@ -136,12 +150,15 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     certificate: bool = False
     """Whether the service gets its own certificate."""
     logs: bool = False
-    """Whether nodes keep the last lines of its output in memory, for `service logs`."""
+    """Whether nodes keep the service's last lines of output in memory, for `service logs`."""
     account: str = ""
-    """The account on the nodes that it runs as, instead of `uid` and `gid`; set by an admin."""
+    """The Unix account that the service runs as, instead of `uid` and `gid`; set by an admin."""
     own_ids: bool = False
-    """Whether uid and gid are from the cluster's range. A node refuses the service if another
-    account has them there, unless the service is already mounted."""
+    """Whether `uid` and `gid` come from the cluster's range of ids for services.
+
+    If so, a node on which another account has these ids refuses the service, unless the service's
+    files are already mounted.
+    """
 
 
 class ServiceRecord(Record, frozen=True, kw_only=True):
@@ -155,18 +172,21 @@ class ServiceRecord(Record, frozen=True, kw_only=True):
     created_at: float
     updated_at: float
     request_id: str = ""
-    """Id of the request that set this spec; empty if a manager did so itself."""
+    """The id of the request that set the current spec; empty if a manager set it automatically."""
 
 
 class TaskState(StrEnum):
-    """The desired state of a task, as set by placement."""
+    """The desired state of a task, as set by the manager that places tasks."""
 
     RUNNING = "running"
     SHUTDOWN = "shutdown"
 
 
 class TaskRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """The task of a service on a node, at most one per pair; id is `task_id()`."""
+    """The assignment of a service to a node. The id comes from `task_id()`.
+
+    A service has at most one task on each node.
+    """
 
     kind = Kind.TASK
     service_id: ServiceId
@@ -176,7 +196,7 @@ class TaskRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     reason: str = ""
     """Why the task was placed on this node, for `service ps`."""
     renewed_in: str = ""
-    """The last step of a CA rotation during which the task's certificate was issued."""
+    """The most recent step of a CA rotation in which the task was issued a certificate."""
 
 
 def task_id(service_id: ServiceId, node_id: NodeId) -> TaskId:
@@ -185,7 +205,7 @@ def task_id(service_id: ServiceId, node_id: NodeId) -> TaskId:
 
 
 def new_task(service_id: ServiceId, node_id: NodeId, now_s: float, reason: str) -> TaskRecord:
-    """Return the task of a service that is placed on a node now."""
+    """Return the record for a new task of a service on a node."""
     return TaskRecord(
         id=task_id(service_id, node_id),
         service_id=service_id,
@@ -213,14 +233,21 @@ class TaskVolume(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str = ""
     """Why the volume lacks files, or why a container was not notified of new files."""
     images: dict[str, tuple[str, ...]] = {}
-    """The digests of each container's image, as far as the node reported them. Format 3."""
-    is_fixed: bool | None = None
-    """Whether a wrapper reads the files only when the container starts, and nothing restarts it.
+    """The digests of each container's image, as far as the node reported them.
 
-    None if that is not known. Format 5.
+    Added in store format 3.
+    """
+    is_fixed: bool | None = None
+    """Whether the volume's containers keep the secret values that they started with.
+
+    This happens if a wrapper program reads the files only at startup, and nothing restarts the
+    container. None if unknown. Added in store format 5.
     """
     restarts_at_renewal: bool = False
-    """Whether each renewal of the service's certificate restarts running containers. Format 6."""
+    """Whether each renewal of the service's certificate restarts running containers.
+
+    Added in store format 6.
+    """
 
 
 class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -234,22 +261,29 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The number of the last spec that the agent applied."""
     mounted: tuple[MountedVersion, ...] = ()
     error: str = ""
-    """Why files are not in place. Like every text of an agent, it may name the service's secrets,
-    so it is shown only to those who may see the service."""
+    """Why the agent could not write the task's files.
+
+    Like every message from an agent, the text may name the service's secrets. So it is shown only
+    to operators who may see the service.
+    """
     at: float
     healthy: bool | None = None
-    """Result of the health check with the mounted versions; None: no check, or no result yet."""
+    """Whether the task passes its health check with the currently mounted versions.
+
+    None if the service has no health check, or there is no result yet.
+    """
     health_detail: str = ""
     health_at: float = 0.0
     on_change_error: str = ""
     """Why the service's programs were not notified of the mounted versions."""
     volumes: tuple[TaskVolume, ...] = ()
     warning: str = ""
-    """Why the next versions will fail, although the mounted ones are in place."""
+    """Why future updates of the task's files will fail, although the current files are fine."""
     fixed_programs: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
-    """The programs that got the values as environment variables and are never restarted.
+    """The programs that got their secrets as environment variables and are never restarted.
 
-    Each maps to the files whose current values it lacks. Format 5.
+    Each program maps to the names of the secret files for which it has outdated values. Added in
+    store format 5.
     """
 
 
@@ -257,16 +291,19 @@ class EndedState(StrEnum):
     """How a task ended."""
 
     SHUTDOWN = "shutdown"
-    """The task's node was connected, and removes the task's files."""
+    """The node was connected when the task ended, so the node removes the task's files."""
     ORPHANED = "orphaned"
-    """The node was disconnected, so the files may remain until it returns or their lease ends."""
+    """The node was disconnected when the task ended.
+
+    The task's files may remain until the node reconnects or their lease expires.
+    """
 
 
 class FormerTaskState(StrEnum):
-    """What became of the files of a task that ended because its node was down.
+    """The state of the files of a task that ended because its node was down.
 
-    The value is the end of the task's `reason`, which every release stores and shows. So these
-    texts are part of the store's format (ADR 0030).
+    The state is stored as the suffix of the text in `EndedTask.reason`, a field that every release
+    stores and shows. So the enum's values are part of the store's format (ADR 0030).
     """
 
     ABSENT = "is down"
@@ -276,7 +313,7 @@ class FormerTaskState(StrEnum):
     CLOSED = "was down"
 
     def reason(self, node_name: str) -> str:
-        """Return the reason of an ended task in this state."""
+        """Return the `EndedTask.reason` text for this state, such as "node n1 is down"."""
         return f"node {node_name} {self.value}"
 
 
@@ -291,7 +328,7 @@ class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
     node_id: NodeId
     node_name: str
-    """Copied, because the node may be removed."""
+    """The node's name, copied so that it can still be shown after the node is removed."""
     state: EndedState
     since: float
     ended_at: float
@@ -301,11 +338,11 @@ class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
     @property
     def files_state(self) -> FormerTaskState | None:
-        """The state of its files while the node may still need them; otherwise None."""
+        """The state of the ended task's files, or None if the node no longer needs them."""
         return _OPEN.get(self.reason.removeprefix(f"node {self.node_name} "))
 
     def with_files_state(self, state: FormerTaskState) -> "EndedTask":
-        """Return the task with another state of its files."""
+        """Return a copy of this ended task whose `reason` text encodes `state`."""
         return msgspec.structs.replace(self, reason=state.reason(self.node_name))
 
 
@@ -319,6 +356,9 @@ class TaskHistoryRecord(Record, frozen=True, kw_only=True):
     ended: tuple[EndedTask, ...] = ()
 
     def open_former_tasks(self) -> list[EndedTask]:
-        """Return the tasks whose files may still be needed: at most the last one on each node."""
+        """Return the ended tasks whose nodes may still need the tasks' files.
+
+        Only the most recently ended task on each node is considered.
+        """
         last = {task.node_id: task for task in reversed(self.ended)}
         return [task for task in last.values() if task.files_state is not None]
