@@ -1,14 +1,14 @@
-"""All errors that clients can receive: one class tree, with one stable code for each class.
+"""The exception hierarchy for all errors that clients can receive.
 
-An error arises deep in a manager, crosses HTTP, and ends as a message and an exit code on another
-machine. A script must be able to tell what happened without parsing a sentence. So each class has a
+An error is raised in a manager, sent over HTTP, and shown by a client as a message and an exit
+code. A script must be able to tell what happened without parsing the message. So each class has a
 `code` that never changes, an HTTP `status`, and `retryable`, which says whether repeating the
-request may help. Other modules raise these without knowing about HTTP. `cluster.api.error_map` and
-`cluster.client.output` translate them by those fields, and `error_of` rebuilds the error in a
-client.
+request may help. Other modules raise these exceptions without knowing about HTTP.
+`cluster.api.error_map` turns an exception into an HTTP response, `error_of` rebuilds the exception
+in the client, and `cluster.client.output` chooses the exit code.
 
-A message is lower case without a full stop, names the cause and what to do next, and never contains
-a secret's value.
+An error message is in lower case and has no full stop. It names the cause and what to do next, and
+never contains a secret's value.
 """
 
 from typing import ClassVar, TypeVar
@@ -20,7 +20,7 @@ OLDER_STORE_ADVICE = f"if a manager was reverted to a snapshot, see {REVERTED_PA
 
 
 class ClusterError(Exception):
-    """The root of the tree; never raised itself."""
+    """The base class of all errors that clients can receive. Only subclasses are raised."""
 
     code: ClassVar[str] = "cluster_error"
     status: ClassVar[int] = 500
@@ -32,12 +32,12 @@ class ClusterError(Exception):
 
     @property
     def message(self) -> str:
-        """What went wrong and what to do next."""
+        """The error message, which says what went wrong and what to do next."""
         return str(self.args[0])
 
 
 class InvalidRequest(ClusterError):
-    """The request can never succeed as it is."""
+    """The request is invalid, so retrying it unchanged cannot succeed."""
 
     code = "invalid_request"
     status = 400
@@ -55,14 +55,14 @@ class InvalidName(InvalidRequest):
 
 
 class InvalidReference(InvalidRequest):
-    """A reference is not usable (unknown secret or config, bad target, overlapping targets)."""
+    """A service refers to an unknown secret or config, or has a bad or duplicate file name."""
 
     code = "invalid_reference"
     default_message = "the reference is not valid; check its name, version and target"
 
 
 class PayloadTooLarge(InvalidRequest):
-    """A body or value is larger than its limit."""
+    """An HTTP body or a secret's value exceeds its size limit."""
 
     code = "payload_too_large"
     status = 413
@@ -70,7 +70,7 @@ class PayloadTooLarge(InvalidRequest):
 
 
 class MalformedJoinToken(InvalidRequest):
-    """The text is not a join token."""
+    """The text that was given as a join token does not have a join token's format."""
 
     code = "malformed_join_token"
     default_message = "this is not a join token; copy the whole token, which starts with SRTKN-1-"
@@ -84,14 +84,14 @@ class MalformedMessage(InvalidRequest):
 
 
 class MalformedSigningKey(InvalidRequest):
-    """The text is not a public key that may sign images."""
+    """The text that was given as an image signing key is not a supported public key."""
 
     code = "malformed_signing_key"
     default_message = "this is not a public key; give cosign.pub, or the .pub file of an SSH key"
 
 
 class MalformedSignature(InvalidRequest):
-    """The document is not a signature of an image, or was changed after signing."""
+    """A submitted image signature cannot be parsed, or was altered after signing."""
 
     code = "malformed_signature"
     default_message = (
@@ -111,14 +111,14 @@ class ForeignSignature(InvalidRequest):
 
 
 class TransactionTooLarge(InvalidRequest):
-    """A transaction is over the engine's limits."""
+    """A transaction exceeds the storage engine's size limits."""
 
     code = "transaction_too_large"
     default_message = "the change is too large for one transaction; split it into several requests"
 
 
 class Unauthenticated(ClusterError):
-    """The caller has no accepted certificate."""
+    """The client presented no certificate, or a certificate that the manager does not accept."""
 
     code = "unauthenticated"
     status = 401
@@ -129,7 +129,11 @@ class Unauthenticated(ClusterError):
 
 
 class PermissionDenied(ClusterError):
-    """Not allowed. Agents get the same response for "not yours" and "not there"."""
+    """The client is not allowed to perform the request.
+
+    An agent also gets this error for an object that does not exist, so that it cannot learn which
+    objects exist.
+    """
 
     code = "permission_denied"
     status = 403
@@ -139,7 +143,7 @@ class PermissionDenied(ClusterError):
 
 
 class TokenRefused(PermissionDenied):
-    """A join token does not admit this caller. The message is the same for every reason."""
+    """A join token was rejected. The error message deliberately does not reveal why."""
 
     code = "token_refused"
     default_message = (
@@ -149,7 +153,7 @@ class TokenRefused(PermissionDenied):
 
 
 class Evicted(PermissionDenied):
-    """The node was removed; its agent wipes its files."""
+    """The node was removed from the cluster. On this error, the agent wipes all secret files."""
 
     code = "evicted"
     default_message = (
@@ -167,7 +171,7 @@ class NotFound(ClusterError):
 
 
 class MethodNotAllowed(NotFound):
-    """The path exists, but not for this HTTP method."""
+    """The URL path exists, but does not support the request's HTTP method."""
 
     code = "method_not_allowed"
     status = 405
@@ -175,42 +179,46 @@ class MethodNotAllowed(NotFound):
 
 
 class SecretNotFound(NotFound):
-    """No secret of that name."""
+    """No secret has the requested name."""
 
     code = "secret_not_found"
     default_message = "there is no such secret; see `strongroom secret ls`"
 
 
 class ConfigNotFound(NotFound):
-    """No config of that name or id."""
+    """No config has the requested name or id."""
 
     code = "config_not_found"
     default_message = "there is no such config; see `strongroom config ls`"
 
 
 class VersionNotFound(NotFound):
-    """The secret has no such version."""
+    """The secret has no version with the requested number."""
 
     code = "version_not_found"
     default_message = "the secret has no such version; see `strongroom secret versions`"
 
 
 class ServiceNotFound(NotFound):
-    """No service of that name."""
+    """No service has the requested name."""
 
     code = "service_not_found"
     default_message = "there is no such service; see `strongroom service ls`"
 
 
 class NodeNotFound(NotFound):
-    """No node of that name or id."""
+    """No node has the requested name or id."""
 
     code = "node_not_found"
     default_message = "there is no such node; see `strongroom node ls`"
 
 
 class HistoryGone(NotFound):
-    """Events that old are no longer stored: list the objects, and follow from that revision."""
+    """The requested events are so old that they are no longer stored.
+
+    The client should list the current objects, and then follow the events from that list's
+    revision.
+    """
 
     code = "history_gone"
     status = 410
@@ -220,7 +228,7 @@ class HistoryGone(NotFound):
 
 
 class Conflict(ClusterError):
-    """The present state does not allow the request."""
+    """The request conflicts with the cluster's current state."""
 
     code = "conflict"
     status = 409
@@ -228,7 +236,7 @@ class Conflict(ClusterError):
 
 
 class AlreadyExists(Conflict):
-    """The name is taken."""
+    """An object with the requested name already exists."""
 
     code = "already_exists"
     default_message = "the name is taken; choose another"
@@ -236,11 +244,11 @@ class AlreadyExists(Conflict):
     def __init__(self, message: str | None = None, *, revision: int = 0) -> None:
         super().__init__(message)
         self.revision = revision
-        """Revision of the existing record, if the store found one; else 0."""
+        """The revision of the record that already exists, or 0 if it is unknown."""
 
 
 class StaleVersion(Conflict):
-    """The record was changed since it was read."""
+    """A write was refused because the record has changed since the writer read it."""
 
     code = "stale_version"
     default_message = "the object was changed since you read it; read it again and retry"
@@ -248,25 +256,25 @@ class StaleVersion(Conflict):
     def __init__(self, message: str | None = None, *, revision: int = 0) -> None:
         super().__init__(message)
         self.revision = revision
-        """The revision from which a view shows the conflicting change; 0 if not from the store."""
+        """The store revision at which the conflicting change is visible, or 0 if unknown."""
 
 
 class SecretInUse(Conflict):
-    """Something still refers to the secret."""
+    """The secret cannot be removed, because another object, such as a service, refers to it."""
 
     code = "secret_in_use"
     default_message = "the secret is in use; see `strongroom secret inspect`"
 
 
 class ConfigInUse(Conflict):
-    """Something still refers to the config."""
+    """The config cannot be removed, because another object, such as a service, refers to it."""
 
     code = "config_in_use"
     default_message = "the config is in use; see `strongroom config inspect`"
 
 
 class QuotaReached(Conflict):
-    """A project has no room for what the request adds."""
+    """The request would exceed a project's quota."""
 
     code = "quota_reached"
     default_message = "the project's limit is reached; see `strongroom project ls`"
@@ -280,7 +288,7 @@ class RequestIdReused(Conflict):
 
 
 class WrongEngine(Conflict):
-    """The engine in use cannot do this."""
+    """The cluster's storage engine does not support the requested operation."""
 
     code = "wrong_engine"
     default_message = (
@@ -289,14 +297,14 @@ class WrongEngine(Conflict):
 
 
 class MountRefused(Conflict):
-    """A directory is not proven to keep secrets in memory only; the agent writes nothing there."""
+    """The agent refuses to write secrets to a directory that may not be held in memory only."""
 
     code = "mount_refused"
     default_message = "the mount is not safe for secrets; run `strongroom-agent doctor`"
 
 
 class TooManyRequests(ClusterError):
-    """The caller has reached a limit."""
+    """The client has exceeded a limit on requests, and should try again later."""
 
     code = "too_many_requests"
     status = 429
@@ -305,7 +313,7 @@ class TooManyRequests(ClusterError):
 
 
 class Unavailable(ClusterError):
-    """The request may succeed later or on another manager."""
+    """A temporary failure: the request may succeed later or on another manager."""
 
     code = "unavailable"
     status = 503
@@ -331,7 +339,7 @@ class Locked(Unavailable):
 
 
 class OutcomeUnknown(Unavailable):
-    """The write may or may not have happened."""
+    """A write was sent but not confirmed, so it may or may not have been applied."""
 
     code = "outcome_unknown"
     default_message = (
@@ -347,14 +355,14 @@ class HookFailed(Unavailable):
 
 
 class SessionExpired(Unavailable):
-    """The agent's session ended; it opens a new one."""
+    """An agent's session with a manager has ended, and the agent must reconnect."""
 
     code = "session_expired"
     default_message = "the agent's session ended; try again when the agent has reconnected"
 
 
 class StorageFull(Unavailable):
-    """The engine refuses writes because its quota or disk is full."""
+    """The storage engine refuses writes because its quota is reached or its disk is full."""
 
     code = "storage_full"
     default_message = (
@@ -364,7 +372,10 @@ class StorageFull(Unavailable):
 
 
 class Compacted(Unavailable):
-    """The history before a revision was compacted: list again."""
+    """The storage engine has discarded its history of changes before `revision`.
+
+    A reader that needed those changes must list the current records again.
+    """
 
     code = "compacted"
     default_message = "the requested history was compacted; list again"
@@ -375,21 +386,24 @@ class Compacted(Unavailable):
 
 
 class IntegrityError(ClusterError):
-    """Stored data is not what was written. Callers stop: they never retry and never skip it."""
+    """Stored data was corrupted or tampered with.
+
+    Code that gets this error must stop. It must not retry or skip the damaged data.
+    """
 
     code = "integrity_error"
     default_message = "stored data failed its integrity check; see docs/how-to/audit.md#integrity"
 
 
 class OpenFailed(IntegrityError):
-    """Authenticated decryption failed. The message is the same for every reason."""
+    """Authenticated decryption failed. The error message deliberately does not reveal why."""
 
     code = "open_failed"
     default_message = "a sealed record cannot be opened; see docs/how-to/audit.md#integrity"
 
 
 class StoreRolledBack(IntegrityError):
-    """A record or a revision is older than before."""
+    """The store has a record or revision that is older than what was already read from it."""
 
     code = "store_rolled_back"
     default_message = (
@@ -398,21 +412,21 @@ class StoreRolledBack(IntegrityError):
 
 
 class AuditChainBroken(IntegrityError):
-    """The audit chain does not verify."""
+    """A chain of audit log entries failed its integrity check."""
 
     code = "audit_chain_broken"
     default_message = "the audit chain does not verify; see docs/how-to/audit.md#integrity"
 
 
 class InternalFailure(ClusterError):
-    """An unexpected error in the manager; its log names the file and line."""
+    """An unexpected exception in a manager. The manager's log has the source file and line."""
 
     code = "internal"
     default_message = "the manager had an unexpected error; see `request.failed` in its log"
 
 
 class InvariantViolation(RuntimeError):
-    """The process reached a state that must be impossible: a bug. The process ends."""
+    """A bug has led to a state that should be impossible. This exception ends the process."""
 
 
 def error_of(code: object, message: object) -> ClusterError | None:
@@ -429,6 +443,6 @@ def error_of(code: object, message: object) -> ClusterError | None:
 
 
 def first_error(group: BaseExceptionGroup[E]) -> E:
-    """Return the first error of a group, also from groups in it: task groups nest them."""
+    """Return the first exception in `group`, descending into nested exception groups."""
     first = group.exceptions[0]
     return first_error(first) if isinstance(first, BaseExceptionGroup) else first

@@ -4,30 +4,33 @@ from collections.abc import Sequence
 
 
 class Failover:
-    """The order in which one request tries the managers' addresses.
+    """Tracks the order in which the managers' addresses are tried for one request.
 
-    Each attempt goes to the first reachable address after the address that failed last.
+    After a failure, the next attempt starts with the address that follows the failed address.
     """
 
     def __init__(self, endpoints: Sequence[str]) -> None:
         self.order = tuple(endpoints)
-        """The addresses in the order in which the current attempt tries them."""
+        """The managers' addresses, in the order in which the current attempt tries them."""
         self.reached = ""
-        """The address that got the present attempt; empty if none did."""
+        """The manager address that the current attempt connected to; empty if it has not."""
         self.passed = 0
-        """The total number of times that any address has failed or was unreachable."""
+        """How many times this request has given up on a failing or unreachable address."""
 
     @property
     def untried(self) -> tuple[str, ...]:
-        """The addresses that have not been tried yet."""
+        """The managers' addresses that this request has not tried yet."""
         return self.order[: max(len(self.order) - self.passed, 0)]
 
     def note_reached(self, endpoint: str) -> None:
-        """Note which address gets the present attempt."""
+        """Record that the current attempt has connected to the manager at `endpoint`."""
         self.reached = endpoint
 
     def move_on(self, known: Sequence[str] = ()) -> None:
-        """Reorder the addresses after a failed attempt; new addresses in `known` come first."""
+        """Prepare the next attempt by moving the addresses that just failed to the end.
+
+        Any manager address in `known` that is not in the order yet is put first.
+        """
         count = self.order.index(self.reached) + 1 if self.reached else len(self.order)
         learnt = (endpoint for endpoint in known if endpoint not in self.order)
         self.passed += count if self.reached else len(self.untried) or count

@@ -1,7 +1,6 @@
-"""Where a manager may be when the address that it advertises does not work.
+"""Guesses other addresses for a manager whose advertised address does not work.
 
-These addresses are guesses, and give no trust: whoever connects checks the manager's certificate as
-at any other address.
+A guessed address is not trusted. The client verifies the manager's certificate as usual.
 """
 
 import os
@@ -12,7 +11,10 @@ from strongroom.cluster.protocol.addresses import API_PORT, JOIN_PORT, Address
 from strongroom.cluster.protocol.dev_paths import get_default_path
 
 MANAGER_PATHS: Final = ("/etc/strongroom/manager.toml", "/var/lib/strongroom")
-"""A manager's settings and its default data directory. Every user can see that they exist."""
+"""The default paths of a manager's settings file and data directory.
+
+Checking whether these paths exist needs no privileges.
+"""
 MOVED_MAJORITY_ADVICE: Final = (
     "if several managers have new addresses, run `sudo strongroom setup --advertise NEW --manager "
     "OTHER1 --manager OTHER2` on each (docs/how-to/managers.md#most-managers-have-new-addresses)"
@@ -25,12 +27,18 @@ def has_local_manager() -> bool:
 
 
 def has_manager_settings() -> bool:
-    """Return whether this machine has a manager's settings. The container image has none."""
+    """Return whether a manager's settings file exists at its default path.
+
+    Strongroom's container image does not have this file.
+    """
     return os.access(get_default_path(MANAGER_PATHS[0]), os.F_OK)
 
 
 def list_loopback_addresses(advertised: Sequence[str]) -> tuple[str, ...]:
-    """Return a loopback address for each advertised port, if this machine has a manager."""
+    """Return the managers' `advertised` addresses with each host replaced by loopback.
+
+    The result is empty if no manager is installed on this machine.
+    """
     if not has_local_manager():
         return ()
     found = []
@@ -41,9 +49,10 @@ def list_loopback_addresses(advertised: Sequence[str]) -> tuple[str, ...]:
 
 
 def guess_api_address(reached: str, managers: Sequence[str], join_addresses: Sequence[str]) -> str:
-    """Return the API address of the manager whose join listener responded at `reached`.
+    """Guess the API address of the manager that responded at the join address `reached`.
 
-    `managers` and `join_addresses` are what the managers advertise, in the same order.
+    `managers` and `join_addresses` are parallel lists of the managers' advertised API addresses and
+    join addresses.
     """
     known = dict(zip(join_addresses, managers, strict=False))
     if reached in known:

@@ -1,13 +1,14 @@
-"""The codes of the findings of `strongroom status`. A released code never changes."""
+"""The codes for the problems that `strongroom status` reports, stable across releases."""
 
 from enum import StrEnum, auto
 from typing import Final
 
 
 class Code(StrEnum):
-    """The kind of problem that a finding reports.
+    """A type of problem that `strongroom status` reports.
 
-    A finding that only counts further objects has the same code as the findings that name them.
+    If only the first affected objects are reported by name, the entry that counts the remaining
+    objects has the same code.
     """
 
     # Managers and their store.
@@ -102,4 +103,7 @@ MAY_BEGIN_WITH_NAME: Final = frozenset(
         Code.DIRECTORY_UNCLEAR,
     }
 )
-"""Findings whose text may begin with a name such as `m1`, and so must not be capitalised."""
+"""The codes of the status messages whose first letter must not be capitalised.
+
+These messages may begin with a case-sensitive name, such as the manager name `m1`.
+"""

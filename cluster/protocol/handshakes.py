@@ -1,8 +1,9 @@
-"""TLS handshakes with several servers at the same time, in one thread.
+"""Runs TLS handshakes with several servers at the same time, in one thread.
 
-A paused server still accepts TCP connections, so only a finished handshake shows that it runs. A
-slow handshake goes on while the next server is tried, and the first to finish wins. No request is
-sent here, so closing the others loses nothing. Source: RFC 8305 section 5.
+A paused server still accepts TCP connections, so only a completed handshake shows that a server is
+running. A slow handshake continues while the next server is tried, and the first connection to
+complete its handshake is used. No request has been sent by then, so the other connections can
+safely be closed. Source: RFC 8305 section 5.
 """
 
 import errno
@@ -18,7 +19,7 @@ from strongroom.cluster.protocol.addresses import API_PORT, Address, family_of
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _Wait = tuple[int, int]
-"""A file descriptor, and the event of poll(2) that it waits for."""
+"""A file descriptor, and the poll(2) event to wait for on that descriptor."""
 
 
 class _Attempt:
@@ -29,7 +30,11 @@ class _Attempt:
         self.wait = next(self.steps)
 
     def advance(self, *, is_ready: bool) -> ssl.SSLSocket | None:
-        """Return the connection once the handshake is done. Raises OSError."""
+        """Continue the TLS handshake; return the connection if it is complete, else None.
+
+        `is_ready` says whether poll(2) reported the socket as ready. Raises OSError on a failure or
+        timeout.
+        """
         try:
             if is_ready:
                 self.wait = next(self.steps)
@@ -43,7 +48,7 @@ class _Attempt:
 
 
 class Handshakes:
-    """The handshakes that are under way."""
+    """A set of concurrent, non-blocking TLS handshakes with different servers."""
 
     def __init__(self) -> None:
         self.failures: dict[str, OSError] = {}
@@ -51,13 +56,17 @@ class Handshakes:
         self._attempts: list[_Attempt] = []
 
     def start(self, endpoint: str, context: ssl.SSLContext, limit_s: float) -> None:
-        """Begin a handshake, which fails after `limit_s`. Blocks while a name is looked up."""
+        """Start a TLS handshake with `endpoint`, with a timeout of `limit_s` seconds.
+
+        This call blocks only for the DNS lookup.
+        """
         self._attempts.append(_Attempt(endpoint, context, limit_s))
 
     def wait(self, timeout_s: float, for_endpoint: str = "") -> tuple[ssl.SSLSocket, str] | None:
-        """Return the first finished connection and its endpoint.
+        """Wait until a TLS handshake completes, and return its connection and endpoint.
 
-        Returns None after `timeout_s`, or as soon as `for_endpoint` or all endpoints have failed.
+        Returns None if `timeout_s` passes, if the handshake with `for_endpoint` fails, or if all
+        handshakes fail.
         """
         while self._attempts and timeout_s > 0 and for_endpoint not in self.failures:
             ready, waited_s = self._poll(timeout_s)
@@ -81,7 +90,7 @@ class Handshakes:
             attempt.steps.close()
 
     def _poll(self, timeout_s: float) -> tuple[set[int], float]:
-        """Return the descriptors that became ready, and how long that took."""
+        """Poll the handshakes' sockets; return the ready descriptors and the seconds waited."""
         poll = select.poll()
         for attempt in self._attempts:
             poll.register(*attempt.wait)
@@ -116,7 +125,10 @@ def _shake_hands(
 
 
 def _connect(address: Address) -> Generator[_Wait, None, socket.socket]:
-    """Connect to the first IP address of a host that accepts."""
+    """Try each IP address of the host in turn, and return the first connected socket.
+
+    Instead of blocking, this generator yields the file descriptor and event to poll for.
+    """
     failure = OSError()
     for family, target in _resolve(address):
         try:

@@ -1,14 +1,14 @@
-"""A small blocking HTTPS client, for the command line, for joining and for hooks.
+"""A small blocking HTTPS client, used by commands, by joining machines and by hooks.
 
-Each call connects to the first manager that replies and checks that it is a manager: the SPIFFE id
-in its certificate proves this, the host name does not count. It sends one request and reads the
-response within limits. It never repeats a request that may have arrived: the caller does, with the
-same request id. Imports little (no http.client, no logging), because every command loads it. The
-caller provides the TLS context.
+Each call connects to the first server that responds, using the caller's TLS context. A manager is
+recognised by the SPIFFE id in its certificate, not by its host name. The client sends one request,
+and reads the response within size and time limits. The client never retries a request that may have
+arrived. That is left to the caller, which must reuse the request id. Every command loads this
+module, so it avoids slow imports such as `http.client` and `logging`.
 
-llhttp parses strictly by default: it rejects messages with both Content-Length and
-Transfer-Encoding, folded headers and bare line ends. Errors never contain received data, which may
-be a secret. Source: RFC 9112; httptools.
+Responses are parsed by llhttp, through httptools. That parser is strict: it rejects folded headers,
+line endings other than CRLF, and messages with both Content-Length and Transfer-Encoding. Error
+messages never contain received data, which may be a secret. Source: RFC 9112; httptools.
 """
 
 import re
@@ -34,17 +34,20 @@ _NO_RESPONSE = "no manager answers ("
 CONNECT_TIMEOUT_S = 5.0
 """The timeout for connecting to one manager, including the TLS handshake."""
 HEAD_START_S = 2.0
-"""After this time without a handshake, the next manager is tried too."""
+"""How long to wait for a TLS handshake before trying the next manager in parallel."""
 IDLE_LIMIT = 32 * 1024
-"""The maximum number of consecutive bytes that are headers, trailers or chunk framing."""
+"""The maximum number of consecutive response bytes that are not body content.
+
+This limits the size of headers, trailers and chunk framing.
+"""
 
 _TARGET = re.compile(r"[!-~]+")
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _VALUE = re.compile(r"(?:[!-~](?:[\t -~]*[!-~])?)?")
 _FINAL = 200
-"""Responses with a lower status are informational: another response follows."""
+"""The lowest status of a final HTTP response. Lower statuses (1xx) are informational."""
 RESPONSE_LIMIT = 8 * 1024 * 1024
-"""Limit of a body that is read at once, in bytes."""
+"""The maximum size in bytes of a response body that is read into memory as a whole."""
 LINE_LIMIT = 1024 * 1024
 _READ_SIZE = 65_536
 _SAFE_METHODS = frozenset({"GET", "HEAD"})
@@ -55,7 +58,11 @@ CERTIFICATE_REFUSED = (
 
 
 class Deadline:
-    """A timeout that applies to each wait or, if a clock is given, to all waits together."""
+    """The timeout for the socket operations of one request.
+
+    If the clock `monotonic_s` is given, `timeout_s` limits the total time. Otherwise `timeout_s`
+    applies to each operation separately.
+    """
 
     def __init__(self, timeout_s: float, monotonic_s: Callable[[], float] | None) -> None:
         self._timeout_s = timeout_s
@@ -63,7 +70,7 @@ class Deadline:
         self._end_s = monotonic_s() + timeout_s if monotonic_s is not None else 0.0
 
     def left_s(self) -> float:
-        """Return how long the next wait may take; raise TimeoutError if no time is left."""
+        """Return the timeout for the next socket operation, or raise TimeoutError if expired."""
         if self._monotonic_s is None:
             return self._timeout_s
         left_s = self._end_s - self._monotonic_s()
@@ -78,10 +85,11 @@ def connect_any(
     trust_domain: str | None,
     wait: Deadline,
 ) -> tuple[socket.socket, str]:
-    """Return a connection to the first endpoint that accepts one, and the name for the Host header.
+    """Connect to the first reachable endpoint; return the socket and the Host header's value.
 
-    A server with a certificate of this cluster that is not a manager's ends the search: that is an
-    attack, not an outage.
+    If `trust_domain` is given and the server's valid certificate is not a manager's certificate,
+    PermissionDenied is raised. No further endpoint is tried then, because such a server indicates
+    an attack, not an outage.
     """
     connection, endpoint = _connect_first(endpoints, context, wait)
     if not isinstance(connection, ssl.SSLSocket):
@@ -96,9 +104,9 @@ def connect_any(
 
 
 def cause_of(error: errors.ClusterError) -> str:
-    """Return the cause of a connection error, without the advice about managers.
+    """Return a connection error's message without the text that applies only to managers.
 
-    This is for connections to other servers, such as hooks.
+    Use this function when the server is not a manager, such as the server of a hook.
     """
     cause = error.message.removesuffix(f"); {LOCKED_ADVICE}")
     cause = cause.removesuffix(f"); {certificate_dates.CLOCK_ADVICE}")
@@ -160,13 +168,13 @@ def _describe_failure(error: OSError) -> str:
 
 
 class BrokenResponse(Exception):  # noqa: N818  # callers turn it into a ClusterError
-    """The data is not an HTTP response, or the response is incomplete."""
+    """The data from the server is not valid HTTP, or ends before the response is complete."""
 
 
 def request_bytes(
     method: str, target: str, headers: Sequence[tuple[str, str]], body: bytes | None
 ) -> bytes:
-    """Return a request that asks to close the connection afterwards.
+    """Serialise an HTTP/1.1 request, adding `Connection: close` and `Content-Length`.
 
     Raises InvalidRequest for a path or header that could inject other headers.
     """
@@ -180,7 +188,7 @@ def request_bytes(
 
 
 class ResponseParser:
-    """Parses one response as it arrives. httptools calls the methods that begin with `on_`."""
+    """An incremental parser for one HTTP response. The `on_*` methods are httptools callbacks."""
 
     def __init__(self, method: str) -> None:
         self.status = 0
@@ -194,9 +202,10 @@ class ResponseParser:
         self._parser = HttpResponseParser(self)
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Parse received data and return the parts of the body in it.
+        """Parse the received `data`, and return the chunks of the response body found in it.
 
-        Empty `data` means that the connection ended. Raises BrokenResponse.
+        Empty `data` means that the connection was closed. Raises BrokenResponse if the response is
+        invalid or incomplete.
         """
         if not data:
             self._end()
@@ -214,12 +223,12 @@ class ResponseParser:
         return content
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Keep a header; ignore trailers."""
+        """Store a response header in `headers`. HTTP trailers are ignored."""
         if not self.status:
             self.headers[name.decode("latin-1").lower()] = value.decode("latin-1").strip(" \t")
 
     def on_headers_complete(self) -> None:
-        """Keep the status of the final response; drop an informational one."""
+        """Store the response's status, or discard the headers of a 1xx interim response."""
         if self.done:
             return
         status = self._parser.get_status_code()
@@ -231,17 +240,20 @@ class ResponseParser:
         self._idle = 0
 
     def on_body(self, content: bytes) -> None:
-        """Keep a part of the body until `feed` returns it."""
+        """Buffer a chunk of the response body for `feed` to return."""
         if not self.done:
             self._content.append(content)
             self._idle = 0
 
     def on_message_complete(self) -> None:
-        """Note the end of the response."""
+        """Mark the response as complete, unless it was a 1xx interim response."""
         self.done = self.done or bool(self.status)
 
     def _end(self) -> None:
-        """Handle the end of the connection, which also ends a body without a stated length."""
+        """Handle the closing of the connection; raise BrokenResponse if the response is cut off.
+
+        A body without Content-Length or Transfer-Encoding is complete when the connection closes.
+        """
         if not self.done and (
             not self.status or self.headers.keys() & {"content-length", "transfer-encoding"}
         ):
@@ -277,11 +289,11 @@ class LineStream:
         self._chunks = chunks
 
     def chunks(self) -> Iterator[bytes]:
-        """Return the body in pieces of any size."""
+        """Return an iterator over the response body, in chunks of arbitrary size."""
         return self._chunks
 
     def lines(self) -> Iterator[bytes]:
-        """Yield each line (NDJSON) when it is complete, without its line end."""
+        """Yield each line of the response body as it arrives, without the newline."""
         rest = b""
         for chunk in self._chunks:
             *lines, rest = (rest + chunk).split(b"\n")
@@ -292,7 +304,7 @@ class LineStream:
             yield rest
 
     def read(self) -> bytes:
-        """Return the complete body, or raise PayloadTooLarge above `RESPONSE_LIMIT`."""
+        """Return the whole response body; raise PayloadTooLarge if it exceeds `RESPONSE_LIMIT`."""
         body = bytearray()
         for chunk in self._chunks:
             body += chunk
@@ -314,7 +326,10 @@ def request(
     monotonic_s: Callable[[], float] | None = None,
     on_connect: Callable[[str], None] | None = None,
 ) -> Response:
-    """Return the complete response; arguments and errors are those of `stream_lines`."""
+    """Send an HTTP request and return the complete response.
+
+    See `stream_lines` for the arguments and exceptions.
+    """
     with stream_lines(
         endpoints,
         method,
@@ -344,17 +359,19 @@ def stream_lines(
     monotonic_s: Callable[[], float] | None = None,
     on_connect: Callable[[str], None] | None = None,
 ) -> Iterator[LineStream]:
-    """Send a request, and give its response as a `LineStream` inside the `with` block.
+    """Return a context manager that sends an HTTP request and yields the streamed response.
 
-    `endpoints` are `host:port`, which needs a `context`, or `unix:/path` for the admin socket,
-    which has no TLS. With `trust_domain`, the server must be a manager of it. Without, only the
-    context checks the server: use this only for content that is verified in another way.
-    `timeout_s` limits each wait, and with `monotonic_s` the whole exchange. `on_connect` is told
-    the `host:port` that gets the request.
+    Each endpoint is either `host:port`, which needs the TLS `context`, or `unix:/path` for the
+    admin socket, which has no TLS. If `trust_domain` is given, the server must be a manager in that
+    trust domain. Otherwise any server that `context` accepts is used, so the caller must verify the
+    response in another way.
 
-    Raises Unavailable if no endpoint responds, PermissionDenied for a server that is not a manager,
-    Unauthenticated if every server that responds refuses the client's certificate, and
-    OutcomeUnknown if the connection is lost after a request was sent that may change something.
+    `timeout_s` limits each socket operation or, if the clock `monotonic_s` is given, the whole
+    request. `on_connect` is called with the `host:port` to which the request is sent.
+
+    Raises Unavailable if no endpoint responds, PermissionDenied if the server is not a manager, and
+    Unauthenticated if every responding server refuses the client's certificate. Raises
+    OutcomeUnknown if the connection is lost during a request other than GET or HEAD.
     """
     wait = Deadline(timeout_s, monotonic_s)
     connection, host = connect_any(endpoints, context, trust_domain, wait)
@@ -390,18 +407,22 @@ def exchange_over(
     body: bytes | None,
     wait: Deadline,
 ) -> LineStream:
-    """Send a request over a connection that the caller opened and closes; return its response."""
+    """Send an HTTP request over the open `connection`, and return the streamed response.
+
+    The caller must close `connection`.
+    """
     exchange = _Exchange(connection, wait, safe=method in _SAFE_METHODS)
     exchange.send(method, path, [*headers.items()], body)
     return LineStream(*exchange.read_head(), exchange.chunks())
 
 
 def _is_refused(endpoint: str, context: ssl.SSLContext, wait: Deadline) -> bool:
-    """Return whether the server also closes a second, harmless request without a response.
+    """Return whether the server at `endpoint` seems to reject the client's certificate.
 
-    In TLS 1.3 a server checks the client's certificate after the client has finished its handshake,
-    and asyncio does not send the alert. If this happens once, the manager may have died; if it
-    happens twice, it refuses the certificate.
+    Call this after the server has closed a connection without responding. In TLS 1.3, a server
+    checks the client's certificate only after the client has finished its handshake, and an asyncio
+    server sends no alert. So a rejection looks like a server crash. To distinguish the two, this
+    function sends a HEAD request, and returns True if the server again closes without responding.
     """
     try:
         connection, host = connect_any([endpoint], context, None, wait)
@@ -418,7 +439,7 @@ def _is_refused(endpoint: str, context: ssl.SSLContext, wait: Deadline) -> bool:
 
 
 class _Exchange:
-    """One request and its response."""
+    """Sends one HTTP request over an open connection and reads the response."""
 
     def __init__(self, connection: socket.socket, wait: Deadline, *, safe: bool) -> None:
         self._socket = connection
@@ -431,7 +452,7 @@ class _Exchange:
 
     @property
     def ended_without_response(self) -> bool:
-        """Whether the server closed the connection without any response, even a TLS alert."""
+        """Whether the server closed the connection without sending a response or a TLS alert."""
         return self._ended and not self._has_responded
 
     def send(
@@ -450,13 +471,13 @@ class _Exchange:
             raise self._lost_connection_error(error) from None
 
     def read_head(self) -> tuple[int, dict[str, str]]:
-        """Return status and headers."""
+        """Read the response up to the end of its headers, and return the status and headers."""
         while not self._parser.status:
             self._content += self._read_more()
         return self._parser.status, self._parser.headers
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield the body as it arrives."""
+        """Yield the chunks of the response body as they arrive."""
         content, self._content = self._content, []
         yield from content
         while not self._parser.done:
@@ -489,7 +510,10 @@ class _Exchange:
         return errors.MalformedMessage("the manager's answer is not HTTP; see its log")
 
     def _lost_connection_error(self, error: OSError | None) -> errors.ClusterError:
-        """Return the error for a connection that failed at this point."""
+        """Return the exception to raise when the connection is lost or times out.
+
+        It is Unavailable for a read-only request, and OutcomeUnknown for any other request.
+        """
         self._ended |= error is not None and not isinstance(error, TimeoutError)
         if not self._safe:
             return errors.OutcomeUnknown()

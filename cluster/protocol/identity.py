@@ -1,12 +1,12 @@
 """The names in certificates, and the check that a server is a manager.
 
-Each certificate names its owner by a *SPIFFE id*, a URI of three parts. The first, the *trust
-domain*, is the name of the cluster:
+Each certificate names its owner by a *SPIFFE id*, a URI of three parts. The first part, the
+*trust domain*, is the name of the cluster:
 
     spiffe://example.org/node/<id>        spiffe://example.org/operator/alice
 
-TLS proves only that the control authority signed a certificate, and every node has such a one. So a
-client also checks that the server's id is that of a manager.
+TLS proves only that the control authority signed a certificate, but that authority also signs
+every node's certificate. So a client also checks that the server's SPIFFE id names a manager.
 
 Every command loads this module, so it uses named tuples: `dataclasses` is slow to import. Source:
 the SPIFFE ID standard, section 2; the X.509-SVID standard, section 5.2; ADR 0007.
@@ -21,7 +21,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest, PermissionDenied
 
 
 class Kind(StrEnum):
-    """The first path segment of a SPIFFE id."""
+    """The type of a certificate's owner, which is the first path segment of its SPIFFE id."""
 
     MANAGER = "manager"
     NODE = "node"
@@ -40,12 +40,15 @@ class _Parts(NamedTuple):
 
 
 class SpiffeId(_Parts):
-    """An identity: trust domain, kind and subject (an id for managers and nodes, else a name)."""
+    """The identity in a certificate: `spiffe://TRUST_DOMAIN/KIND/SUBJECT`.
+
+    `subject` is the id of a manager or node, or the name of an operator or service.
+    """
 
     __slots__ = ()
 
     def __new__(cls, trust_domain: str, kind: Kind, subject: str) -> Self:
-        """Check the parts; raise InvalidRequest for an invalid one."""
+        """Create a SPIFFE id; raise InvalidRequest if `trust_domain` or `subject` is invalid."""
         if _TRUST_DOMAIN.fullmatch(trust_domain) is None or ".." in trust_domain:
             raise InvalidRequest(
                 "the trust domain is not valid; use lower-case letters, digits, '.' and '-'"
@@ -59,10 +62,10 @@ class SpiffeId(_Parts):
 
     @classmethod
     def parse(cls, uri: str) -> "SpiffeId":
-        """Return the identity in `uri`, or raise InvalidRequest.
+        """Parse the SPIFFE id `uri`, or raise InvalidRequest.
 
-        Nothing is normalised: only the exact form is accepted. Path normalisation allowed
-        impersonation in another implementation.
+        The URI is not normalised, so only its canonical form is accepted. In another SPIFFE
+        implementation, path normalisation has allowed impersonation.
         """
         match uri.split("/"):
             case ["spiffe:", "", trust_domain, kind, subject] if kind in set(Kind):
@@ -72,24 +75,32 @@ class SpiffeId(_Parts):
 
 
 class Caller(NamedTuple):
-    """An authenticated peer, as its certificate proves it; its rights come from its record."""
+    """An authenticated client, described by the contents of its certificate.
+
+    The client's access rights are not included. They are looked up in the store.
+    """
 
     identity: SpiffeId
     serial: int
     fingerprint: str
-    """SHA-256 of the certificate, hex; selects the connections to close after a revocation."""
+    """The hex-encoded SHA-256 hash of the client's certificate.
+
+    It is used to find the connections to close when the certificate is revoked.
+    """
     not_after_s: float
     """When the certificate expires, in Unix seconds."""
     key_digest: str = ""
-    """SHA-256 of the public key, hex."""
+    """The hex-encoded SHA-256 hash of the public key in the client's certificate."""
     issuer: str = ""
-    """The key id of the authority that signed the certificate, hex."""
+    """The hex-encoded key id of the CA that signed the client's certificate."""
 
 
 def manager_identity(certificate: Mapping[str, object] | None, trust_domain: str) -> SpiffeId:
-    """Return the manager that a verified `getpeercert()` names, else raise PermissionDenied.
+    """Return the SPIFFE id in a server's certificate, if the server is a manager.
 
-    `certificate` is empty if TLS did not verify it; that is refused too.
+    `certificate` is the result of `getpeercert()`, which is empty if TLS did not verify the
+    certificate. Raises PermissionDenied if it is empty or does not name a manager of
+    `trust_domain`.
     """
     names = (certificate or {}).get("subjectAltName", ())
     uris = [name for kind, name in names if kind == "URI"] if isinstance(names, tuple) else []

@@ -1,8 +1,8 @@
-"""How things are identified: by random ids, by names that people choose, and by revisions.
+"""Types and validation for random ids, user-chosen names and store revisions.
 
-A name can be given to another object after a removal, so records refer to each other by id. Each
-kind of id has its own type, so that mypy notices a mix-up. Names end up in file paths and
-certificates, so their form is restricted, by the same checks on managers and agents.
+The name of a removed object can be reused, so records refer to each other by id. Each kind of id
+has its own type, so that mypy notices a mix-up. Names appear in file paths and certificates, so
+their characters and length are restricted. Managers and agents apply the same checks.
 
 Every command loads this module, so it uses named tuples: `dataclasses` is slow to import.
 """
@@ -24,12 +24,13 @@ VersionNumber = NewType("VersionNumber", int)
 KeyEpoch = NewType("KeyEpoch", int)
 
 ID_SIZE = 16
-"""Random bytes in an id; its text has 26 characters."""
+"""The number of random bytes in an id. In base32 they make 26 characters."""
 
 FORMER_MANAGER = "former manager"
-"""The name shown as the source of an exposure after `backup restore --new-authorities`.
+"""The `exposed_by` text for versions that predate `backup restore --new-authorities`.
 
-It replaces a node's name for the values from before the restore.
+That command marks existing secret versions as exposed. Normally `exposed_by` is the name of an
+evicted node.
 """
 
 _BASE32 = "abcdefghijklmnopqrstuvwxyz234567"
@@ -42,7 +43,7 @@ _TARGET = re.compile(r"[a-zA-Z0-9_](?:[a-zA-Z0-9._-]{0,126}[a-zA-Z0-9_-])?")
 
 
 def format_id(random_bytes: bytes) -> str:
-    """Return 16 random bytes as a 26-character lower-case base32 id."""
+    """Encode the 16 `random_bytes` as an id of 26 lower-case base32 characters."""
     if len(random_bytes) != ID_SIZE:
         raise InvalidRequest(f"an id has {ID_SIZE} bytes")
     # `base64.b32encode` gives the same, several times more slowly; every request draws an id.
@@ -51,14 +52,14 @@ def format_id(random_bytes: bytes) -> str:
 
 
 def is_id(text: str) -> bool:
-    """Return whether `text` has the form of an id."""
+    """Return whether `text` has the form of an object id: 26 lower-case base32 characters."""
     return _ID.fullmatch(text) is not None
 
 
 def check_name(text: str) -> str:
     """Return `text` if it is a valid secret, node or operator name, else raise InvalidName.
 
-    The rule is that of Docker Swarm.
+    The naming rule is the same as in Docker Swarm.
     """
     if _NAME.fullmatch(text) is None:
         raise InvalidName
@@ -68,7 +69,7 @@ def check_name(text: str) -> str:
 def check_service_name(text: str) -> str:
     """Return `text` if it is a valid service name, else raise InvalidName.
 
-    It must be a DNS label, because the service's certificate contains it.
+    The name must be a valid DNS label, because it appears in the service's certificate.
     """
     if _SERVICE_NAME.fullmatch(text) is None:
         raise InvalidName(
@@ -79,15 +80,16 @@ def check_service_name(text: str) -> str:
 
 
 def strip_directory(target: str) -> str:
-    """Return the file name in `/run/secrets/NAME`, and any other text unchanged."""
+    """Return NAME if `target` is `/run/secrets/NAME`; otherwise return `target` unchanged."""
     return target.removeprefix("/run/secrets/") or target
 
 
 def qualify_target(target: str, files: Iterable[tuple[str, str]]) -> str:
-    """Return the argument with which `--secret-rm` or `--config-rm` removes only this file.
+    """Return an argument for `--secret-rm` or `--config-rm` that selects only the file `target`.
 
-    They match a source first, so a file with the name of another file's source needs its directory.
-    `files`: the source and target of each of the service's references.
+    `files` has a (secret or config name, file name) pair for each file of the service. The flags
+    match secret and config names before file names. So if `target` is also the name of another
+    file's secret or config, the result is `/run/secrets/TARGET`. Otherwise the result is `target`.
     """
     is_ambiguous = any(source == target and other != target for source, other in files)
     return f"/run/secrets/{target}" if is_ambiguous else target
@@ -96,8 +98,8 @@ def qualify_target(target: str, files: Iterable[tuple[str, str]]) -> str:
 def check_target(text: str) -> str:
     """Return `text` if it is a valid name for a secret's file, else raise InvalidName.
 
-    It has no slash and no leading dot, so that a target cannot leave its directory or replace the
-    mount's `..data` link.
+    Slashes and a leading dot are forbidden, so that the file cannot be outside the service's
+    directory or replace the `..data` symlink there.
     """
     if "/" in text:
         raise InvalidName(
@@ -116,10 +118,10 @@ def check_target(text: str) -> str:
 class Incarnation(NamedTuple):
     """A period of the store's history within which revision numbers can be compared.
 
-    A migration, a restore or a quorum recovery copies the records into a new engine, whose
-    revisions start again. To an agent that would look like a store that went back in time. So each
-    of them begins a new incarnation, with a higher `counter`. `unique` is random, and tells apart
-    two incarnations with the same counter, such as two restores of one backup.
+    A migration, a restore or a quorum recovery copies the records into a new storage engine, whose
+    revision numbers start again. To an agent, the store would seem to have been rolled back. So
+    each of these operations begins a new incarnation, with a higher `counter`. `unique` is random,
+    and distinguishes incarnations with the same counter, such as two restores of one backup.
     """
 
     counter: int
@@ -129,12 +131,15 @@ class Incarnation(NamedTuple):
         return f"{self.counter}.{self.unique}"
 
     def supersedes(self, other: "Incarnation") -> bool:
-        """Return whether an agent that saw `other` may accept this one."""
+        """Return whether this incarnation equals `other` or has a higher counter.
+
+        Only then may an agent that has seen `other` accept data from this incarnation.
+        """
         return self == other or self.counter > other.counter
 
 
 class Revision(NamedTuple):
-    """A point in the store's history: the engine's revision `number`, within an incarnation."""
+    """A point in the store's history: an incarnation and a storage engine revision number."""
 
     incarnation: Incarnation
     number: int
@@ -144,7 +149,7 @@ class Revision(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> "Revision":
-        """Return the revision that `str()` wrote, or raise InvalidRequest."""
+        """Parse a revision from its string form, COUNTER.ID.NUMBER, or raise InvalidRequest."""
         match text.split("."):
             case [counter, unique, number] if (
                 _COUNT.fullmatch(counter) and _COUNT.fullmatch(number) and _UNIQUE.fullmatch(unique)

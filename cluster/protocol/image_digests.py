@@ -1,4 +1,4 @@
-"""Digests of container images. Signatures and policies name images by these, never by tags."""
+"""Parses container image digests. Signatures and signing policies use digests, never tags."""
 
 import re
 from typing import Final

@@ -1,4 +1,4 @@
-"""Checks, changes and matches the labels of objects. Pure."""
+"""Pure functions that validate, change and match the labels of objects."""
 
 import re
 from collections.abc import Collection, Mapping
@@ -14,9 +14,9 @@ _VALUE = re.compile(r"[a-zA-Z0-9._/@:+-]{0,128}")
 def without_labels(
     labels: Mapping[str, str], remove: Collection[str]
 ) -> tuple[dict[str, str], list[str]]:
-    """Return the labels that stay, and the entries of `remove` that are not there.
+    """Return `labels` minus `remove`, and the entries of `remove` that matched no label.
 
-    An entry is `KEY`, or `KEY=VALUE` for a label with this value only.
+    The entry `KEY` matches a label with any value. `KEY=VALUE` matches only that value.
     """
     remaining, absent = dict(labels), []
     for text in remove:
@@ -29,7 +29,7 @@ def without_labels(
 
 
 def check_labels(labels: Mapping[str, str]) -> dict[str, str]:
-    """Return a copy of `labels`. Raises InvalidRequest, which names the invalid label."""
+    """Validate `labels` and return a copy. Raises InvalidRequest for bad or too many labels."""
     if len(labels) > MAX_LABELS:
         raise InvalidRequest(f"an object takes at most {MAX_LABELS} labels")
     for key, value in labels.items():
@@ -48,7 +48,7 @@ def check_labels(labels: Mapping[str, str]) -> dict[str, str]:
 def changed_labels(
     labels: Mapping[str, str], add: Mapping[str, str], remove: Collection[str]
 ) -> dict[str, str]:
-    """Return `labels` with some added or overwritten and others removed."""
+    """Return a validated copy of `labels`, without the labels in `remove` and with `add` set."""
     remaining, _absent = without_labels(labels, remove)
     return check_labels({**remaining, **add})
 

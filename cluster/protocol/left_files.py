@@ -1,4 +1,4 @@
-"""The warning for a machine that joins as a new node while it has the files of an earlier one."""
+"""Warns when a machine joins as a new node but still has secret files from an earlier join."""
 
 import os
 from contextlib import suppress
@@ -8,7 +8,7 @@ from strongroom.cluster.protocol.errors import REVERTED_PAGE
 
 
 def describe_left_files(mount_root: Path) -> str:
-    """Return a warning about services' files below `mount_root`.
+    """Return a warning that the agent may delete the old secret files below `mount_root`.
 
     Returns "" if there are no such files, or they cannot be listed.
     """

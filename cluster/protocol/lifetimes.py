@@ -1,4 +1,4 @@
-"""The bounds of certificates' lifetimes, and the warnings about short ones. Pure."""
+"""Pure functions that validate certificate lifetimes and warn about short lifetimes."""
 
 from typing import Final
 
@@ -20,7 +20,7 @@ RESTART_AT_RENEWAL: Final = (
 
 
 def check_lifetimes(node_ttl_s: float = NODE_TTL_S, service_ttl_s: float = SERVICE_TTL_S) -> None:
-    """Raise InvalidRequest if a lifetime is out of bounds."""
+    """Raise InvalidRequest if the node or service certificate lifetime is out of bounds."""
     if not MIN_NODE_TTL_S <= node_ttl_s <= MAX_NODE_TTL_S:
         raise InvalidRequest("a node's certificate is valid for 60 seconds to 30 days")
     if not MIN_SERVICE_TTL_S <= service_ttl_s <= MAX_SERVICE_TTL_S:
@@ -30,7 +30,7 @@ def check_lifetimes(node_ttl_s: float = NODE_TTL_S, service_ttl_s: float = SERVI
 def list_lifetime_warnings(
     node_ttl_s: float = NODE_TTL_S, service_ttl_s: float = SERVICE_TTL_S
 ) -> list[str]:
-    """Return a warning for each lifetime that a short outage can exceed."""
+    """Return warnings if certificates could expire during a short outage of the managers."""
     warnings = []
     if node_ttl_s < _SHORT_NODE_TTL_S:
         warnings.append(

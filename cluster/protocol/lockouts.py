@@ -1,7 +1,7 @@
-"""Describes the programs that a hook's revocation will lock out. Pure.
+"""Builds warnings about programs whose logins will fail when a hook revokes a password.
 
-Such a program is *fixed*: it got its values at its start, and nothing restarts it. Source:
-docs/design/internals.md#lockouts.
+Such a program is called *fixed*: it read its secrets at startup, and nothing restarts it after a
+rotation. The functions are pure. Source: docs/design/internals.md#lockouts.
 """
 
 from collections.abc import Mapping
@@ -11,16 +11,25 @@ from typing import Final
 from strongroom.cluster.protocol.api.lockouts import Lockout
 
 SHELL_FILE: Final = "strongroom.sh"
-"""The file in an adopted service's volume that gives a shell the values."""
+"""The name of the file that a shell sources to get a service's secrets as variables.
+
+`compose adopt` adds this file to the service's volume.
+"""
 EXEC_FILE: Final = "with-secrets"
-"""The script in an adopted service's volume that runs a command with the secrets as variables."""
+"""The name of the script that runs a command with a service's secrets in its environment.
+
+`compose adopt` adds this script to the service's volume.
+"""
 _MAX_PROGRAMS: Final = 4
 _MAX_TARGETS: Final = 16
 _NAME_LENGTH: Final = 128
 
 
 def limit_programs(programs: Mapping[str, tuple[str, ...]]) -> dict[str, tuple[str, ...]]:
-    """Return a task's `fixed_programs`, truncated to the limits for sending and storing."""
+    """Return a copy of `programs` that is truncated to be small enough to send and store.
+
+    `programs` maps program names to file names, as in `wire.ServiceResult.fixed_programs`.
+    """
     return {
         name[:_NAME_LENGTH]: tuple(target[:_NAME_LENGTH] for target in lacking[:_MAX_TARGETS])
         for name, lacking in islice(programs.items(), _MAX_PROGRAMS)
@@ -28,12 +37,12 @@ def limit_programs(programs: Mapping[str, tuple[str, ...]]) -> dict[str, tuple[s
 
 
 def describe_lockout(lockout: Lockout) -> str:
-    """Return what will happen to a service, and the remedy, in one sentence."""
+    """Return a sentence that says why a service's logins will fail and how to prevent that."""
     return "; ".join(explain_lockout(lockout))
 
 
 def explain_lockout(lockout: Lockout) -> tuple[str, str]:
-    """Return what will happen to a service, and the remedy."""
+    """Return two texts: why a service's logins will fail, and how to prevent that."""
     # A node wrote this name, and the page offers what stands in backquotes as a command.
     program = lockout["program"].replace("`", "'")
     outcome = (

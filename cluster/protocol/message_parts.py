@@ -1,7 +1,8 @@
-"""Splits the messages that grow with the number of a node's services, so that each part fits.
+"""Splits large messages between managers and agents into parts that fit the size limits.
 
-A manifest is split only for an agent that announced `wire.PARTS`, and is applied only when it is
-complete. Each part of an Ack is an Ack itself, which managers of all releases accept. Source:
+These messages grow with the number of a node's services. A Snapshot or Delta is split only for an
+agent with the capability `wire.PARTS`, and the agent applies nothing until all parts have arrived.
+An Ack is split into smaller Acks, which managers of all releases accept. Source:
 docs/design/internals.md#large-assignments.
 """
 
@@ -15,20 +16,30 @@ from strongroom.cluster.protocol import wire
 T = TypeVar("T")
 
 PART_BYTES: Final = 256 * 1024
-"""The maximum size of a part; only a part with a single service may be larger."""
+"""The maximum size of one part of a split Snapshot, Delta or Ack.
+
+A part may be larger only if it contains a single service.
+"""
 _HELD_BYTES: Final = wire.MAX_AGENT_MESSAGE_BYTES - 16 * 1024
-"""The maximum size of a list in an agent's message; it leaves space for a Hello's other fields."""
+"""The maximum encoded size of the list of versions, files or policies in an agent's message.
+
+It is below the message size limit, to leave room for the other fields of a Hello.
+"""
 
 
 def encoded_bytes(item: object) -> int:
-    """Return the size of an item in a message."""
+    """Return the size of `item` in bytes when it is encoded as msgpack."""
     return len(msgspec.msgpack.encode(item))
 
 
 def split_manifest(
     manifest: wire.Snapshot | wire.Delta,
 ) -> list[wire.ManifestPart | wire.Snapshot | wire.Delta]:
-    """Return the messages of a manifest: its parts, then itself with the remaining services."""
+    """Split `manifest` into messages that are small enough to send.
+
+    The result is zero or more ManifestPart messages, followed by a copy of `manifest` that has only
+    the remaining services.
+    """
     services = manifest.services if isinstance(manifest, wire.Snapshot) else manifest.changed
     *first, last = _group(services, encoded_bytes, PART_BYTES)
     parts = [wire.ManifestPart(number, group) for number, group in enumerate(first)]
@@ -37,7 +48,10 @@ def split_manifest(
 
 
 def split_ack(ack: wire.Ack) -> list[wire.Ack]:
-    """Return acks that together report the same as `ack`; none is empty unless `ack` is."""
+    """Split `ack` into Ack messages that are small enough to send.
+
+    The result contains an empty Ack only if `ack` itself is empty.
+    """
     items: tuple[wire.ServiceResult | str, ...] = (*ack.dropped, *ack.services)
     return [
         wire.Ack(
@@ -50,9 +64,10 @@ def split_ack(ack: wire.Ack) -> list[wire.Ack]:
 
 
 def split_held(held: Iterable[wire.VersionKey], names: Mapping[str, str]) -> list[wire.Held]:
-    """Return the versions that a node has, with the names of their secrets, in one or more parts.
+    """Split the list of versions that a node has into one or more Held messages.
 
-    A manager that gets only the first part sends the values of the other parts again.
+    `names` maps secret ids to names. If a manager gets only the first message, it resends the
+    values of the versions that are listed in the other messages.
     """
 
     def size_of(key: wire.VersionKey) -> int:
@@ -81,7 +96,10 @@ def split_inventory(
 
 
 def _group(items: Iterable[T], size_of: Callable[[T], int], limit: int) -> Iterator[tuple[T, ...]]:
-    """Yield the items in order, in groups up to `limit`; one empty group if there are none."""
+    """Yield `items` in order, in groups whose total `size_of` is at most `limit`.
+
+    An item above `limit` forms its own group. If `items` is empty, one empty group is yielded.
+    """
     group: list[T] = []
     total = 0
     for item in items:

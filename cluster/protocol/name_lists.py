@@ -4,6 +4,6 @@ from collections.abc import Sequence
 
 
 def join_first(names: Sequence[str], limit: int) -> str:
-    """Return the first `limit` names and the number of the others: "a, b and 3 more"."""
+    """Join the first `limit` names and count the rest, as in "a, b and 3 more"."""
     more = f" and {len(names) - limit} more" if len(names) > limit else ""
     return ", ".join(names[:limit]) + more

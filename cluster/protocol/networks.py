@@ -1,12 +1,13 @@
-"""Groups client addresses for the limits on unauthenticated requests."""
+"""Groups client IP addresses by network, to rate-limit unauthenticated requests."""
 
 from ipaddress import IPv6Address, IPv6Network
 
 
 def network_of(host: str) -> str:
-    """Return the key under which a host's requests are counted.
+    """Return the address or network under which requests from `host` are rate-limited.
 
-    For IPv6 this is the /64 network, because a single host can use all of its addresses.
+    For IPv6 this is the /64 network, because one machine can use every address in that network.
+    Otherwise it is `host` itself.
     """
     try:
         address = IPv6Address(host)

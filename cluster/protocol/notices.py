@@ -1,7 +1,8 @@
-"""The agents' notices that managers and commands interpret; other notices are only displayed.
+"""The texts of the agents' notices that managers and commands need to recognise.
 
-A notice says why a task's programs do not use its present files yet. It can have several parts.
-These texts are sent and stored, so they never change. Source:
+A notice is a status text that says why a task's programs do not use the task's current files yet.
+It can have several parts, separated by semicolons. Notices not defined here are only displayed. The
+texts are sent over the network and stored, so they must never change. Source:
 docs/design/internals.md#notifications.
 """
 
@@ -12,43 +13,49 @@ SIGNAL_WAITS: Final = "a container does not handle its volume's signal yet"
 RESTARTING: Final = "the program has not finished its restart"
 RESTART_FAILED: Final = "the program failed after its restart"
 UNPROVEN: Final = "the restarted program has run only for a short time"
-"""The notice that a restarted program has the current files, but may still fail with them.
+"""An agent's status text for a program that was just restarted and may still fail.
 
-Only rollouts use it.
+The program has the current files. Only rollouts take this text into account.
 """
 OLD_ENVIRONMENT: Final = "the old value is still in the environment of"
-"""The start of the notice that lists the programs whose environment has an old value."""
+"""The prefix of the status text that lists programs with an old secret in their environment."""
 RESTART_ADVICE: Final = "restart it, or use `exec --restart-on-change`"
-"""The advice that follows an `OLD_ENVIRONMENT` notice."""
+"""The advice that an agent adds when a program has an old secret in its environment."""
 NOT_RESTARTED: Final = "a container was not restarted"
-"""The notice that a container was not restarted; the volume's report has the reason."""
+"""An agent's status text for a container that was not restarted after its files changed.
+
+The agent sends the reason separately, in its VolumeReport.
+"""
 
 UNDER_WAY: Final = frozenset({COMMAND_RUNS, SIGNAL_WAITS, RESTARTING})
 _SEPARATOR: Final = "; "
 
 
 def join_notices(*parts: str) -> str:
-    """Join the non-empty parts into one notice."""
+    """Join the non-empty `parts` with semicolons into one status text."""
     return _SEPARATOR.join(filter(None, parts))
 
 
 def parts_of(notice: str) -> list[str]:
-    """Return the parts of a notice."""
+    """Split an agent's status text `notice` into its semicolon-separated parts."""
     return notice.split(_SEPARATOR)
 
 
 def outstanding_in(notice: str) -> str:
-    """Return the parts of a notice that are under way or have failed."""
+    """Return the parts of the status text `notice` that report unfinished or failed actions."""
     return join_notices(*(part for part in parts_of(notice) if part != UNPROVEN))
 
 
 def failure_in(notice: str) -> str:
-    """Return the parts of a notice that report a failure."""
+    """Return the parts of the status text `notice` that report a failure, or ""."""
     return join_notices(*(part for part in parts_of(notice) if part not in {*UNDER_WAY, UNPROVEN}))
 
 
 def owes_notification(notice: str) -> bool:
-    """Return whether a signal, a command or a request to restart a container has yet to succeed."""
+    """Return whether `notice` says that a service has yet to be notified of changed files.
+
+    A notification is a signal, an on-change command, or a request to restart a container.
+    """
     return not all(
         part in {RESTARTING, RESTART_FAILED, UNPROVEN}
         or part.startswith(OLD_ENVIRONMENT)
@@ -58,6 +65,10 @@ def owes_notification(notice: str) -> bool:
 
 
 def start_failure_in(notice: str) -> str:
-    """Return a notice's failure if a program has not started with the present files, else ""."""
+    """Return the failure text in `notice` if a program has not started with its new files.
+
+    This is the case if the program failed after a restart, or still has an old secret in its
+    environment. Otherwise the result is "".
+    """
     failure = failure_in(notice)
     return failure if failure.startswith((RESTART_FAILED, OLD_ENVIRONMENT)) else ""

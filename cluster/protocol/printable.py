@@ -2,7 +2,7 @@
 
 
 def printable(text: str) -> str:
-    """Return `text` with everything that could move a cursor or hide text made visible."""
+    """Return `text` with unprintable characters, such as terminal control codes, escaped."""
     if text.isprintable():
         return text
     return "".join(

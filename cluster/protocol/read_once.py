@@ -1,6 +1,7 @@
-"""The label for secrets that an application reads only once, so that it misses rotations.
+"""The label `read-once`, for secrets that an application reads only once.
 
-`compose adopt` or an operator sets it. It causes a warning, and refuses nothing.
+Such an application does not notice a rotation. `compose adopt` or an operator sets the label.
+Rotating a labelled secret causes a warning, but is still allowed.
 """
 
 from collections.abc import Mapping
@@ -10,12 +11,15 @@ from strongroom.cluster.protocol.api.labels import ReadOnceWarning
 
 LABEL: Final = "read-once"
 PASSWORD: Final = "password"  # noqa: S105  # a label's value
-"""The label's value for a password that a database or account stored when it was created."""
+"""The `read-once` label value for a password that is read only to set up a database or account."""
 KEY: Final = "key"
-"""The label's value for a key with which stored data may be encrypted or hashed."""
+"""The `read-once` label value for a key that an application uses to encrypt or hash its data."""
 
 
 def add_read_once_warning(response: ReadOnceWarning, labels: Mapping[str, str], hook: str) -> None:
-    """Add the label's value to a rotation's response, unless a hook changes the password."""
+    """Add a warning to a rotation's `response` if the secret has the label `read-once`.
+
+    No warning is added for a password if the secret has a `hook`, which changes the password.
+    """
     if labels.get(LABEL) == KEY or (labels.get(LABEL) == PASSWORD and not hook):
         response["read_once"] = labels[LABEL]

@@ -1,4 +1,4 @@
-"""Reads a manager's JSON responses: errors, objects and the lines of streams."""
+"""Parses a manager's JSON responses, including error responses and streamed JSON lines."""
 
 import json
 from typing import Final
@@ -34,7 +34,7 @@ _BY_STATUS: Final[dict[int, type[ClusterError]]] = {
 
 
 def checked(response: Response) -> bytes:
-    """Return the body of a successful response, or raise the error in it."""
+    """Return the body of `response` on success; otherwise raise the error that it reports."""
     error = error_of(response.status, response.body)
     if error is not None:
         raise error
@@ -42,7 +42,7 @@ def checked(response: Response) -> bytes:
 
 
 def error_of(status: int, body: bytes) -> ClusterError | None:
-    """Return the error in a response, or None if it is successful."""
+    """Return the exception that an HTTP response reports, or None if `status` is a success."""
     if status < 300:  # noqa: PLR2004  # HTTP successes end there
         return None
     if status < 400:  # noqa: PLR2004  # HTTP errors start at 400
@@ -57,7 +57,10 @@ def error_of(status: int, body: bytes) -> ClusterError | None:
 
 
 def stated_error(content: dict[str, object], status: int = 500) -> ClusterError:
-    """Return the error that a JSON error body describes; for an unknown code, use `status`."""
+    """Return the exception that the JSON error body `content` describes.
+
+    If the body's error code is unknown, the HTTP `status` determines the exception class.
+    """
     message = content.get("message")
     known = _BY_STATUS.get(status, InternalFailure).code
     error = errors.error_of(content.get("code"), message) or errors.error_of(known, message)
@@ -65,7 +68,7 @@ def stated_error(content: dict[str, object], status: int = 500) -> ClusterError:
 
 
 def parse(body: bytes) -> dict[str, object]:
-    """Return the object in `body`, or raise MalformedMessage."""
+    """Parse `body` as a JSON object, or raise MalformedMessage."""
     try:
         content = json.loads(body) if body else {}
     except (ValueError, RecursionError):
@@ -78,7 +81,7 @@ def parse(body: bytes) -> dict[str, object]:
 
 
 def parse_line(line: bytes, what: str) -> dict[str, object]:
-    """Return the object in a line of a stream, or raise the error that the line reports.
+    """Parse one line of a streamed response as a JSON object; raise any error that it reports.
 
     `what` names the stream's content in error messages.
     """

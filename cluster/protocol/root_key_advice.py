@@ -1,13 +1,17 @@
-"""What to do about the managers that a rotation of the root key waits for.
+"""Builds the advice that is shown when a root key rotation is waiting for some managers.
 
-Both `strongroom key rotate --root` and `strongroom status` say it.
+Both `strongroom key rotate --root` and `strongroom status` print this advice.
 """
 
 from collections.abc import Collection, Sequence
 
 
 def advise_on_root_key(waiting: Sequence[str], running: Collection[str]) -> str:
-    """Return the text after "waiting for": the managers' names, and what to do about them."""
+    """Return a text that names the managers that delay a root key rotation, with advice.
+
+    `waiting` names the managers that have not saved the new key. The advice for a manager depends
+    on whether it is in `running`. The text is meant to follow the words "waiting for".
+    """
     stopped = [name for name in waiting if name not in running]
     unable = [name for name in waiting if name in running]
     advice = []

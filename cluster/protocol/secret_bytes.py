@@ -1,8 +1,8 @@
 """`SecretBytes`: bytes that cannot leak by accident.
 
 A secret in plain `bytes` leaks through whatever prints an object: a log line, an exception, a
-debugger. Nobody can remember that at every place, so the type does. Representation, formatting and
-logging hide the value; pickling, copying, JSON and hashing fail.
+debugger. `SecretBytes` prevents such leaks. `repr()`, formatting and logging hide the value.
+Pickling, copying, JSON encoding and hashing raise an error.
 
     >>> f"{SecretBytes(b'hunter2')}"
     'SecretBytes(<redacted>)'
@@ -14,9 +14,10 @@ from typing import NoReturn, SupportsIndex
 
 
 class SecretBytes:
-    """Holds a secret in a buffer of its own that can be wiped.
+    """A secret value that is hidden when printed, stored in a private buffer that can be wiped.
 
-    CPython may keep other copies, so wiping shortens the time in memory but guarantees nothing.
+    CPython may keep other copies of the value, so wiping the buffer does not guarantee that the
+    value is gone from memory.
     """
 
     __slots__ = ("_buffer",)
@@ -25,11 +26,11 @@ class SecretBytes:
         self._buffer = bytearray(value)
 
     def reveal(self) -> bytes:
-        """Return a copy of the value."""
+        """Return a copy of the secret value as plain bytes."""
         return bytes(self._buffer)
 
     def wipe(self) -> None:
-        """Overwrite the buffer with zeros, for everybody who has this object; the length stays."""
+        """Overwrite the secret value with zeros in place, keeping its length."""
         self._buffer[:] = bytes(len(self._buffer))
 
     def __len__(self) -> int:
@@ -68,6 +69,6 @@ class SecretBytes:
 
 
 class SecretText(SecretBytes):
-    """A secret in UTF-8. It differs only in how a record stores it: as a string, not as bytes."""
+    """A `SecretBytes` with UTF-8 text, which stored records encode as a string, not as bytes."""
 
     __slots__ = ()

@@ -1,6 +1,7 @@
-"""The range of uids and gids for services on the nodes. Pure.
+"""Parses and validates the range of uids and gids that services may run as.
 
-Managers assign ids from it. A node's own range may be smaller, never larger.
+Managers assign ids from the cluster's range. A node may restrict that range, but cannot extend it.
+This module does no I/O.
 """
 
 import re
@@ -10,22 +11,25 @@ from typing import Final
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 LOWEST: Final = 1_000
-"""The lowest id for a service; lower ids belong to accounts of the machine and of images."""
+"""The lowest uid or gid for a service. Lower ids are for system accounts in hosts and images."""
 HIGHEST: Final = 2**31 - 1
 FIRST: Final = 20_000
 LAST: Final = 59_999
 NOBODY: Final = 65_534
-"""The account `nobody`; in 0.1.0 services without an id of their own had it."""
+"""The uid and gid of the account `nobody`, which was the default for services in release 0.1.0."""
 
 _UNCHANGED: Final = (-1, 2**32 - 1)
-"""Both are (uid_t) -1, which tells chown(2) and setresuid(2) to leave an id as it is."""
+"""The signed and unsigned forms of the id -1, which means "no change" to the kernel.
+
+See chown(2) and setresuid(2).
+"""
 
 _RANGE = re.compile(r"([0-9]{1,10})-([0-9]{1,10})")
 
 
 @dataclass(frozen=True, slots=True)
 class IdRange:
-    """Ids from `first` to `last`, both included."""
+    """A range of uids and gids for services, from `first` to `last` inclusive."""
 
     first: int = FIRST
     last: int = LAST
@@ -44,13 +48,16 @@ class IdRange:
 
     @classmethod
     def parse(cls, text: str) -> "IdRange":
-        """Return the range in "FIRST-LAST", or raise InvalidRequest."""
+        """Parse a range of ids such as "20000-59999", or raise InvalidRequest."""
         found = _RANGE.fullmatch(text.strip())
         return cls(int(found[1]), int(found[2])) if found is not None else cls(0, 0)
 
 
 def check_id(name: str, number: int) -> None:
-    """Raise InvalidRequest unless `number` can be an id. `name`: "uid" or "gid"."""
+    """Raise InvalidRequest unless `number` is a valid uid or gid.
+
+    `name` is "uid" or "gid", for the error message.
+    """
     if number in _UNCHANGED:
         raise InvalidRequest(
             f'there is no {name} {number}: to the kernel this number means "unchanged"; omit the '

@@ -1,8 +1,9 @@
-"""Suggests the intended flag or command when a user types an unknown one.
+"""Suggests the intended flag or command when a user types an unknown flag or command.
 
-People type a suggestion without reading its help, so a wrong one does harm: `--secret` in place of
-`--remove-secret` keeps that secret and detaches all others. Flags are therefore matched by noun and
-direction, and spelling corrects only slips of a letter. Standard library only.
+Users follow a suggestion without reading the help, so a wrong suggestion does harm. For example,
+`--secret` in place of `--remove-secret` keeps the named secret and detaches all other secrets. So
+flags are matched by their noun (`secret`) and their direction (add or remove). Spelling correction
+is limited to one-letter typos. This module imports only the standard library.
 """
 
 import re
@@ -63,12 +64,15 @@ _SAME: Final = {
     "-o": ("--output", "--format"),
     "-y": ("--yes",),
 }
-"""Maps the commands and flags of other tools to ours; the first available match is suggested."""
+"""Maps command and flag names known from other tools to their Strongroom equivalents.
+
+If there are several equivalents, the first that the current command supports is suggested.
+"""
 _FLAG: Final = re.compile(r"-[a-zA-Z]|--[a-z][a-z_-]{0,30}")
 _SHORTEST_WORD: Final = 4
 """The minimum length of a word in which a wrong letter counts as a typo.
 
-In a shorter word, a wrong letter often makes another word: `get`, `set`.
+In a shorter word, changing a letter often gives another valid word, as with `get` and `set`.
 """
 _SHORTEST_ABBREVIATION: Final = 3
 
@@ -76,18 +80,22 @@ _SHORTEST_ABBREVIATION: Final = 3
 def name_unknown_flag(flag: str) -> str:
     """Return the error message for an unknown flag.
 
-    The word is quoted only if it looks like a flag, because a secret value may start with `-`.
+    The message includes `flag` only if it looks like a flag name. Other text that starts with `-`
+    could be a secret value.
     """
     return f"unknown flag {flag}" if _FLAG.fullmatch(flag) else "unknown flag"
 
 
 def suggest_command(word: str, known: Collection[str]) -> list[str]:
-    """Return the command that an unknown word stands for, if there is one."""
+    """Return a list with the `known` command that the user probably meant by `word`, or []."""
     return _find_synonym(word, known) or _correct(word.lower(), known)
 
 
 def suggest_flags(flag: str, known: Collection[str]) -> list[str]:
-    """Return the flag that the user probably meant or, if unclear, all flags with the same noun."""
+    """Return the `known` flags that the user may have meant by the unknown `flag`.
+
+    There can be several: `--label` may suggest both `--label-add` and `--label-rm`.
+    """
     if same := _find_synonym(flag, known):
         return same
     meanings = {name: _read_meaning(name[2:].split("-")) for name in known if name[1] == "-"}
@@ -110,7 +118,10 @@ def suggest_flags(flag: str, known: Collection[str]) -> list[str]:
 
 
 def describe_suggestions(names: Sequence[str]) -> str:
-    """Return the clause that follows the error, or ""."""
+    """Return a suffix for an error message, such as "; did you mean `ls`?".
+
+    The result is "" if `names` is empty.
+    """
     if len(names) > 1:
         return f"; this command has {', '.join(names[:-1])} and {names[-1]}"
     return f"; did you mean `{names[0]}`?" if names else ""
@@ -121,10 +132,10 @@ def _find_synonym(word: str, known: Collection[str]) -> list[str]:
 
 
 def _correct(word: str, known: Collection[str]) -> list[str]:
-    """Return a list with the known word that differs from `word` by a typo, if there is one.
+    """Return a list with the `known` word that differs from `word` by a typo, or [].
 
-    The lengths may differ by only one letter: two more, such as `un`, `de` or `rm`, could reverse
-    the meaning.
+    The two words may differ in length by at most one letter. Two extra letters, such as `un`, `de`
+    or `rm`, could reverse the meaning.
     """
     of_like_length = [name for name in known if abs(len(name) - len(word)) <= 1]
     length = max(len(word), _SHORTEST_WORD)
@@ -132,7 +143,10 @@ def _correct(word: str, known: Collection[str]) -> list[str]:
 
 
 def _correct_flag_word(word: str, vocabulary: Collection[str]) -> list[str]:
-    """Correct the spelling of one word of a flag, and split off a prefix, as in `unconfine`."""
+    """Return one word of a flag name as a list of words, corrected against `vocabulary`.
+
+    The prefix `un` or `no` becomes a separate word: `unconfine` gives `["un", "confine"]`.
+    """
     if word in vocabulary or word in _ADDING or word in _REMOVING:
         return [word]
     for prefix in ("un", "no"):
@@ -142,7 +156,11 @@ def _correct_flag_word(word: str, vocabulary: Collection[str]) -> list[str]:
 
 
 def _read_meaning(words: Sequence[str]) -> _Meaning:
-    """Return a flag's noun and direction. `--remove` has no noun, so it is never suggested."""
+    """Return what a flag acts on and whether it adds or removes, given its name's `words`.
+
+    For example, `--secret-rm` has the noun `secret` and the direction REMOVE. `--remove` has an
+    empty noun, so it is never suggested.
+    """
     directions = [word for word in words if word in _ADDING or word in _REMOVING]
     if not directions or words == ["detach"]:
         return _Meaning("-".join(words), _Direction.PLAIN)

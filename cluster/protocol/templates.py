@@ -1,19 +1,19 @@
-"""The language of templates: configs into which a node inserts its service's secrets and configs.
+"""Parses templates: configs with placeholders that a node replaces by secrets or other configs.
 
     {{ secret "NAME" }}           the value, unchanged
-    {{ secret "NAME" | json }}    written so that JSON reads exactly the value
-    {{ config "NAME" }}           a config's content, with the same formats
+    {{ secret "NAME" | json }}    the value, quoted and escaped for the format JSON
+    {{ config "NAME" }}           a config's content, which can be escaped in the same way
     {{ "{{" }}                    two literal braces
 
-Filters come before the format, and apply from left to right:
+Filters transform the value. They come before the format's name, and apply from left to right:
 
     {{ secret "NAME" | field "KEY" | base64-decode | json }}
     {{ secret "NAME" | postgresql-user "ACCOUNT" | url }}
 
-There is nothing else: no expressions, conditions or variables, and no template inside a template.
-An operator's text is interpreted in the agent, which runs as root. Managers refuse invalid text
-when it is stored, agents check again. Takes linear time. `agent.mounts.rendering` inserts the
-values.
+The language has no expressions, conditions, variables or nested templates, because operators write
+the templates and the agent interprets them as root. Managers refuse to store an invalid template,
+and agents validate each template again. Parsing takes linear time. `agent.mounts.rendering` inserts
+the values.
 """
 
 import re
@@ -25,7 +25,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 class Escape(StrEnum):
-    """The format that a value is written for."""
+    """The file format, such as JSON or shell, for which a template escapes an inserted value."""
 
     NONE = ""
     SHELL = "shell"
@@ -42,7 +42,7 @@ class Escape(StrEnum):
 
 
 class FilterName(StrEnum):
-    """What is done to a value before it is written for a format."""
+    """A transformation, such as `base64`, that a template applies to a value before escaping."""
 
     FIELD = "field"
     BASE64 = "base64"
@@ -52,28 +52,35 @@ class FilterName(StrEnum):
 
 
 class Filter(NamedTuple):
-    """One filter of an insert."""
+    """One filter in a template placeholder, such as `field "KEY"` or `base64`."""
 
     name: FilterName
     argument: str
-    """For `field`, the key; for `postgresql-user`, the `account` in the hook's description."""
+    """The filter's quoted argument, or empty if the filter takes no argument.
+
+    For `field`, it is the key of the field to extract. For `postgresql-user`, it is the `account`
+    setting of the PostgreSQL hook.
+    """
 
 
 class Insert(NamedTuple):
-    """A place where a secret or a config is inserted."""
+    """A parsed template placeholder, such as `{{ secret "NAME" | json }}`."""
 
     name: str
-    """The file name of one of the service's secrets or configs, or else the object's own name."""
+    """The name that selects which of the service's secrets or configs to insert.
+
+    It is matched against the service's file names first, then against secret or config names.
+    """
     escape: Escape
     config: bool = False
-    """Whether it names a config; a secret may have the same name."""
+    """True if `name` refers to a config, false if it refers to a secret."""
     filters: tuple[Filter, ...] = ()
 
 
 Part = bytes | Insert
 
 MAX_TEMPLATE_BYTES: Final = 65_536
-"""The maximum size of a template; parsing blocks other work in managers and agents."""
+"""The maximum size of a template, limited because parsing blocks a manager or agent."""
 _FORMATS: Final = [escape.value for escape in Escape if escape]
 CAPABILITIES: Final = frozenset(
     f"template:{word}"
@@ -82,9 +89,10 @@ CAPABILITIES: Final = frozenset(
         *FilterName,
     )
 )
-"""The formats and filters that some released agents cannot render.
+"""The capability names of the template formats and filters that older agents lack.
 
-Agents announce which of them they support. They need store format 3.
+Each agent announces the capabilities that it has. A template that uses one of these formats or
+filters requires store format 3.
 """
 _OPEN: Final = b"{{"
 _ACTION: Final = re.compile(
@@ -103,7 +111,7 @@ _ACTION: Final = re.compile(
     re.VERBOSE,
 )
 _FILTER: Final = re.compile(r'([\w-]++)(?:[ \t]++"([^"]++)")?')
-"""Splits the filters that `_ACTION` has accepted."""
+"""Matches the name and optional argument of one filter in a validated template placeholder."""
 _LANGUAGE: Final = (
     'a template takes {{ secret "NAME" }} or, written for a format, {{ secret "NAME" | json }} '
     f'({", ".join(_FORMATS)}), the same with config, and {{{{ "{{{{" }}}} for two literal braces; '
@@ -121,7 +129,7 @@ _OUTSIDE_QUOTES: Final = "writes the value with quotes; put it outside of other 
 class _Places(NamedTuple):
     pattern: bytes
     advice: str
-    """The text that follows the format's name in the error message."""
+    """Advice on where a placeholder may appear, shown after the format's name in an error."""
 
 
 _PLACES: Final = {
@@ -173,10 +181,11 @@ _PLACES: Final = {
 
 
 def parse(text: bytes) -> tuple[Part, ...]:
-    """Return the parts of a template in order: literal text and inserts.
+    """Parse the template `text` into a sequence of literal bytes and `Insert` placeholders.
 
-    Raises InvalidRequest, which names the line, for every `{{` outside the language, and for an
-    insert in a place where its format's quotes do not hold the value.
+    Raises InvalidRequest, with the line number, if a `{{` does not start a valid placeholder. Also
+    raises it if a placeholder is where escaping would be unsafe, such as inside quotes or a
+    comment.
     """
     if len(text) > MAX_TEMPLATE_BYTES:
         raise InvalidRequest(f"a template takes at most {MAX_TEMPLATE_BYTES} bytes")
@@ -199,13 +208,16 @@ def parse(text: bytes) -> tuple[Part, ...]:
 
 
 def names_in(parts: Iterable[Part], *, config: bool = False) -> tuple[str, ...]:
-    """Return the names of secrets, or of configs, in a template, each once, in order."""
+    """Return the distinct names of the secrets that a template inserts, in order of first use.
+
+    If `config` is true, return the names of the inserted configs instead.
+    """
     inserts = (part for part in parts if isinstance(part, Insert))
     return tuple(dict.fromkeys(insert.name for insert in inserts if insert.config is config))
 
 
 def required_capabilities(parts: Iterable[Part]) -> frozenset[str]:
-    """Return those of `CAPABILITIES` that a template uses."""
+    """Return the capabilities that an agent needs to render the parsed template `parts`."""
     inserts = [part for part in parts if isinstance(part, Insert)]
     formats = [insert.escape for insert in inserts]
     filters = [step.name for insert in inserts for step in insert.filters]

@@ -1,7 +1,8 @@
 """The exceptions that msgspec raises for invalid data.
 
-Text that is not UTF-8 and too deep nesting have exception classes of their own. So code that
-decodes data from others catches all of `UNDECODABLE`, and never quotes the data.
+Invalid UTF-8 and excessive nesting raise built-in exceptions instead of `MsgspecError`. So code
+that decodes untrusted data must catch the whole tuple `UNDECODABLE`. Such code must never include
+the data in an error message.
 """
 
 from typing import Final

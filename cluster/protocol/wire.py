@@ -1,12 +1,13 @@
-"""The messages of an agent's session, in msgpack over a WebSocket.
+"""The messages between an agent and a manager, sent as msgpack over a WebSocket.
 
-The agent sends Hello. The manager replies with Welcome, then Values and a Snapshot, and after each
-change Values and a Delta. The agent acks each manifest. Values are always in envelopes, and sent
-before the manifest that needs them. If the `base` of a Delta is not the revision that the agent
-applied last, the agent sends Resync and gets a Snapshot. The order of fields is part of the format;
-`FORMAT` is its number, and the Hello lists the formats of the agent. A message that an older peer
-does not know is sent only if that peer's Hello or Welcome lists a capability for it. Reference:
-docs/reference/formats.md#session.
+The agent sends Hello. The manager replies with Welcome, Values and a Snapshot. After each change,
+the manager sends Values and a Delta. A Values message has the encrypted secret values that the next
+Snapshot or Delta needs. The agent confirms each Snapshot or Delta with an Ack. If a Delta's `base`
+is not the revision that the agent applied last, the agent sends Resync and gets a Snapshot.
+
+The order of fields is part of the wire format. `FORMAT` is the format's version, and Hello lists
+the versions that the agent supports. A newer message type is sent only if the receiver's Hello or
+Welcome lists a capability for that type. Reference: docs/reference/formats.md#session.
 """
 
 from enum import StrEnum
@@ -19,7 +20,7 @@ from strongroom.cluster.protocol.undecodable import UNDECODABLE
 
 FORMAT: Final = 1
 MAX_MESSAGE_BYTES: Final = 4 * 1024 * 1024
-"""The maximum size of a manager's message; values are split into several messages."""
+"""The maximum size of a manager's message. Many secret values are sent in several messages."""
 MAX_AGENT_MESSAGE_BYTES: Final = 1024 * 1024
 """The maximum size of an agent's message."""
 LOG_LINES: Final = 1_000
@@ -28,50 +29,50 @@ LOG_BYTES: Final = 131_072
 VALUES_PER_MESSAGE_BYTES: Final = 1024 * 1024
 KEY_TARGET: Final = "tls.key"
 CERTIFICATE_TARGETS: Final = ("tls.crt", KEY_TARGET, "ca.crt")
-"""The files of a service's certificate: chain, key, and the authorities for its peers."""
+"""The file names of a service's certificate chain, private key and trusted CA certificates."""
 CLOCK_DIFFERS: Final = "clock_differs"
-"""The error code for a service certificate whose dates would not suit the node's clock.
+"""The error code with which a manager refuses a service certificate because of clock skew.
 
 It is sent in ServiceCertificateRefused; see `ServiceSigningRequest.fit`.
 """
 NOT_ASKED: Final = "not asked: "
-"""Prefix of a health report's detail if the node may not run the service's check."""
+"""The prefix of `HealthReport.detail` when the node is not allowed to run the health check."""
 REQUEST_IDS: Final = 128
-"""Limit of the request ids in one manifest."""
+"""The maximum number of request ids in one Snapshot or Delta message."""
 PARTS: Final = "parts"
-"""Capability: an agent accepts ManifestPart, a manager accepts Held."""
+"""The capability to receive split messages: ManifestPart for agents, Held for managers."""
 SIGNED_IMAGES: Final = "signed-images"
-"""Capability: an agent enforces `ServiceAssignment.signing`."""
+"""The capability that an agent announces if it enforces image signing policies."""
 ENGINE_REPORTS: Final = "engine-reports"
-"""Capability: a manager accepts EngineReport."""
+"""The capability that a manager announces if it accepts EngineReport messages."""
 INVENTORY: Final = "inventory"
-"""Capability: an agent responds to InventoryRequest, and obeys `ServiceAssignment.retained`."""
+"""An agent's capability to handle InventoryRequest and `ServiceAssignment.retained`."""
 USE: Final = "use"
 """The capability to report whether programs still use a service's files.
 
-Such an agent responds to UseRequest and obeys `ServiceAssignment.kept`. Such a manager accepts
-UseReport.
+An agent with this capability responds to UseRequest and obeys `ServiceAssignment.kept`. A manager
+with this capability accepts UseReport.
 """
 MAJORITY: Final = "majority"
-"""Capability: an agent accepts MajorityState, a manager sends it."""
+"""The capability of a manager to send MajorityState messages, or of an agent to accept them."""
 NOTICES: Final = "notices"
-"""Capability: a manager distinguishes progress notices from failures in `OnChangeResult.error`."""
+"""A manager's capability to tell progress reports from failures in `OnChangeResult.error`."""
 MAX_INVENTORY_PARTS: Final = 128
-"""Limit of the Inventory messages for one request."""
+"""The maximum number of Inventory messages in response to one InventoryRequest."""
 MAX_BLOCKED_CONTAINERS: Final = 64
-"""Limit of the containers in an EngineReport."""
+"""The maximum number of blocked containers that one EngineReport message lists."""
 MAX_HELD_PARTS: Final = 64
-"""Limit of the Held messages after a Hello."""
+"""The maximum number of `Held` messages that an agent may send after its `Hello`."""
 DEFERRED: Final = -1
-"""The `spec_number` of a placeholder whose assignment follows in a later Delta."""
+"""A special `spec_number`: the service's real assignment will follow in a later Delta."""
 RETAINED: Final = -2
-"""The `spec_number` of an unassigned service whose `retained` files stay on the node."""
+"""A special `spec_number`: the node has no task of the service, but keeps `retained` files."""
 FORMER_TASK: Final = -3
-"""The `spec_number` of a placeholder for a service whose task moved while the node was down."""
+"""A special `spec_number`: the service's task moved elsewhere while this node was down."""
 
 
 class RevisionPair(msgspec.Struct, frozen=True, array_like=True):
-    """A revision: incarnation counter and unique id, then the number."""
+    """A store revision: the incarnation's `counter` and `unique` id, and the revision number."""
 
     counter: int
     unique: str
@@ -79,14 +80,14 @@ class RevisionPair(msgspec.Struct, frozen=True, array_like=True):
 
 
 class VersionKey(msgspec.Struct, frozen=True, array_like=True):
-    """A version of a secret."""
+    """Identifies one version of a secret, by the secret's id and the version number."""
 
     secret_id: str
     version: int
 
 
 class Inserted(msgspec.Struct, frozen=True, array_like=True):
-    """A secret or config of the same service that a template inserts."""
+    """A version of a secret or config whose value the agent inserts into a template."""
 
     name: str
     """The name by which the template refers to the secret or config."""
@@ -94,16 +95,16 @@ class Inserted(msgspec.Struct, frozen=True, array_like=True):
     version: int
     wipe_on_lease_loss: bool
     lease_s: float | None
-    """The lease of the inserted secret or config, as in its own FileSpec.
+    """The lease duration of the inserted secret or config; see `FileSpec.lease_s`.
 
-    The rendered file expires as soon as the lease of any inserted value does.
+    The rendered file expires as soon as the lease of any inserted value expires.
     """
     config: bool = False
-    """Whether it is a config; a secret may have the same name."""
+    """True if `name` refers to a config, false if it refers to a secret."""
 
 
 class FileSpec(msgspec.Struct, frozen=True, array_like=True):
-    """One file of a service: its version, name, owner and mode."""
+    """Describes one file to mount for a service: its secret version, name, owner and mode."""
 
     target: str
     secret_id: str
@@ -115,25 +116,29 @@ class FileSpec(msgspec.Struct, frozen=True, array_like=True):
     mode: int
     wipe_on_lease_loss: bool
     lease_s: float | None = None
-    """How long the file may stay after the last lease; None: as long as the node's own lease."""
+    """How long the node keeps the file after its last lease renewal; None uses the node's lease."""
     config: bool = False
-    """Whether it is a config; a secret may have the same name."""
+    """True if `name` refers to a config, false if it refers to a secret."""
     template: tuple[Inserted, ...] | None = None
     """The secrets and configs to insert into the file, or None if it is not a template."""
 
 
 class TemplateText(msgspec.Struct, frozen=True, array_like=True):
-    """The text of a template, to render it again when a secret changes."""
+    """A template's source text, saved so that it can be rendered again when a secret changes."""
 
     target: str
     text: bytes
 
 
 class HealthCheck(msgspec.Struct, frozen=True, array_like=True):
-    """How to check that a service works with its present files."""
+    """The settings of the health check that an agent runs for a service."""
 
     kind: str
-    """"exec", "http" (of the node's own loopback) or "process" (still running)."""
+    """The type of health check: "exec", "http" or "process".
+
+    "exec" runs `command`. "http" fetches `url` from the node's loopback address. "process" checks
+    that the service's process is still running.
+    """
     command: tuple[str, ...] = ()
     url: str = ""
     interval_s: float = 1.0
@@ -143,40 +148,40 @@ class HealthCheck(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TeamSignatures(msgspec.Struct, frozen=True, array_like=True):
-    """The images that a required team has signed, as sorted `sha256:HEX` digests."""
+    """The images that one team in a signing policy has signed, as sorted `sha256:HEX` digests."""
 
     team: str
     signed: tuple[str, ...]
     withdrawn: tuple[str, ...] = ()
-    """The digests whose last signature was withdrawn; none of them is in `signed`."""
+    """The digests of the images for which all of the team's signatures were withdrawn."""
     is_complete: bool = False
-    """Whether the lists are known to include all of the team's signatures.
+    """Whether `signed` and `withdrawn` are known to cover all of the team's signatures.
 
-    False if a restore or damage may have lost a signature since the team became required. In that
-    case a container does not lose its files merely because its digest is absent.
+    False if a restore or a damaged record may have lost a signature since the team was added to the
+    signing policy. A container then keeps its files even if its image is in neither list.
     """
 
 
 class SigningPolicy(msgspec.Struct, frozen=True, array_like=True):
-    """The teams that must sign an image before its containers get a service's files.
+    """The teams that must sign a container's image before the container gets a service's files.
 
-    Each team must sign one of the image's digests, not necessarily the same digest.
+    An image can have several digests, and each team may sign a different digest.
     """
 
     teams: tuple[TeamSignatures, ...]
     fault: str = ""
-    """Why the policy could not be determined, or empty.
+    """Why the manager could not determine the signing policy; normally empty.
 
-    An unknown policy admits no image, but takes no files away.
+    If this is set, no new container gets files, but running containers keep their files.
     """
     incarnation: str = ""
     """The `Incarnation.unique` of the store that this policy was read from."""
 
 
 class FormerTaskVersion(msgspec.Struct, frozen=True, array_like=True):
-    """A version that may stay on a node after its task moved away.
+    """A secret version that a node may keep after the task that used it moved to another node.
 
-    The lease fields have the current settings, and mean the same as in FileSpec.
+    `wipe_on_lease_loss` and `lease_s` are the service's current settings; see FileSpec.
     """
 
     secret_id: str
@@ -186,7 +191,7 @@ class FormerTaskVersion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
-    """What a node needs for one of its services."""
+    """The files and settings of one service, as a manager sends them to a node."""
 
     service_id: str
     name: str
@@ -207,36 +212,41 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     own_ids: bool = False
     """Whether the uid and gid were assigned to this service alone.
 
-    If so, an account on the node with the same ids is a conflict. It is false for older ids, with
-    which the files are mounted in any case.
+    If true, the agent refuses to create the service's mount if a local account has the same ids.
+    The field is false for ids from older releases, where such a conflict is tolerated.
     """
     fault: str = ""
-    """Why the node refuses this assignment; the service's existing files stay.
+    """Why the service's files cannot be updated on the node; normally empty.
 
-    The node sets it, or a manager does in a placeholder without files.
+    If set, the node keeps the service's existing files. Either the agent sets this field, or the
+    manager sets it and sends no files.
     """
     templates: tuple[TemplateText, ...] = ()
     """The source text of the service's templates.
 
-    It is set only in the manifest that the node saves in a mount, because the mounted files are
-    already rendered.
+    The agent sets this field only when it saves the assignment in the mount's `..manifest` file.
+    The source cannot be recovered from the mounted files, which are already rendered.
     """
     signing: SigningPolicy | None = None
-    """Which images may have its files; None: any. It changes without a new `spec_number`."""
-    retained: tuple[str, ...] = ()
-    """Ids of secrets and configs whose mounted files stay as they are, beside `files`."""
-    labels: tuple[str, ...] = ()
-    """The labels of the spec, each as `KEY=VALUE`. Managers up to 0.2.0 send none."""
-    kept: tuple[FormerTaskVersion, ...] = ()
-    """The versions that may stay on the node after the task moved while the node was down.
+    """The policy on which container images may get the service's files; None allows any image.
 
-    It applies if `spec_number` is `FORMER_TASK`. The agent removes the files of all other versions.
+    The policy can change while `spec_number` stays the same.
+    """
+    retained: tuple[str, ...] = ()
+    """The ids of secrets and configs whose already mounted files the agent must leave unchanged."""
+    labels: tuple[str, ...] = ()
+    """The service's labels, each as `KEY=VALUE`. Managers up to release 0.2.0 omit them."""
+    kept: tuple[FormerTaskVersion, ...] = ()
+    """The secret versions that the node may keep although the service's task has moved away.
+
+    Used only if `spec_number` is `FORMER_TASK`, which means that the task moved while the node was
+    down. The agent removes the service's files of all other versions.
     """
     withheld: tuple[FileSpec, ...] | None = None
-    """The files of a service that is too large for the node, without their template inserts.
+    """The files that the service should have, if its assignment is too large for the node.
 
-    It is set only in that service's placeholder. The agent erases the secrets that are not among
-    these files. Agents up to 0.6.0 ignore it.
+    The files are not delivered, and their entries omit the secrets that templates insert. The agent
+    erases the service's secrets that are not in this list. Agents up to 0.6.0 ignore this field.
     """
 
 
@@ -244,15 +254,15 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EnvelopeKey(msgspec.Struct, frozen=True, array_like=True):
-    """A public key of the agent's process, to which values are sealed."""
+    """A public key of the agent process, with which the manager encrypts secret values."""
 
     suite: str
-    """"mlkem768-x25519" (both keys, 1184 and 32 bytes) or "x25519" (32 bytes)."""
+    """The key's algorithm: "mlkem768-x25519" (a key of 1184 + 32 bytes) or "x25519" (32 bytes)."""
     public_key: bytes
 
 
 class Hello(msgspec.Struct, frozen=True, tag="hello"):
-    """Opens a session."""
+    """The first message that an agent sends to a manager, to open a session."""
 
     formats: tuple[int, ...]
     agent_version: str
@@ -260,27 +270,33 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     mounts: str
     strength: str
     held: tuple[VersionKey, ...]
-    """Versions whose values the agent still has, so they are not sent again."""
+    """The secret versions that the agent already has, whose values the manager need not send."""
     highest: RevisionPair | None
-    """The highest revision seen; a manager with an older state catches up first or refuses."""
+    """The highest store revision that the agent has seen, if any.
+
+    A manager that is behind this revision must catch up or refuse the session.
+    """
     envelope_keys: tuple[EnvelopeKey, ...] = ()
-    """Keys for sealing values; a session without any is refused."""
+    """The agent's public keys for encrypting secret values. At least one key is required."""
     knows_ids: bool = False
-    """Whether the agent checks if ids are in use on its node, and finds accounts by name."""
+    """Whether the agent can detect uid and gid conflicts and look up local accounts by name."""
     renders: bool = False
     """Whether the agent renders templates; an older agent would write them unrendered."""
     renews_early: bool = False
-    """Whether the agent accepts RenewEarly; an older agent would end the session."""
+    """Whether the agent accepts RenewEarly messages, which make older agents disconnect."""
     names: dict[str, str] = msgspec.field(default_factory=dict)
-    """The names of the secrets in `held`, by id. Configs have none. 0.1.0 ignores it."""
+    """Maps the id of each secret in `held` to the secret's name.
+
+    Configs are not included. Managers of release 0.1.0 ignore this field.
+    """
     capabilities: tuple[str, ...] = ()
-    """What the agent supports beyond 0.2.0; a manager ignores names that it does not know."""
+    """The agent's protocol features added after release 0.2.0. Managers ignore unknown names."""
     held_parts: int = 0
-    """How many Held messages follow a Welcome that lists `PARTS`."""
+    """How many `Held` messages the agent will send if the manager has the capability `PARTS`."""
     size_bytes: int = 0
-    """The size of each service's mount, or 0 if the sizes differ, as with given volumes."""
+    """The size of each service's tmpfs, or 0 if the sizes vary, as when Docker mounts them."""
     assignments_bytes: int = 0
-    """How much memory the agent has for assignments, excluding values; 0 if unknown."""
+    """The agent's memory limit for service assignments, without secret values; 0 if unknown."""
 
 
 class Held(msgspec.Struct, frozen=True, tag="held"):
@@ -291,7 +307,7 @@ class Held(msgspec.Struct, frozen=True, tag="held"):
 
 
 class HeldFile(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """A mounted file, without its content."""
+    """The metadata of a secret or config file that is mounted on a node."""
 
     service_id: str
     service: str
@@ -301,11 +317,11 @@ class HeldFile(msgspec.Struct, frozen=True, array_like=True, order=True):
     target: str
     config: bool
     is_lapsed: bool = False
-    """Whether it was wiped at the end of its lease. 0.3.0 ignores this."""
+    """Whether the file was wiped because its lease expired. Release 0.3.0 ignores this field."""
 
 
 class HeldPolicy(msgspec.Struct, frozen=True, array_like=True):
-    """The signing policy that an agent last received for a service, by the service's name."""
+    """The image signing policy that an agent last received for the service named `service`."""
 
     service: str
     teams: tuple[str, ...]
@@ -313,7 +329,7 @@ class HeldPolicy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Inventory(msgspec.Struct, frozen=True, tag="inventory"):
-    """Responds to InventoryRequest with the node's mounted files, in one or more messages."""
+    """An agent's list of its mounted files, sent in one or more parts after InventoryRequest."""
 
     files: tuple[HeldFile, ...]
     is_last: bool
@@ -321,27 +337,34 @@ class Inventory(msgspec.Struct, frozen=True, tag="inventory"):
 
 
 class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
-    """The result for one service after a Snapshot or Delta."""
+    """An agent's report on the outcome of applying a Snapshot or Delta to one service."""
 
     service_id: str
     mounted: tuple[VersionKey, ...]
     error: str = ""
-    """Empty if the files are in place."""
+    """Why the service's files could not be mounted; empty on success."""
     spec_number: int = 0
-    """The `spec_number` of the assignment."""
+    """The `spec_number` of the ServiceAssignment that this result is about."""
     warning: str = ""
-    """Why the next change will fail, although the files are in place now. 0.1.0 ignores it."""
-    notice: str | None = None
-    """Why the service's programs do not use these files yet. Agents up to 0.3.0 omit it."""
-    fixed_programs: dict[str, tuple[str, ...]] = {}
-    """The programs that got the files as environment variables and are never restarted.
+    """Why the next update of the service's files will fail, although this update succeeded.
 
-    Each program's name maps to the targets that it lacks. Agents up to 0.4.0 omit this field.
+    Managers of release 0.1.0 ignore this field.
+    """
+    notice: str | None = None
+    """Why the service's programs do not use the new files yet; None from agents up to 0.3.0."""
+    fixed_programs: dict[str, tuple[str, ...]] = {}
+    """The programs that got secrets as environment variables and are not restarted on a change.
+
+    Each program's name maps to the names of the service's files that the program did not get as
+    variables. Agents up to 0.4.0 omit this field.
     """
 
 
 class Ack(msgspec.Struct, frozen=True, tag="ack"):
-    """Reports that `revision` was applied: `services` that changed, and `dropped` ones."""
+    """An agent's confirmation that it has applied the Snapshot or Delta for `revision`.
+
+    `services` has a result for each changed service. `dropped` has the ids of removed services.
+    """
 
     revision: RevisionPair
     services: tuple[ServiceResult, ...]
@@ -349,7 +372,7 @@ class Ack(msgspec.Struct, frozen=True, tag="ack"):
 
 
 class Resync(msgspec.Struct, frozen=True, tag="resync"):
-    """Requests a Snapshot after a gap, or if values are missing."""
+    """An agent's request for a full Snapshot, because it missed a Delta or lacks secret values."""
 
     held: tuple[VersionKey, ...]
 
@@ -361,30 +384,36 @@ class SigningRequest(msgspec.Struct, frozen=True, tag="csr"):
 
 
 class HealthReport(msgspec.Struct, frozen=True, tag="health"):
-    """Reports a service's health with its mounted versions; sent when it changes."""
+    """An agent's report of a health check's result, sent whenever the result changes."""
 
     service_id: str
     spec_number: int
     mounted: tuple[VersionKey, ...]
-    """The mounted versions during the check."""
+    """The secret versions that were mounted while the health check ran."""
     healthy: bool
     detail: str = ""
-    """The reason if unhealthy: exit status, HTTP status or timeout; never output of the check."""
+    """Why the health check failed: an exit status, an HTTP status or a timeout.
+
+    The text never includes the check's output.
+    """
 
 
 class OnChangeResult(msgspec.Struct, frozen=True, tag="on-change"):
-    """Reports whether a service's programs were notified of new files.
+    """An agent's report on whether a service's programs were notified of new files.
 
-    Sent only to a manager whose Welcome accepts it: others would end the session.
+    Sent only if `Welcome.on_change_results` is true. An older manager would end the session.
     """
 
     service_id: str
     mounted: tuple[VersionKey, ...]
-    """The versions that were mounted at the time of the notification."""
+    """The secret versions that were mounted when the service's programs were notified."""
     error: str = ""
-    """Why the programs were not notified. It never contains the command's output."""
+    """Why the service's programs were not notified of new files; empty on success.
+
+    The text never includes the output of the on-change command.
+    """
     fixed_programs: dict[str, tuple[str, ...]] = {}
-    """The programs that are never restarted; see `ServiceResult.fixed_programs`."""
+    """The programs that keep the secrets they started with; see `ServiceResult.fixed_programs`."""
 
 
 class ContainerImage(msgspec.Struct, frozen=True, array_like=True):
@@ -397,31 +426,34 @@ class ContainerImage(msgspec.Struct, frozen=True, array_like=True):
 
 
 class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
-    """A volume of the node's container engine that holds a service's files."""
+    """The status of a container volume, such as a Docker volume, with a service's files."""
 
     volume: str
     containers: tuple[str, ...]
-    """The ids of the running containers that see it, as `docker ps` prints them."""
+    """The ids of the running containers that mount the volume, as `docker ps` prints them."""
     error: str = ""
-    """Why the volume lacks files, or why a container was not notified."""
+    """Why the volume lacks files, or why a container was not notified of changed files."""
     images: tuple[ContainerImage, ...] = ()
-    """The images of the running containers.
+    """The images of the running containers that mount the volume.
 
-    They only serve to preview a withdrawal or a new signing policy. No decision depends on them.
+    Managers use this field only to preview the effect of withdrawing a signature or changing a
+    signing policy. No access decision depends on it.
     """
     is_fixed: bool | None = None
-    """Whether a wrapper script reads the volume only at startup and is never restarted.
+    """Whether the volume's containers keep the secret values that they started with.
 
-    None means unknown.
+    True if a wrapper script reads the secrets at startup and the containers are not restarted after
+    a change. None means unknown.
     """
     restarts_at_renewal: bool = False
     """Whether each renewal of the service's certificate restarts running containers."""
 
 
 class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):
-    """Reports the volumes with a service's files; sent when they or their containers change.
+    """An agent's list of the container volumes that have a service's files.
 
-    Sent only to a manager whose Welcome accepts OnChangeResult: others would end the session.
+    It is sent when the volumes or their containers change, but only if `Welcome.on_change_results`
+    is true. An older manager would end the session.
     """
 
     service_id: str
@@ -429,25 +461,29 @@ class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):
 
 
 class BlockedContainer(msgspec.Struct, frozen=True, array_like=True):
-    """A container that does not run because one of its volumes was refused."""
+    """A container that cannot start because the agent refused to mount one of its volumes."""
 
     container: str
     """The container's name, or empty if the agent cannot query the container engine."""
     volume: str
     service: str
-    """The service named in the volume's options, which may not exist."""
+    """The service name in the volume's options. There may be no service with this name."""
     reason: str
 
 
 class EngineReport(msgspec.Struct, frozen=True, tag="engine"):
-    """Reports the node's blocked containers; sent in each session and when it changes.
+    """An agent's list of the containers that cannot start until they get their files.
 
-    Sent only to a manager whose Welcome lists `ENGINE_REPORTS`.
+    It is sent once in each session and again whenever the list changes, but only to a manager with
+    the capability `ENGINE_REPORTS`.
     """
 
     held: tuple[BlockedContainer, ...] = ()
     cannot_start: str = ""
-    """Why the agent cannot start blocked containers; empty if it can, or has no volumes."""
+    """Why the agent is unable to start blocked containers once their files arrive.
+
+    Empty if the agent is able to start them, or if it provides no container volumes.
+    """
 
 
 class Use(StrEnum):
@@ -464,16 +500,14 @@ class ProgramWithoutFiles(msgspec.Struct, frozen=True, array_like=True, order=Tr
     service: str
     """The name of the service, which may no longer exist."""
     program: str
-    """`process PID` or `container ID`."""
+    """A text that identifies the program, in the form `process PID` or `container ID`."""
 
 
 class UseReport(msgspec.Struct, frozen=True, tag="use"):
-    """Reports whether programs use the files of the services named in a UseRequest.
+    """An agent's report on whether programs use the files of the services in a UseRequest.
 
-    `number` is the request's number, or 0 before the first request. The report is sent again
-    whenever it changes.
-
-    Sent only to a manager whose Welcome lists `USE`.
+    `number` is copied from the latest UseRequest, and is 0 before the first request. The agent
+    sends the report again whenever it changes, but only to a manager with the capability `USE`.
     """
 
     number: int
@@ -483,15 +517,15 @@ class UseReport(msgspec.Struct, frozen=True, tag="use"):
 
 
 class ServiceSigningRequest(msgspec.Struct, frozen=True, omit_defaults=True, tag="service-csr"):
-    """Requests a certificate for a service on this node; the key stays on the node."""
+    """An agent's request for a service's certificate. The private key stays on the node."""
 
     service_id: str
     csr: bytes
     fit: tuple[float, float] | None = None
     """The node's conditions for the certificate's dates, or None if it accepts any dates.
 
-    The first number is the node's time in Unix seconds, at which the certificate must be valid. The
-    second is the largest fraction of its lifetime that may have passed by then.
+    The first number is the node's current Unix time, at which the certificate must be valid. The
+    second is the largest fraction of the certificate's lifetime that may have passed at that time.
     """
 
 
@@ -499,27 +533,27 @@ class LogLine(msgspec.Struct, frozen=True, array_like=True):
     """One line of a service's output."""
 
     time_s: float
-    """Unix seconds, by the node's clock."""
+    """When the line was printed, as a Unix timestamp from the node's clock."""
     stream: str
-    """"stdout" or "stderr"."""
+    """The stream that the line was printed to: "stdout" or "stderr"."""
     text: str
 
 
 class LogChunk(msgspec.Struct, frozen=True, tag="logs"):
-    """The response to the LogRequest with the same `number`."""
+    """Lines of a service's output, sent in response to the LogRequest with the same `number`."""
 
     number: int
     lines: tuple[LogLine, ...]
     cursor_s: float
-    """`after_s` for the next LogRequest."""
+    """The log position to pass as `LogRequest.after_s` to get only newer lines."""
     error: str = ""
-    """An error code if there are no lines."""
+    """An error code if the agent could not return the service's output; otherwise empty."""
 
 
 class LeaseRequest(msgspec.Struct, frozen=True, tag="lease?"):
-    """Requests a longer lease; the Lease has the same `number`.
+    """An agent's request to renew its lease. The manager's Lease reply repeats `number`.
 
-    The agent counts the lease from when it sent this request.
+    The renewed lease is measured from the time when the agent sent this request.
     """
 
     number: int
@@ -529,21 +563,22 @@ class LeaseRequest(msgspec.Struct, frozen=True, tag="lease?"):
 
 
 class InventoryRequest(msgspec.Struct, frozen=True, tag="inventory?"):
-    """Requests the list of mounted files before a Welcome or Refusal, after a restore.
+    """A manager's request for the list of a node's mounted files, made after a restore.
 
-    Sent only to an agent whose Hello lists `INVENTORY`.
+    It is sent before the manager accepts or refuses the session, and only to an agent with the
+    capability `INVENTORY`.
     """
 
 
 class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
-    """The manager's response to Hello, which accepts the session."""
+    """The message with which a manager accepts a session, in response to an agent's Hello."""
 
     format: int
     session_id: str
     manager_id: str
     lease_s: float
     managers: tuple[str, ...]
-    """host:port of every manager's session listener, for failover."""
+    """The host:port at which each manager accepts agent sessions, for failover."""
     join_addresses: tuple[str, ...]
     """The host:port of every manager's join listener, where an expired certificate is renewed."""
     suite: str
@@ -551,18 +586,18 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
     on_change_results: bool = False
     """Whether the manager accepts OnChangeResult and VolumeReport."""
     capabilities: tuple[str, ...] = ()
-    """What the manager supports beyond 0.2.0; an agent ignores names that it does not know."""
+    """The manager's protocol features added after release 0.2.0. Agents ignore unknown names."""
 
 
 class Managers(msgspec.Struct, frozen=True, tag="managers"):
-    """Replaces the addresses of the Welcome after a manager joined or was removed."""
+    """The updated addresses of all managers, sent to agents when a manager joins or is removed."""
 
     managers: tuple[str, ...]
     join_addresses: tuple[str, ...]
 
 
 class Value(msgspec.Struct, frozen=True, array_like=True):
-    """A secret version's value, sealed under the key of its message."""
+    """A secret version's value, encrypted with the key of the enclosing Values message."""
 
     secret_id: str
     version: int
@@ -573,11 +608,11 @@ class Value(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Values(msgspec.Struct, frozen=True, tag="values"):
-    """Values for the next Snapshot or Delta, sealed by `cluster.pki.node_envelope`."""
+    """The secret values for the next Snapshot or Delta, sealed by `cluster.pki.node_envelope`."""
 
     values: tuple[Value, ...]
     sealed_key: bytes = b""
-    """The message key, sealed by HPKE to the node's key."""
+    """The key that decrypts `values`, itself encrypted with HPKE to the agent's public key."""
 
 
 class ManifestPart(msgspec.Struct, frozen=True, tag="part"):
@@ -587,36 +622,36 @@ class ManifestPart(msgspec.Struct, frozen=True, tag="part"):
     """
 
     number: int
-    """The index of this part within its manifest, starting at 0."""
+    """The index of this part among the parts of one Snapshot or Delta, starting at 0."""
     services: tuple[ServiceAssignment, ...]
 
 
 class Snapshot(msgspec.Struct, frozen=True, tag="snapshot", omit_defaults=True):
-    """All assignments of the node at `revision`; the agent removes everything else."""
+    """The full list of a node's services at `revision`. The agent removes unlisted services."""
 
     revision: RevisionPair
     services: tuple[ServiceAssignment, ...]
     request_ids: tuple[str, ...] = ()
-    """Ids of the requests that caused the changes; only for the node's log."""
+    """The ids of the API requests whose changes this message delivers, used only for logging."""
     parts: int = 0
-    """The number of preceding ManifestPart messages, which carry the other services."""
+    """The number of preceding ManifestPart messages, which carry the rest of `services`."""
 
 
 class Delta(msgspec.Struct, frozen=True, tag="delta", omit_defaults=True):
-    """What changed between `base` and `revision`."""
+    """The changes to a node's services between the store revisions `base` and `revision`."""
 
     base: RevisionPair
     revision: RevisionPair
     changed: tuple[ServiceAssignment, ...]
     removed: tuple[str, ...]
     request_ids: tuple[str, ...] = ()
-    """Ids of the requests that caused the changes; only for the node's log."""
+    """The ids of the API requests whose changes this message delivers, used only for logging."""
     parts: int = 0
-    """The number of preceding ManifestPart messages, which carry the other changed services."""
+    """The number of preceding ManifestPart messages, which carry the rest of `changed`."""
 
 
 class Certificate(msgspec.Struct, frozen=True, tag="certificate"):
-    """A new certificate chain (DER, leaf first) and the trust bundle (DER lists)."""
+    """A node's new certificate chain (leaf first) and the CA certificates to trust, all in DER."""
 
     chain: tuple[bytes, ...]
     roots: tuple[bytes, ...]
@@ -625,13 +660,13 @@ class Certificate(msgspec.Struct, frozen=True, tag="certificate"):
 
 
 class ServiceCertificate(msgspec.Struct, frozen=True, tag="service-certificate"):
-    """A service's new certificate chain, and the authorities for its peers."""
+    """A service's new certificate chain, and the CA certificates for verifying other services."""
 
     service_id: str
     chain: tuple[bytes, ...]
     """The certificate chain in DER, leaf first."""
     anchors: tuple[bytes, ...]
-    """DER: the workload authorities as self-signed certificates."""
+    """The self-signed certificates of the workload CAs that the service should trust, in DER."""
     life_s: float
     """The lifetime of the leaf certificate, counted from when it was issued."""
 
@@ -644,7 +679,7 @@ class ServiceCertificateRefused(msgspec.Struct, frozen=True, tag="service-certif
 
 
 class RenewEarly(msgspec.Struct, frozen=True, tag="renew"):
-    """Asks the agent to renew certificates soon, because an authority is replaced."""
+    """A manager's request that the agent renew certificates soon, because of a CA rotation."""
 
     service_ids: tuple[str, ...]
     """The services whose certificates must be renewed."""
@@ -660,13 +695,13 @@ class LogRequest(msgspec.Struct, frozen=True, tag="logs?"):
     tail: int
     """The maximum number of lines to return."""
     after_s: float | None = None
-    """The cursor of an earlier chunk, for the lines after it; None: the last lines."""
+    """The `cursor_s` of an earlier LogChunk, to get only newer lines; None gets the last lines."""
 
 
 class UseRequest(msgspec.Struct, frozen=True, tag="use?"):
-    """Asks the agent to report whether these services' files are in use.
+    """Asks the agent to report whether the files of the services in `service_ids` are in use.
 
-    It replaces any earlier request, and is sent only if the Hello lists `USE`.
+    It replaces any earlier UseRequest, and is sent only to an agent with the capability `USE`.
     """
 
     number: int
@@ -674,17 +709,20 @@ class UseRequest(msgspec.Struct, frozen=True, tag="use?"):
 
 
 class Lease(msgspec.Struct, frozen=True, tag="lease"):
-    """Grants a lease of `lease_s`, counted from when LeaseRequest `number` was sent."""
+    """A manager's response to the LeaseRequest with the same `number`.
+
+    The lease lasts `lease_s` seconds from the time when the agent sent that request.
+    """
 
     number: int
     lease_s: float
 
 
 class MajorityState(msgspec.Struct, frozen=True, tag="majority"):
-    """Reports whether the manager is cut off from the majority.
+    """Tells an agent whether its manager has lost contact with the majority of managers.
 
-    If it is, the agent tries the other managers and keeps this session meanwhile. If not, the agent
-    responds with a LeaseRequest.
+    If `is_lost` is true, the agent tries the other managers while keeping this session open. If
+    `is_lost` is false, the agent responds with a LeaseRequest.
     """
 
     is_lost: bool
@@ -697,7 +735,10 @@ class Wipe(msgspec.Struct, frozen=True, tag="wipe"):
 
 
 class Refusal(msgspec.Struct, frozen=True, tag="refusal"):
-    """Refuses a request or ends the session, with a code of `cluster.protocol.errors`."""
+    """A manager's error message, which refuses an agent's request or ends the session.
+
+    `code` is the code of an exception class in `cluster.protocol.errors`.
+    """
 
     code: str
     message: str
@@ -750,7 +791,7 @@ def encode(message: FromAgent | FromManager) -> bytes:
 
 
 def decode_from_agent(data: bytes) -> FromAgent:
-    """Return an agent's message, or raise MalformedMessage, which does not quote the data."""
+    """Decode a message from an agent, or raise MalformedMessage without revealing `data`."""
     if len(data) > MAX_AGENT_MESSAGE_BYTES:
         raise MalformedMessage
     try:
@@ -760,7 +801,7 @@ def decode_from_agent(data: bytes) -> FromAgent:
 
 
 def decode_from_manager(data: bytes) -> FromManager:
-    """Return a manager's message, or raise MalformedMessage."""
+    """Decode a message from a manager, or raise MalformedMessage."""
     if len(data) > MAX_MESSAGE_BYTES:
         raise MalformedMessage
     try:

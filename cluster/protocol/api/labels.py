@@ -25,7 +25,7 @@ class LabelsChanged(Written):
     name: str
     labels: dict[str, str]
     absent_labels: NotRequired[list[str]]
-    """The label keys that the request asked to remove, but that the object did not have."""
+    """The labels that the request asked to remove, but that the object did not have."""
 
 
 class ReadOnceWarning(TypedDict):

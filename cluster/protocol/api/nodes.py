@@ -64,7 +64,7 @@ class NodeUpdated(Written):
     labels: dict[str, str]
     availability: str
     absent_labels: NotRequired[list[str]]
-    """The label keys that the request asked to remove, but that the node did not have."""
+    """The labels that the request asked to remove, but that the node did not have."""
 
 
 class NodeRemoved(Written):
