@@ -1,7 +1,8 @@
-"""The example shop, for the exercises that need no cluster. It pays through the third party.
+"""Sets up and checks the example web shop, which the exercises without a cluster use.
 
-The learner edits `shop/start.sh` and `shop/shop.py`, and restarts the shop. The checks place orders
-as a customer, and call the third party with the stolen keys.
+The shop makes payments by calling the simulated third party with an API key. The learner edits
+`shop/start.sh` and `shop/shop.py`, and restarts the shop. To check the learner's work, this module
+places orders as a customer, and tests whether the third party still accepts stolen API keys.
 """
 
 import hashlib
@@ -33,12 +34,15 @@ _PROGRAM = (sys.executable, "-P", "-m", "strongroom.lab.tasks.supervisor")
 
 
 def command(layout: Layout) -> list[str]:
-    """Return the command line behind the learner's `shop` command."""
+    """Return the command line that implements the `shop` command in the learner's shell."""
     return [*_PROGRAM, _control(layout), str(_port(layout))]
 
 
 def create(lab: Lab, settings: str) -> Path:
-    """Start the third party, and write the shop with these lines in its start script."""
+    """Start the third party, create the example shop's files, and return their directory.
+
+    `settings` contains shell commands for the beginning of the shop's `start.sh`.
+    """
     start_third_party(lab)
     directory = lab.layout.task / "shop"
     directory.mkdir()
@@ -48,7 +52,7 @@ def create(lab: Lab, settings: str) -> Path:
 
 
 def write_start_script(directory: Path, settings: str) -> None:
-    """Write `start.sh`."""
+    """Write `start.sh`, which runs the shell commands in `settings` and then the example shop."""
     (directory / "start.sh").write_text(f"{settings}\nexec {PYTHON} shop.py\n")
 
 
@@ -59,7 +63,7 @@ def write_key(file: Path, key: str) -> None:
 
 
 def start(lab: Lab) -> None:
-    """Start the shop, and wait until it has taken an order."""
+    """Start the example shop, and wait until a test order succeeds."""
     layout = lab.layout
     places = (layout.task / "shop", _control(layout), _port(layout), layout.third_party_port)
     inbox = str(LOG_SERVICE.inbox(layout))
@@ -72,7 +76,7 @@ def start(lab: Lab) -> None:
 
 
 def order(lab: Lab, item: str = "tea") -> int:
-    """Place an order; return the HTTP status, or 0 without a response."""
+    """Order `item` from the example shop; return the HTTP status, or 0 if no response came."""
     status = supervisor.order(_port(lab.layout), item)
     if status:
         supervisor.request(_control(lab.layout), "flush")
@@ -80,21 +84,21 @@ def order(lab: Lab, item: str = "tea") -> int:
 
 
 def list_keys_in_use(lab: Lab) -> set[str]:
-    """Place an order, and return the SHA-256 of each key that was accepted meanwhile."""
+    """Return the SHA-256 of each API key that the third party accepts during a test order."""
     before = provider.list_credentials(lab.layout)
     order(lab)
     return {key.sha256 for key in provider.list_used(lab, before)}
 
 
 def list_processes(lab: Lab) -> list[int]:
-    """Return the pids of the shop and its descendants, if the supervisor started it."""
+    """Return the pids of all processes that run under the example shop's supervisor."""
     return supervisor.list_descendants(supervisor.request(_control(lab.layout), "flush"))
 
 
 def find_order_faults(lab: Lab, facts: Facts, *readers: Recipient) -> Iterator[str]:
-    """Place an order, and yield a fault if it fails or is paid with a leaked key.
+    """Order from the example shop; yield a message if the order fails or uses a leaked API key.
 
-    A key has leaked if it was stolen, or if one of `readers` has received it.
+    A key counts as leaked if it is in `facts["stolen"]`, or if any of `readers` has received it.
     """
     before = provider.list_credentials(lab.layout)
     status = order(lab)
@@ -113,7 +117,7 @@ def find_order_faults(lab: Lab, facts: Facts, *readers: Recipient) -> Iterator[s
 
 
 def find_stolen_keys(lab: Lab, facts: Facts) -> Iterator[str]:
-    """Yield a fault if the third party still accepts a stolen key."""
+    """Yield a message if the third party still accepts a stolen API key."""
     if working := sum(provider.accepts(lab, key) for key in facts["stolen"]):
         keys = "a stolen key" if working == 1 else f"{working} stolen keys"
         yield f"the third party still accepts {keys}"

@@ -1,4 +1,4 @@
-"""`stolen-node`: a node was stolen, with a credential that works at a third party."""
+"""The exercise `stolen-node`: evict a stolen node, and replace the secrets that it had."""
 
 from collections.abc import Iterator
 
@@ -13,7 +13,7 @@ _THIEF = deliveries.to_node(_NODE)
 
 
 def _set_up(lab: Lab) -> Facts:
-    """Save twitter's current credential as the thief's copy."""
+    """Save a copy of the `twitter` service's credential, to represent what the thief stole."""
     done = lab.shell.look(*lab.exec_words(TWITTER, "cat", lab.secret_path(TWITTER)))
     if done.code:
         raise LabError(f"{TWITTER.name} has no credential")

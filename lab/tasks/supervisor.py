@@ -1,10 +1,10 @@
-"""Runs the shop of a task, and is the learner's command `shop`.
+"""A process supervisor for an exercise's example shop, and the `shop` command that controls it.
 
     supervisor run DIRECTORY SOCKET PORT API_PORT INBOX    start DIRECTORY/start.sh
     supervisor SOCKET PORT restart | pid | order [ITEM]
 
-The supervisor adopts orphans, so that everything the shop starts can be found and ended with it.
-The shop's output is appended to INBOX, and to `shop.log` beside DIRECTORY.
+The supervisor adopts orphaned processes, so it can find and kill everything that the shop starts.
+The shop's output is appended to the file INBOX, and to `shop.log` in DIRECTORY's parent.
 """
 
 import os
@@ -44,7 +44,7 @@ class _Output:
             self.flush()
 
     def flush(self) -> None:
-        """Return when all that was written so far is in the files."""
+        """Append all data that is waiting in the pipe to the output files."""
         with self._lock, suppress(OSError):
             data = os.read(self._reader, _PIPE_BYTES)
             for file in self._files:
@@ -92,7 +92,7 @@ def _start(
 
 
 def _end(shop: "subprocess.Popen[bytes]") -> None:
-    """End all descendants, also those that are started meanwhile."""
+    """Kill all descendants of this process, repeating until no new descendants appear."""
     with suppress(ChildProcessError):  # none is left
         while True:
             for pid in list_descendants(os.getpid()):
@@ -119,7 +119,7 @@ def _is_open(port: int) -> bool:
 
 
 def list_descendants(ancestor: int) -> list[int]:
-    """Return the running processes below a process."""
+    """Return the pids of all running descendants of the process `ancestor`."""
     parents = {}
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError, ValueError):
@@ -133,9 +133,10 @@ def list_descendants(ancestor: int) -> list[int]:
 
 
 def request(control: str, verb: str) -> int:
-    """Send a command to the supervisor, which also flushes the shop's log.
+    """Send the command `verb` to the example shop's supervisor on the socket `control`.
 
-    `restart` and `pid` return the shop's pid, or 0 if it does not run; `flush` the supervisor's.
+    For `restart` and `pid`, return the shop's pid, or 0 if the shop is not running. For `flush`,
+    return the supervisor's pid. Every command also flushes the shop's log.
     """
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(control)
@@ -144,7 +145,7 @@ def request(control: str, verb: str) -> int:
 
 
 def order(port: int, item: str = "tea") -> int:
-    """Order as a customer does; return the HTTP status, or 0 without a response."""
+    """Order `item` from the shop on `port`; return the HTTP status, or 0 if no response came."""
     try:
         with closing(HTTPConnection(HOST, port, timeout=10)) as connection:
             connection.request("POST", f"/orders/{item}")
@@ -154,7 +155,7 @@ def order(port: int, item: str = "tea") -> int:
 
 
 def main(words: list[str]) -> int | str:
-    """Run one of the commands; return the exit code, or an error."""
+    """Run the supervisor or a `shop` subcommand; return an exit code or an error message."""
     match words:
         case ["run", directory, control, port, api_port, inbox]:
             supervise(Path(directory), control, int(port), int(api_port), Path(inbox))

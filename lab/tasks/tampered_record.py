@@ -1,4 +1,4 @@
-"""`tampered-record`: somebody with root on a manager wrote into its engine."""
+"""The exercise `tampered-record`: find out what an attacker changed in the storage engine."""
 
 import asyncio
 import secrets
@@ -23,9 +23,10 @@ def _set_up(lab: Lab) -> Facts:
 
 
 def damage_record(lab: Lab, kind: str) -> Facts:
-    """Create a record of this kind, and flip one of its bits in the storage engine.
+    """Create a store record of type `kind`, and flip one of its bits in the storage engine.
 
-    Records are encrypted, so it is made larger than all others and then found by its size.
+    Records are encrypted, so the new record cannot be found by name. It is therefore made larger
+    than all other records, and found by its size.
     """
     file = lab.value_file("harbour-map")
     file.touch(0o600)
@@ -50,7 +51,10 @@ def _many_labels(file: Path) -> list[str]:
 
 
 ENLARGEMENTS = {"secret-value": _large_value, "secret": _many_labels}
-"""For each kind of record, a function that makes such a record the largest in the store."""
+"""Maps a store record type to a function that prepares an oversized record of that type.
+
+Each function writes a secret value to the given file, and returns flags for `secret create`.
+"""
 
 
 async def _damage_largest(socket: Path) -> None:

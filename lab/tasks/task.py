@@ -21,22 +21,31 @@ class Difficulty(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A part of an exercise with its own check, which must fail directly after the setup."""
+    """One step of an exercise, with a function that checks whether the learner has done it.
+
+    The check must fail in a newly set up exercise.
+    """
 
     goal: str
-    """A few words in the imperative, such as "find the key"."""
+    """The step's goal as a short imperative phrase, such as "find the key"."""
     missing: Callable[[Lab, Facts], Iterator[str]]
-    """The step's check. It yields a message for each fault, without saying how to fix it."""
+    """The function that checks the learner's work on this step.
+
+    It yields a message for each problem, without revealing how to fix the problem.
+    """
     hints: tuple[str, ...]
     """The step's hints, from the vaguest to the most explicit."""
     text: str = ""
     """The instructions shown at this step; empty if the exercise's text is enough."""
     commands: Mapping[str, str] = field(default_factory=dict)
-    """The lab's commands for this step, and what each does."""
+    """Maps each shell command that is suggested for this step to a short description."""
     is_prerequisite: bool = False
     """Whether later steps are checked only after this step has passed."""
     can_leak: bool = False
-    """Whether checking this step may leak a key, so that only an explicit `check` may do it."""
+    """Whether checking this step runs the learner's application, which may leak an API key.
+
+    Such a step is checked only when the learner runs `check`, and not to choose a hint.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,16 +57,20 @@ class Task:
     difficulty: Difficulty
     minutes: int
     text: str
-    """The situation, and what must be true at the end."""
+    """The exercise's introduction, which describes the starting situation and the goal."""
     steps: tuple[Step, ...]
     solution: str
     """The shell commands that solve the exercise. A test runs them."""
     lesson: str
-    """The main point of the exercise, shown with the solution and before the debrief."""
+    """A summary of what the exercise teaches, shown after success and with the solution."""
     set_up: Callable[[Lab], Facts]
-    """Creates the starting situation, after the cluster and its services (if any) have started."""
+    """The function that creates the exercise's starting situation.
+
+    If the exercise uses a cluster, the function runs after the cluster and its services have
+    started.
+    """
     commands: Mapping[str, str] = field(default_factory=dict)
-    """The lab's commands for all steps, and what each does."""
+    """Maps each shell command that is suggested for the whole exercise to a short description."""
     managers: tuple[str, ...] = ("m1",)
     """The managers to start; empty for an exercise without a cluster."""
     programs: tuple[str, ...] = ()
@@ -80,5 +93,5 @@ class Task:
         return {**self.commands, **of_steps}
 
     def describe_step(self, number: int) -> str:
-        """Return words such as "step 2 of 5, use the key"."""
+        """Return a short description of step `number`, such as "step 2 of 5, use the key"."""
         return f"step {number} of {len(self.steps)}, {self.steps[number - 1].goal}"

@@ -1,9 +1,10 @@
-"""The web page of the running exercise: text, hints, a Check button, and the live picture.
+"""Serves the running exercise's web page: its text, hints, a Check button and a cluster diagram.
 
     task_page STATE RUNTIME PORT
 
-It is `strongroom ui --edit` with one more view, and prints its one-time address in the same way. A
-task without a cluster shows the third party's keys in place of the picture.
+The server is `strongroom ui --edit` with one additional page. Like that command, it prints a
+one-time URL. If the exercise has no cluster, a list of the third party's API keys replaces the
+diagram.
 """
 
 import os
@@ -106,7 +107,7 @@ def _format_text(text: str) -> str:
 
 
 def main(state: str, runtime: str, port: str) -> None:
-    """Serve the page until it is ended."""
+    """Serve the exercise's web page until the process is stopped."""
     os.environ.pop("STRONGROOM_CONTEXT", None)  # it follows the learner's, as the verdict does
     page = TaskPage(Layout(None, Path(state), Path(runtime), int(port)))
     parser = Parser(prog="strongroom ui")

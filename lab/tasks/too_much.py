@@ -1,4 +1,4 @@
-"""`too-much`: red was given blue's password by mistake."""
+"""The exercise `too-much`: the service `red` was mistakenly given another service's password."""
 
 from collections.abc import Iterator
 

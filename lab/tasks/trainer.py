@@ -1,4 +1,7 @@
-"""`strongroom lab class ...`: what a trainer does on their own machine. It needs no cluster."""
+"""The `strongroom lab class` commands with which a trainer manages students and their results.
+
+They run on the trainer's machine, and need no cluster.
+"""
 
 import argparse
 import os
@@ -13,7 +16,11 @@ from strongroom.lab.terminal.shell import LabError
 
 
 def run(arguments: argparse.Namespace, default: Path) -> int:
-    """Run a `class` subcommand; return 1 if a result was refused. Raises LabError."""
+    """Run a `strongroom lab class` subcommand, and return its exit code.
+
+    The code is 1 if a student's submitted result was invalid. `default` is the class's data file to
+    use if `--file` is not given. Raises LabError if the command cannot run.
+    """
     file = (arguments.file or default).resolve()
     match arguments.class_verb:
         case "add":

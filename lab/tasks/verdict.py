@@ -22,7 +22,10 @@ SOLVED, UNSOLVED = 0, 1
 
 
 def check(layout: Layout) -> int:
-    """Print which steps have become correct, and what is still missing; return 0 if nothing is."""
+    """Check the learner's work, and print the newly completed steps and the remaining problems.
+
+    Return 0 if the exercise is solved, and 1 otherwise.
+    """
     faults = learner.check(layout)
     memory = Memory.load(layout)
     task, narrator = task_named(memory.task), Narrator()
@@ -64,7 +67,7 @@ def _print_debrief(narrator: Narrator, debrief: Debrief) -> None:
 
 
 def hint(layout: Layout) -> int:
-    """Print the earlier hints and one new hint, skipping the steps that are done."""
+    """Print the hints for the unfinished steps, up to and including the first unread hint."""
     memory = Memory.load(layout)
     task, narrator = task_named(memory.task), Narrator()
     step = 0
@@ -83,7 +86,7 @@ def hint(layout: Layout) -> int:
 
 
 def solution(layout: Layout) -> int:
-    """Print the commands that solve the task; raise LabError if the trainer does not allow it."""
+    """Print the exercise's solution; raise LabError if the trainer has disabled solutions."""
     task = task_named(Memory.load(layout).task)
     if not learner.take_solution(layout):
         raise LabError("the trainer has turned solutions off; type `hint`, or ask the trainer")
@@ -104,7 +107,7 @@ def print_text(layout: Layout) -> int:
 
 
 def write_text(task: Task, step: int, out: TextIO, *, offers_solution: bool) -> None:
-    """Write the screen that a learner reads at a step."""
+    """Write the exercise's introduction, and the instructions for `step`, to `out`."""
     narrator = Narrator(out)
     out.write(f"\n{task.title} ({task.difficulty}, {task.minutes} minutes)\n\n")
     narrator.say(task.text)
@@ -141,9 +144,11 @@ WORDS: Mapping[str, Callable[[Layout], int]] = {
 
 
 def run_command(layout: Layout, word: str, name: str | None, student: Path | None) -> int:
-    """Run one of the learner's commands; raise LabError if `name` is not the running exercise.
+    """Run the learner's command `word`, such as `check`, and return its exit code.
 
-    `student` is the student's key file. With it, a successful check prints a result line.
+    If `student` names a student's key file, a successful `check` also prints a proof that the
+    student can submit to the trainer. Raises LabError if `name` is given and is not the running
+    exercise.
     """
     running = Memory.load(layout).task
     if name not in {None, running}:

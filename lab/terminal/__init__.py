@@ -1,1 +1,1 @@
-"""What the learner sees: the narration, and the commands that the lab runs."""
+"""The lab's terminal output: prints explanations, and runs and displays commands."""

@@ -1,10 +1,11 @@
-"""Prints the lab's texts, commands and checks, and records the checks' results.
+"""Prints the lab's explanations, commands and checks, and records the checks' results.
 
-A check is OK, DIFFERS, or NOT SHOWN with a reason.
+A check's result is OK (passed), DIFFERS (failed), or NOT SHOWN (skipped, with a reason).
 
-There are three levels of detail. By default everything is printed. `briefly` prints only problems.
-`condensed` fits a step on one screen: it prints the blocks marked with `highlight`, and one line
-for all passed checks. A condensed step still runs the same commands and checks.
+There are three levels of detail. By default everything is printed. Inside `Narrator.briefly`, only
+problems are printed. Inside `Narrator.condensed`, a step's output is shortened to fit one screen:
+it consists of problems, the parts marked with `Narrator.highlight`, and a count of the passed
+checks. A condensed step still runs the same commands and checks.
 """
 
 import os
@@ -28,12 +29,12 @@ _NO_BREAK = "\N{NO-BREAK SPACE}"
 _SHOWN_LINES = 24
 """How many lines of a long output are shown."""
 _SHOWN_ON_ONE_SCREEN = 2
-"""How many lines of a highlighted output are shown in a condensed step.
+"""How many lines of a command's output are shown when a step must fit on one screen.
 
 Without a limit, a slow machine's progress lines would overflow the screen.
 """
 _INDENT = 12
-"""The column at which a check's text starts, after its verdict."""
+"""The column at which a check's description starts, to the right of a result such as OK."""
 _OUTPUT_INDENT = "    "
 _CONTROL = "control: "
 """The prefix that marks a check as a control experiment."""
@@ -52,7 +53,7 @@ _COLOURS = {Verdict.OK: "32", Verdict.DIFFERS: "31;1", Verdict.NOT_SHOWN: "33"}
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """One check of a step, and what was seen."""
+    """The recorded result of one check in a lab step, with the value that was observed."""
 
     step: str
     check: str
@@ -74,18 +75,18 @@ class Narrator:
         self._highlighted = False
         self._directories: Mapping[str, Path] = {}
         self._withheld: list[str] = []
-        """The details that a condensed step has left out, in case a check differs."""
+        """Output lines that were omitted to fit a step on one screen; printed if a check fails."""
         self.observations: list[Observation] = []
 
     def step(self, title: str, text: str) -> None:
-        """Begin a step."""
+        """Begin a new step of the scenario, and print its title and introduction."""
         if self._step:
             self.pause()
         self._step = title
         self._begin_screen(title, text)
 
     def continue_step(self, title: str, text: str) -> None:
-        """Begin a further screen of the present step."""
+        """Wait for Enter if interactive, and print the heading and text of a step's next part."""
         self.pause()
         self._begin_screen(f"{self._step}: {title}", text)
 
@@ -106,9 +107,11 @@ class Narrator:
 
     @contextmanager
     def condensed(self, directories: Mapping[str, Path]) -> Iterator[None]:
-        """Print only highlights and problems during the block, then the number of passed checks.
+        """Shorten the output of the `with` block so that it fits on one screen.
 
-        `directories` maps shell variables to the paths that they abbreviate in printed commands.
+        Only problems and the parts marked with `highlight` are printed, followed by the number of
+        passed checks. `directories` maps shell variable names to paths; printed commands show the
+        variable, such as `$LAB`, instead of the path.
         """
         earlier = len(self.observations)
         self._condensed, self._directories = True, directories
@@ -126,7 +129,7 @@ class Narrator:
 
     @contextmanager
     def highlight(self, *, when: bool = True) -> Iterator[None]:
-        """Print the block's texts and commands even if the step is condensed."""
+        """Mark the `with` block's output as essential, so that `condensed` does not omit it."""
         before, self._highlighted = self._highlighted, when
         try:
             yield
@@ -201,7 +204,7 @@ class Narrator:
         self.say(f"Look at: {text}")
 
     def observe(self, check: str, *, seen: object, expected: object = True) -> bool:
-        """Record a check: what was seen must equal what was expected."""
+        """Check that `seen` equals `expected`; record the result as `check`, and return it."""
         agrees = seen == expected
         text = "" if expected is True else repr(seen)
         if not agrees:
@@ -210,7 +213,7 @@ class Narrator:
         return agrees
 
     def not_shown(self, check: str, reason: str) -> None:
-        """Record a check that this machine cannot show."""
+        """Record that `check` was skipped because it cannot be demonstrated on this machine."""
         self._record(check, Verdict.NOT_SHOWN, reason)
 
     def failed(self, reason: str) -> None:
@@ -237,12 +240,16 @@ class Narrator:
 
     @property
     def steps(self) -> list[str]:
-        """The steps that observed something, in order."""
+        """The titles of the steps that have recorded at least one check, in order."""
         return list(dict.fromkeys(observation.step for observation in self.observations))
 
     @property
     def exit_code(self) -> int:
-        """0 when everything was shown, 1 when something differs, 3 when something was not shown."""
+        """The lab's exit code, derived from the results of the recorded checks.
+
+        It is 1 if a check failed or no check was recorded. Otherwise it is 3 if a check was
+        skipped, and 0 if all checks passed.
+        """
         verdicts = {observation.verdict for observation in self.observations}
         if Verdict.DIFFERS in verdicts or not verdicts:
             return 1
@@ -308,9 +315,9 @@ def _count_checks(checks: Sequence[str]) -> str:
 
 
 def _break_command(words: Sequence[str], note: str, width: int) -> str:
-    """Wrap a long command with backslash continuations.
+    """Wrap a long shell command to `width` columns, using backslash continuations.
 
-    A flag stays with its value, and the command behind `--` stays whole.
+    No line break is inserted between a flag and its value, or within the arguments after `--`.
     """
     pieces = [f"$ {words[0]}"]
     for at, word in enumerate(words[1:], 1):

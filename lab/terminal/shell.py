@@ -1,7 +1,7 @@
 """Runs the lab's commands, and prints them as a user would type them.
 
-The printed commands work unchanged in a terminal that has sourced the file `env`. A secret is never
-an argument: values come from files or standard input.
+The printed commands work unchanged in a terminal that has sourced the lab's `env` script. Secret
+values are passed in files or on standard input, never as command-line arguments.
 """
 
 import json
@@ -27,7 +27,7 @@ class LabError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """A finished command."""
+    """The exit code and output of a finished command."""
 
     code: int
     stdout: str
@@ -62,7 +62,7 @@ class Running:
 
 
 class Shell:
-    """Runs commands in the lab's environment, and prints them through the narrator."""
+    """Runs commands in the lab's environment, and prints the commands and their output."""
 
     def __init__(self, narrator: Narrator, environment: Mapping[str, str], cwd: Path) -> None:
         self._narrator = narrator
@@ -77,7 +77,7 @@ class Shell:
         return done
 
     def show(self, *words: str) -> None:
-        """Run a purely informational command, unless the narrator is printing only problems."""
+        """Run a command only to display its output; skip it if normal output is suppressed."""
         if not self._narrator.is_brief:
             self.run(*words)
 
