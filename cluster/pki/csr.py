@@ -1,19 +1,20 @@
-"""Private keys, and the requests with which their owners get a certificate.
+"""Generates private keys, and creates and verifies certificate signing requests (CSRs).
 
-A private key should never leave the machine that uses it. So the machine sends a *certificate
-signing request* (CSR): its public key, signed with the private one. Only the public key of a
-request is used. Its names, extensions and attributes are ignored, because the issuer decides them.
-The requester checks the new certificate before storing it: it must be for the requester's key, and
-signed by their cluster.
+A private key should never leave the machine that uses it. To get a certificate, the machine sends a
+CSR, which contains the public key and is signed with the private key. The issuer uses only the
+public key, and ignores the CSR's names, extensions and attributes. Before storing the new
+certificate, the machine checks that the certificate matches its key and was issued by its cluster.
 
-A node that was switched off for long has an expired certificate, which TLS no longer accepts. To
-*return*, it sends that certificate in a request's body, and signs its new request with the old key.
-The certificate's content counts only after `OldLeaf.signed_by` has verified it. The caller decides
-which node may return. Source: RFC 2986, ADR 0007.
+A node that was switched off for a long time has an expired certificate, which TLS no longer
+accepts. To *return* to the cluster, the node sends the expired certificate in the body of an HTTP
+request, with a new CSR signed by the old key. Do not trust that certificate until
+`OldLeaf.signed_by` has verified it. The calling code decides which nodes may return. Source: RFC
+2986, ADR 0007.
 
-`rsa_key` and `ed25519_key` make values of secrets; the cluster itself does not use them. RSA keys
-have 2048 to 4096 bits and exponent 65537 (FIPS 186-5, A.1.1); Ed25519 is RFC 8032. Both are PKCS#8
-(RFC 5958) in PEM (RFC 7468), unencrypted because the store seals them.
+`rsa_key` and `ed25519_key` generate keys that users store as secrets. The cluster itself does not
+use those keys. RSA keys have 2048 to 4096 bits and exponent 65537 (FIPS 186-5, A.1.1). Ed25519 keys
+follow RFC 8032. Both types are encoded as PKCS#8 (RFC 5958) in PEM (RFC 7468), without a passphrase
+because the store encrypts them.
 """
 
 import hashlib
@@ -46,10 +47,11 @@ UNREADABLE: Final = (
     x509.InvalidVersion,
     x509.UnsupportedGeneralNameType,
 )
-"""The exceptions of `cryptography` for a certificate, key or request that it cannot read.
+"""The exceptions that `cryptography` raises for an invalid certificate, key or CSR.
 
-Many are no ValueError. Code that reads data from others catches all of them, and never quotes the
-data. Source: the documentation of cryptography.x509; tests/search/fuzz.
+Many of them are not subclasses of ValueError. Code that parses untrusted input must catch them all,
+and must not quote the input in its error. Source: the documentation of cryptography.x509;
+tests/search/fuzz.
 """
 
 CSR_LIMIT = 4096
@@ -57,7 +59,7 @@ CSR_LIMIT = 4096
 
 _RETURN_DOMAIN = b"strongroom node return request v1\x00"
 MAX_BYTES = 8192
-"""The size limit of the expired certificate that a returning node sends."""
+"""The size limit of the expired certificate that a node presents to get a new certificate."""
 _EXPONENT = 65_537
 
 
@@ -85,23 +87,23 @@ def key_from_pem(pem: bytes) -> ec.EllipticCurvePrivateKey:
 
 
 def is_p256(public_key: object) -> bool:
-    """Return whether `public_key` is on P-256, the only curve of the cluster."""
+    """Return whether `public_key` uses P-256, the only elliptic curve for cluster certificates."""
     return isinstance(public_key, ec.EllipticCurvePublicKey) and isinstance(
         public_key.curve, ec.SECP256R1
     )
 
 
 def make_csr(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """Return a DER request that only proves possession of `key`."""
+    """Return a DER certificate signing request for `key`, with no subject or extensions."""
     builder = x509.CertificateSigningRequestBuilder(subject_name=x509.Name([]))
     return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.DER)
 
 
 def check_csr(der: bytes) -> ec.EllipticCurvePublicKey:
-    """Return the public key of a request, once its signature proves that the sender has the key.
+    """Verify the signature of the certificate signing request `der`, and return its public key.
 
-    Raises PayloadTooLarge over `CSR_LIMIT` and InvalidRequest for anything but a well-signed P-256
-    request.
+    Raises PayloadTooLarge if the request exceeds `CSR_LIMIT` bytes, and InvalidRequest unless it is
+    correctly signed with its own P-256 key.
     """
     if len(der) > CSR_LIMIT:
         raise errors.PayloadTooLarge(
@@ -123,7 +125,7 @@ def check_csr(der: bytes) -> ec.EllipticCurvePublicKey:
 
 
 def public_key_digest(public_key: CertificatePublicKeyTypes) -> str:
-    """Return the hex SHA-256 of SubjectPublicKeyInfo, which records store for a key."""
+    """Return the hex SHA-256 of the key's SubjectPublicKeyInfo, used as its id in the store."""
     spki = public_key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
@@ -131,16 +133,17 @@ def public_key_digest(public_key: CertificatePublicKeyTypes) -> str:
 
 
 def sign_return_request(old_key: ec.EllipticCurvePrivateKey, csr_der: bytes) -> bytes:
-    """Return the signature of an expired node's old key over its new request."""
+    """Sign the certificate request `csr_der` with the key of a node's expired certificate."""
     return old_key.sign(_RETURN_DOMAIN + csr_der, ec.ECDSA(hashes.SHA256()))
 
 
 def verify_return_request(
     old_public_key: ec.EllipticCurvePublicKey, csr_der: bytes, signature: bytes
 ) -> None:
-    """Raise PermissionDenied unless `signature` is the old key's signature over this request.
+    """Check that the key of a node's expired certificate signed the new request `csr_der`.
 
-    With the domain prefix, a signature made for TLS or for a request cannot pass here.
+    Raises PermissionDenied if `signature` is invalid. The signed bytes start with a fixed prefix,
+    so a signature made for another purpose, such as a TLS handshake, is not accepted.
     """
     try:
         old_public_key.verify(signature, _RETURN_DOMAIN + csr_der, ec.ECDSA(hashes.SHA256()))
@@ -158,7 +161,7 @@ class OldLeaf:
 
     @classmethod
     def parse(cls, der: bytes) -> Self:
-        """Return the certificate in `der`; raise InvalidRequest if it is not a node's."""
+        """Parse the DER certificate `der`. Raises InvalidRequest unless it identifies a node."""
         if len(der) > MAX_BYTES:
             raise errors.InvalidRequest("the old certificate is too large")
         try:
@@ -179,27 +182,27 @@ class OldLeaf:
 
     @property
     def serial(self) -> str:
-        """The serial in the form of the records: lower-case hex without a prefix."""
+        """The certificate's serial number as stored in records: lower-case hex without `0x`."""
         return format(self.certificate.serial_number, "x")
 
     @property
     def key_digest(self) -> str:
-        """The hex SHA-256 of its public key."""
+        """The SHA-256 digest of the certificate's public key, in hex."""
         return public_key_digest(self.public_key)
 
     @property
     def expired_at(self) -> datetime:
-        """When it expired or will expire."""
+        """The time at which the certificate expired or will expire."""
         return self.certificate.not_valid_after_utc
 
     def signed_by(self, authorities: Iterable[bytes]) -> bool:
-        """Return whether one of these authorities (DER) issued it."""
+        """Return whether a CA in `authorities` (DER certificates) issued this certificate."""
         return any(is_signed(self.certificate, authority) for authority in authorities)
 
 
 @dataclass(frozen=True, slots=True)
 class ReceivedLeaf:
-    """A leaf that `check_received` accepted."""
+    """The identity and validity period of a newly issued certificate that has been verified."""
 
     identity: SpiffeId
     not_before: datetime
@@ -209,10 +212,10 @@ class ReceivedLeaf:
 def check_received(
     chain_der: Sequence[bytes], key_pem: bytes, control_der: Iterable[bytes]
 ) -> ReceivedLeaf:
-    """Verify a newly issued certificate chain, and return its leaf's identity and validity.
+    """Verify the newly issued certificate `chain_der[0]`, and return its identity and validity.
 
-    Raises PermissionDenied unless it is for this key and one of these control authorities signed
-    it, and MalformedMessage if it cannot be read.
+    Raises PermissionDenied unless the certificate matches the private key `key_pem` and was issued
+    by a CA in `control_der`. Raises MalformedMessage if the certificate cannot be parsed.
     """
     try:
         leaf = x509.load_der_x509_certificate(chain_der[0])
@@ -233,7 +236,7 @@ def check_received(
 
 
 def is_signed(leaf: x509.Certificate, authority: bytes) -> bool:
-    """Return whether this authority (DER) issued a certificate."""
+    """Return whether `leaf` was issued by the CA whose DER certificate is `authority`."""
     try:
         leaf.verify_directly_issued_by(x509.load_der_x509_certificate(authority))
     except UNREADABLE:

@@ -1,6 +1,7 @@
-"""Writes the public half of a generated key, and generates keys in OpenSSH's format.
+"""Generates SSH private keys, and derives the public keys of generated private keys.
 
-OpenSSH loads an RSA key in PKCS#8, but an Ed25519 key only in its own format (PROTOCOL.key).
+SSH keys need a separate generator, because OpenSSH accepts PKCS#8 for RSA keys but requires the
+OpenSSH format (PROTOCOL.key) for Ed25519 keys.
 """
 
 from cryptography.hazmat.primitives import serialization
@@ -19,13 +20,16 @@ def generate_ssh_key() -> SecretBytes:
 
 
 def derive_ssh_public_key(generated: SecretBytes) -> str:
-    """Return the line for `authorized_keys` of a key from `generate_ssh_key`."""
+    """Return the `authorized_keys` line (public key) for the OpenSSH private key `generated`."""
     public_key = serialization.load_ssh_private_key(generated.reveal(), None).public_key()
     return public_key.public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
 
 
 def derive_pem_public_key(generated: SecretBytes) -> str:
-    """Return the SubjectPublicKeyInfo in PEM of a PKCS#8 key that this process just generated."""
+    """Return the public key (SubjectPublicKeyInfo PEM) of the PKCS#8 private key `generated`.
+
+    The private key is not validated, so pass only a key that this process generated.
+    """
     # Validating an RSA key takes long, and tells nothing new about our own.
     key = serialization.load_pem_private_key(
         generated.reveal(), None, unsafe_skip_rsa_key_validation=True

@@ -1,7 +1,8 @@
-"""Verifying a signature of an image, in either format: which key signed which digests?
+"""Verifies container image signatures in cosign or SSH format.
 
-Whose key it is, and what the signature permits, is the caller's decision. No error repeats the
-input, so every message may go to the audit log. Source: ADR 0026.
+The result says which public key signed which image digests. The calling code decides who owns the
+key and what the signature permits. Error messages never quote the input, so they are safe to write
+to the audit log. Source: ADR 0026.
 """
 
 import re
@@ -16,7 +17,7 @@ from strongroom.cluster.protocol.errors import MalformedSignature
 MAX_SIGNATURE_BYTES: Final = 64 * 1024
 MAX_DIGESTS: Final = 32
 _BARE_SIGNATURE: Final = re.compile(rb"ME[A-Za-z0-9+/]{88,94}={0,2}\s*")
-"""What cosign 2 writes with `--output-signature`: DER of P-256, base64."""
+"""Matches the output of cosign 2's `--output-signature`: a base64 DER signature (P-256)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +25,7 @@ class VerifiedSignature:
     """A verified signature: its key, and the image digests that it covers."""
 
     format: str
-    """`cosign` or `ssh`."""
+    """The signature's format: `cosign` or `ssh`."""
     key: SigningKey
     digests: tuple[str, ...]
     """The signed image digests, sorted and without duplicates. There is at least one."""
@@ -33,7 +34,7 @@ class VerifiedSignature:
 
 
 def check_document(content: bytes) -> None:
-    """Raise MalformedSignature for a private key and for a file that is too large."""
+    """Raise MalformedSignature if a signature file is too large or contains a private key."""
     if contains_private_key(content):
         raise MalformedSignature("this is a private key; give the file with the signature instead")
     if len(content) > MAX_SIGNATURE_BYTES:
@@ -41,10 +42,11 @@ def check_document(content: bytes) -> None:
 
 
 def verify_signature(document: str | bytes, keys: Iterable[SigningKey]) -> VerifiedSignature:
-    """Return what one of `keys` signed in a cosign bundle, or in a list with its SSH signature.
+    """Verify the image signature `document`, and return its signing key and signed digests.
 
-    Raises MalformedSignature if the document is no signature of an image or was changed, and
-    ForeignSignature if it is well formed but names none of the keys.
+    `document` is a cosign bundle, or a list of image digests followed by an SSH signature. Raises
+    MalformedSignature if the document is invalid or was modified, and ForeignSignature if none of
+    `keys` signed it.
     """
     content = document.encode(errors="replace") if isinstance(document, str) else document
     check_document(content)

@@ -1,13 +1,13 @@
-"""Join tokens: `SRTKN-1-<root CA digest>-<token id>-<secret>`.
+"""Parses and formats join tokens: `SRTKN-1-<root CA digest>-<token id>-<secret>`.
 
-A new machine and the cluster know nothing of each other, so each could be talking to an impostor.
-An operator carries a token from the cluster to the machine, and it serves both sides. With the
-digest of the root certificate, the machine checks the cluster before it sends anything secret. With
-the secret, the cluster checks the machine.
+A new machine and the cluster know nothing of each other, so each could be talking to an impostor. A
+join token, which an operator copies to the machine, authenticates both sides. The machine uses the
+root CA digest to verify the cluster before sending anything secret. The cluster uses the token's
+secret part to verify the machine.
 
-This module parses and writes the text, and compares the secret with a stored digest. The id finds
-the token's record, which says whom it admits, how often and until when. The cluster stores only the
-secret's SHA-256, which is enough for 32 random bytes. Source: ADR 0007.
+The token id identifies a record in the store, which says who may join with the token, how many
+times and until when. The cluster stores only a SHA-256 digest of the secret part. A fast hash is
+sufficient, because the secret part consists of 32 random bytes. Source: ADR 0007.
 """
 
 import base64
@@ -36,19 +36,19 @@ class JoinToken:
     """Hex SHA-256 of the root certificate's DER."""
     token_id: TokenId
     secret: SecretBytes = field(repr=False, hash=False)
-    """32 random bytes."""
+    """The secret part of the join token: 32 random bytes that authenticate the token's holder."""
 
     @classmethod
     def new(cls, root_digest: str, entropy: Entropy) -> "JoinToken":
-        """Return a fresh token for the cluster with this root."""
+        """Generate a join token for the cluster whose root certificate has `root_digest`."""
         token_id = TokenId(entropy.id())
         return cls(root_digest, token_id, SecretBytes(entropy.token(SECRET_SIZE)))
 
     @classmethod
     def parse(cls, text: str) -> "JoinToken":
-        """Return the token in `text`, white space around it allowed, or raise MalformedJoinToken.
+        """Parse a join token, ignoring surrounding whitespace, or raise MalformedJoinToken.
 
-        Each token has exactly one valid text: unused bits of the base32 text must be zero.
+        Only the canonical encoding is accepted, in which unused base32 bits are zero.
         """
         matched = _TOKEN.fullmatch(text.strip())
         if matched is None:
@@ -61,16 +61,16 @@ class JoinToken:
 
     @classmethod
     def read(cls, text: SecretBytes) -> "JoinToken":
-        """Return the token in what was read from a file or standard input."""
+        """Parse a join token from bytes that were read from a file or standard input."""
         return cls.parse(text.reveal().decode("utf-8", "replace"))
 
     def format(self) -> str:
-        """Return the text, which contains the secret: for a terminal or file, never for a log."""
+        """Return the join token as text. The text includes the secret part, so never log it."""
         digest = _encode(bytes.fromhex(self.root_digest))
         return f"{PREFIX}{digest}-{self.token_id}-{_encode(self.secret.reveal())}"
 
     def secret_digest(self) -> bytes:
-        """Return the SHA-256 of the secret, which the cluster stores."""
+        """Return the SHA-256 of the token's secret part. The cluster stores only this digest."""
         return hashlib.sha256(self.secret.reveal()).digest()
 
     def matches(self, stored_digest: bytes) -> bool:
@@ -83,5 +83,5 @@ def _encode(raw: bytes) -> str:
 
 
 def _decode(text: str) -> bytes:
-    """Return the 32 bytes behind 52 characters of lower-case base32."""
+    """Decode 52 characters of unpadded lower-case base32 into 32 bytes."""
     return base64.b32decode(text.upper() + "====")

@@ -1,17 +1,19 @@
-"""Encrypts values a second time, inside TLS, for the one agent that is to get them.
+"""Encrypts secret values for the receiving agent, as a second layer inside TLS.
 
-TLS protects a value only on the wire. At both ends it would lie in clear in buffers and queues, and
-in the agent until its file can be written. So a manager seals each value to a public key that the
-agent sent in its Hello, and the agent opens it only to write the file.
+TLS protects a value only in transit. Without this layer, the plaintext would sit in buffers and
+queues at both ends until the agent writes the value's file. A manager therefore encrypts each value
+for a public key from the agent's `Hello` message, and the agent decrypts the value only when
+writing the file.
 
     manager   Recipient.choose(keys in the Hello).seal(values)   gives a Values message
-    agent     staged(message)                                    gives values that wait, sealed
-              NodeKeys.opening()                                 opens them
+    agent     staged(message)                                    gives the still encrypted values
+              NodeKeys.opening()                                 decrypts those values
 
-Each message has a new random *message key*, which seals its values by AES-256-GCM. HPKE seals that
-key to the agent's public key. The node and the session are bound to the message key, and secret and
-version to each value. A recorded message therefore cannot be opened by another node, in another
-session, or as another version.
+The values in each message are encrypted with AES-256-GCM under a new random *message key*. The
+message key is encrypted with the agent's public key (HPKE). The node id and session id are
+authenticated together with the message key, and the secret id and version number together with each
+value. A captured message therefore cannot be decrypted by another node, replayed in another
+session, or passed off as another version.
 
 The agent creates the key pairs at its start and keeps them in memory only, so recorded messages
 cannot be opened after the process ends. HPKE (base mode) does not authenticate the sender; the
@@ -38,7 +40,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EnvelopeKey, Value, Values, VersionKey
 
 ISSUE: Final = "issue"
-"""Used instead of a session id for `POST /v1/issue`, with keys for that request only."""
+"""The placeholder session id used when encrypting the values returned by `POST /v1/issue`.
+
+That request belongs to no session, and supplies its own single-use public keys.
+"""
 _LABEL: Final = "strongroom node envelope 1"
 _KEY_SIZE: Final = 32
 _NONCE_SIZE: Final = 12
@@ -50,7 +55,10 @@ OpenValue = Callable[["SealedValue"], SecretBytes]
 
 
 class EnvelopeSuite(StrEnum):
-    """How a message key is sealed, strongest first; all use HKDF-SHA256 and AES-256-GCM."""
+    """The HPKE cipher suites for encrypting secret values for an agent, strongest first.
+
+    All suites use HKDF-SHA256 and AES-256-GCM.
+    """
 
     HYBRID = "mlkem768-x25519"
     """ML-KEM-768 combined with X25519, which is secure as long as either of them is."""
@@ -66,7 +74,7 @@ _HPKE: Final = {
 
 @dataclass(frozen=True, slots=True)
 class SealedValue:
-    """One received value, with everything needed to open it except the node's key."""
+    """An encrypted secret value, with all that decryption needs except the agent's private key."""
 
     suite: str
     session_id: str
@@ -79,7 +87,7 @@ class SealedValue:
 
 
 def staged(message: Values, suite: str, session_id: str) -> dict[VersionKey, SealedValue]:
-    """Return the values of a received message, still sealed."""
+    """Return the still encrypted secret values in `message`, keyed by secret id and version."""
     return {
         VersionKey(value.secret_id, value.version): SealedValue(
             suite,
@@ -101,7 +109,7 @@ class _KeyPair:
 
 
 class NodeKeys:
-    """The key pairs of one agent process, in memory only."""
+    """The in-memory key pairs with which an agent decrypts the secret values it receives."""
 
     def __init__(self, node_id: str, pairs: Mapping[EnvelopeSuite, _KeyPair]) -> None:
         self._node_id = node_id
@@ -111,20 +119,20 @@ class NodeKeys:
     def generate(
         cls, node_id: str, suites: Iterable[EnvelopeSuite] = tuple(EnvelopeSuite)
     ) -> "NodeKeys":
-        """Return new key pairs, one for each of `suites` that the library supports."""
+        """Generate a key pair for each of `suites` that the `cryptography` package supports."""
         made = {suite: _new_pair(suite) for suite in suites}
         return cls(node_id, {suite: pair for suite, pair in made.items() if pair is not None})
 
     def public_keys(self) -> tuple[EnvelopeKey, ...]:
-        """Return the public keys for a Hello, strongest first."""
+        """Return the public keys to send in the agent's `Hello` message, strongest first."""
         return tuple(EnvelopeKey(suite, pair.public) for suite, pair in self._pairs.items())
 
     @contextmanager
     def opening(self) -> Iterator[OpenValue]:
-        """Give a function that opens values; message keys are wiped at the end of the block.
+        """Return a context manager that provides a function for decrypting a `SealedValue`.
 
-        The function raises OpenFailed for a value that was not sealed for this node, session and
-        version.
+        The function raises OpenFailed if the value was encrypted for another node, session or
+        version. The symmetric keys that the function caches are wiped when the `with` block ends.
         """
         message_keys: dict[tuple[str, bytes], SecretBytes] = {}
 
@@ -153,7 +161,7 @@ class NodeKeys:
 
 
 class Recipient:
-    """A node's public key in one session, to which a manager seals values."""
+    """Encrypts secret values with the public key that an agent offered for one session."""
 
     def __init__(
         self, suite: EnvelopeSuite, key: _PublicKey, node_id: str, session_id: str
@@ -164,9 +172,10 @@ class Recipient:
 
     @classmethod
     def choose(cls, offered: Iterable[EnvelopeKey], node_id: str, session_id: str) -> "Recipient":
-        """Return the strongest of the offered keys that this manager supports.
+        """Return a `Recipient` for the strongest supported public key in `offered`.
 
-        Raises InvalidRequest if there is none: values are never sent without an envelope.
+        Raises InvalidRequest if no key is usable, because secret values are never sent without this
+        layer of encryption.
         """
         keys = {offer.suite: offer.public_key for offer in offered}
         for suite in EnvelopeSuite:
@@ -234,7 +243,7 @@ def _split_version_key(key: VersionKey) -> tuple[str, int]:
 
 
 def _new_pair(suite: EnvelopeSuite) -> _KeyPair | None:
-    """Return a new key pair, or None if the library does not support the suite."""
+    """Return a new key pair for `suite`, or None if `cryptography` does not support `suite`."""
     x25519 = X25519PrivateKey.generate()
     x25519_public = x25519.public_key().public_bytes_raw()
     if suite is EnvelopeSuite.X25519:
@@ -248,7 +257,7 @@ def _new_pair(suite: EnvelopeSuite) -> _KeyPair | None:
 
 
 def _read_public_key(suite: EnvelopeSuite, raw: bytes) -> _PublicKey | None:
-    """Return a public key, or None if it is invalid or the library does not support the suite."""
+    """Parse the public key `raw`. Return None if it is invalid or `suite` is not supported."""
     try:
         x25519 = X25519PublicKey.from_public_bytes(raw[-_X25519_SIZE:])
         if suite is EnvelopeSuite.X25519:

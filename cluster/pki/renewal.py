@@ -1,4 +1,4 @@
-"""When to renew a certificate, and until when an expired node may return. Pure.
+"""Pure functions that compute a certificate's renewal time and its grace period after expiry.
 
 Source: ADR 0007.
 """
@@ -16,9 +16,10 @@ RETURN_GRACE = timedelta(days=7)
 
 
 def renew_at(not_before: datetime, not_after: datetime, draw: float) -> datetime:
-    """Return when to renew: at 50 to 80 % of the life, selected by the random `draw` in [0, 1].
+    """Return when to renew a certificate: after 50 to 80 % of its lifetime.
 
-    So nodes that joined at the same time do not renew at the same time.
+    `draw`, a random number from 0 to 1, selects the point in that range. This keeps nodes that
+    joined together from all renewing at the same time.
     """
     share = EARLIEST + (LATEST - EARLIEST) * min(max(draw, 0.0), 1.0)
     return not_before + (not_after - not_before) * share
@@ -29,10 +30,11 @@ def return_deadline(
     outages: Iterable[tuple[datetime, datetime]],
     grace: timedelta = RETURN_GRACE,
 ) -> datetime:
-    """Return until when a node with an expired certificate may return with its old key.
+    """Return the last time at which a node may still renew its expired certificate.
 
-    `outages` are the (start, end) times during which the cluster could not renew certificates, as
-    recorded at unlock. If the certificate expired in one, the grace starts at the end of it.
+    `outages` lists the (start, end) periods in which the cluster could not renew certificates, as
+    recorded when a manager is unlocked. If the certificate expired during an outage, the `grace`
+    period starts when that outage ended.
     """
     ends = [end for start, end in outages if start <= expired_at <= end]
     return max([expired_at, *ends]) + grace
@@ -44,9 +46,9 @@ def may_return(
     now: datetime,
     grace: timedelta = RETURN_GRACE,
 ) -> bool:
-    """Return whether an expired certificate is still within its grace at `now`.
+    """Return whether a node's expired certificate is still in its renewal grace period at `now`.
 
-    The caller checks the other conditions: the node is active, and the serial is its newest or the
-    one before.
+    The calling code must also check that the node is active, and that the certificate is one of the
+    node's two most recent certificates.
     """
     return now <= return_deadline(expired_at, outage_windows, grace)

@@ -1,7 +1,8 @@
-"""The public keys with which operators sign images: cosign's PEM file, or an OpenSSH line.
+"""Parses the public keys that verify image signatures, in cosign's PEM or OpenSSH format.
 
-Both forms of one key give the same text and fingerprint, so a key cannot be registered twice by
-converting it. Errors never repeat the input, which may be a private key given by mistake.
+Both formats are normalized to the same text and fingerprint, so a key cannot be registered twice in
+different formats. Error messages never quote the input, which might be a private key given by
+mistake.
 """
 
 import base64
@@ -32,34 +33,37 @@ _ORDER_8_Y: Final = 0x05FC536D880238B13933C6D305ACDFD5F098EFF289F4C345B027B2C28F
 _SMALL_ORDER_Y: Final = frozenset(
     {0, 1, _ED25519_PRIME - 1, _ORDER_8_Y, _ED25519_PRIME - _ORDER_8_Y}
 )
-"""The y coordinates of the eight points of small order. Anybody can sign for such a key, and
-verification by RFC 8032 §5.1.7 does not refuse it."""
+"""The y coordinates of the eight Ed25519 points of small order, which are weak public keys.
+
+Anyone can forge signatures for such a key, and standard verification (RFC 8032 §5.1.7) does not
+reject the key.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class SigningKey:
-    """A public key that `parse_signing_key` accepted."""
+    """A validated public key for verifying the signatures of container images."""
 
     text: str
-    """An OpenSSH line without a comment."""
+    """The public key in OpenSSH's one-line format, without a comment."""
     fingerprint: str
     """The key's fingerprint, as `ssh-keygen -l` prints it."""
     algorithm: str
 
     def load(self) -> PublicKey:
-        """Return the key as the library's object."""
+        """Return the public key as an object of the `cryptography` package."""
         return _load_ssh_line(self.text.encode())
 
 
 def contains_private_key(data: bytes) -> bool:
-    """Return whether a file has the marks of a private key, and so must not be sent anywhere."""
+    """Return whether `data` appears to contain a private key, and so must not be sent anywhere."""
     return _PRIVATE_KEY.search(data) is not None
 
 
 def parse_signing_key(data: str | bytes) -> SigningKey:
-    """Return the one public key in `cosign.pub` or in OpenSSH's `.pub` file.
+    """Parse the contents of a `cosign.pub` file or an OpenSSH `.pub` file.
 
-    Raises MalformedSigningKey for anything else, and for a key that is too weak.
+    Raises MalformedSigningKey unless `data` contains exactly one public key that is strong enough.
     """
     content = data.encode(errors="replace") if isinstance(data, str) else data
     if contains_private_key(content):

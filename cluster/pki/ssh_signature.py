@@ -1,8 +1,9 @@
-"""Image signatures by `ssh-keygen -Y sign`: a list of digests, followed by its signature.
+"""Verifies container image signatures made with `ssh-keygen -Y sign`.
 
-The list has one `[NAME@]sha256:HEX` on each line. The signature covers its exact bytes and the
-namespace, so a signature of a commit, a file or a login cannot pass as one of an image.
-Source: OpenSSH's PROTOCOL.sshsig, RFC 4251 §5, RFC 5656 §3.1.2, RFC 8332, RFC 8709.
+A signed document is a list of image digests, one `[NAME@]sha256:HEX` per line, followed by the
+signature. The signature covers the list's exact bytes and the namespace `strongroom-image`, so a
+signature made for a commit, a file or a login is not accepted. Source: OpenSSH's PROTOCOL.sshsig,
+RFC 4251 §5, RFC 5656 §3.1.2, RFC 8332, RFC 8709.
 """
 
 import base64
@@ -33,7 +34,7 @@ _UNREADABLE: Final = "the SSH signature is damaged or incomplete; sign the image
 
 
 def is_reference(text: str) -> bool:
-    """Return whether the text may be a line of the signed list."""
+    """Return whether `text` is an image reference of the form `[NAME@]sha256:HEX`."""
     return _REFERENCE.fullmatch(text) is not None
 
 
@@ -86,7 +87,10 @@ def _read_statement(statement: bytes) -> list[str]:
 
 
 def _decode_armour(armoured: bytes) -> bytes:
-    """Return what follows the header in the base64 text after BEGIN."""
+    """Decode the base64 body of an SSH signature, and strip its magic bytes and version number.
+
+    `armoured` is the text that follows the line `-----BEGIN SSH SIGNATURE-----`.
+    """
     text, end, rest = armoured.partition(_END)
     if not end or rest.strip():
         raise MalformedSignature("the file must end after one whole SSH signature; check the file")
@@ -100,7 +104,7 @@ def _decode_armour(armoured: bytes) -> bytes:
 
 
 def _split_strings(data: bytes, count: int) -> list[bytes]:
-    """Return exactly `count` strings, each preceded by its length in four bytes."""
+    """Split `data`, which consists of `count` byte strings with 4-byte length prefixes."""
     strings, end = [], 0
     for _ in range(count):
         start = end + 4
@@ -112,7 +116,10 @@ def _split_strings(data: bytes, count: int) -> list[bytes]:
 
 
 def _verify(key: PublicKey, signature: bytes, signed: bytes) -> None:
-    """Raise InvalidSignature unless it matches. The registered key decides the algorithm."""
+    """Raise InvalidSignature unless `signature` is a valid signature of `signed` made by `key`.
+
+    The algorithm named in the signature must match the type of `key`.
+    """
     algorithm, value = _split_strings(signature, 2)
     if isinstance(key, ed25519.Ed25519PublicKey):
         if algorithm != b"ssh-ed25519":

@@ -1,15 +1,15 @@
 """TLS contexts for servers and clients, and the identity in a verified certificate.
 
-In mutual TLS, each side proves who it is with a certificate. The usual settings would accept too
-much here, so the contexts differ from them in three ways:
+In mutual TLS, each side proves its identity with a certificate. The usual TLS settings would be too
+permissive, so the contexts differ in three ways:
 
 - They trust the control authorities, never the root, because with the root a service's certificate
   would pass too. VERIFY_X509_PARTIAL_CHAIN lets a chain end at such an intermediate.
 - Clients check the server's SPIFFE id in place of its host name (`peer_identity_of_server`).
 - Session tickets are off, because a resumed session skips the check of the client's certificate.
 
-Only TLS 1.3 is spoken. TLS knows nothing of removed nodes and operators: `control.callers` refuses
-their requests, and `api.peer` closes their connections.
+Only TLS 1.3 is allowed. The certificates of removed nodes and operators still pass the handshake,
+so `control.callers` rejects their requests and `api.peer` closes their connections.
 
 This module must not import `cryptography` at the top: it is slow to import, and every command needs
 `client_context`.
@@ -29,16 +29,16 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 _REHEARSAL_ROUNDS = 8
-"""The most rounds of a test handshake in memory; TLS 1.3 needs three."""
+"""The maximum number of message exchanges in an in-memory test handshake. TLS 1.3 needs three."""
 
 
 def server_context(
     chain_pem: bytes, key_pem: bytes, client_cas_der: Sequence[bytes] | None
 ) -> ssl.SSLContext:
-    """Return a server context; with `client_cas_der`, clients must present a certificate.
+    """Return a TLS server context that requires client certificates if `client_cas_der` is given.
 
-    `chain_pem` holds the leaf, then its intermediate. Raises InvalidRequest if chain and key do not
-    match.
+    `chain_pem` contains the server's certificate, followed by its intermediate CA. Raises
+    InvalidRequest if `key_pem` does not match the server's certificate.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _harden(context)
@@ -53,10 +53,10 @@ def server_context(
 def client_context(
     control_cas_der: Sequence[bytes], chain_pem: bytes | None = None, key_pem: bytes | None = None
 ) -> ssl.SSLContext:
-    """Return a client context for managers, with the client's certificate if given.
+    """Return a TLS context for connecting to managers, with an optional client certificate.
 
-    It does not check host names: call `peer_identity_of_server` on every connection, which checks
-    the manager's SPIFFE id.
+    The context does not check host names. Call `peer_identity_of_server` on every connection to
+    verify the manager's SPIFFE id instead.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     _harden(context)
@@ -68,7 +68,11 @@ def client_context(
 
 
 def unverified_context() -> ssl.SSLContext:
-    """Return a context that accepts any server, only for a trust bundle verified by its digest."""
+    """Return a TLS client context that does not verify the server.
+
+    Use it only to download the cluster's CA certificates, which are then checked against a known
+    digest.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     _harden(context)
     context.check_hostname = False
@@ -90,7 +94,10 @@ def _trust(context: ssl.SSLContext, authorities_der: Sequence[bytes]) -> None:
 
 
 def load_chain(context: ssl.SSLContext, chain_pem: bytes, key_pem: bytes) -> None:
-    """Load chain and key through anonymous memory: `ssl` loads a key only from a path."""
+    """Load a certificate chain and its private key into `context` without writing to disk.
+
+    A memfd is used, because the `ssl` module can load a private key only from a path.
+    """
     content = key_pem.rstrip() + b"\n" + chain_pem
     descriptor = create_memory_file("tls")
     try:
@@ -106,17 +113,20 @@ def load_chain(context: ssl.SSLContext, chain_pem: bytes, key_pem: bytes) -> Non
 def peer_identity_of_server(
     connection: ssl.SSLSocket | ssl.SSLObject, trust_domain: str
 ) -> SpiffeId:
-    """Return the manager that a connection leads to, or raise PermissionDenied."""
+    """Return the server's SPIFFE id, or raise PermissionDenied if the server is not a manager.
+
+    The manager must belong to `trust_domain`.
+    """
     return manager_identity(connection.getpeercert(), trust_domain)
 
 
 @functools.lru_cache(maxsize=4_096)
 def caller_from_der(der: bytes) -> Caller:
-    """Return the caller in a client's leaf, whose chain and dates TLS has verified.
+    """Return the `Caller` identified by `der`, a client certificate that TLS has verified.
 
-    The result is cached, because parsing a certificate takes a tenth of a session's start.
-    Raises Unauthenticated if the leaf is an authority, is not for clients, or does not have exactly
-    one URI name with a SPIFFE id.
+    Results are cached, because parsing takes a tenth of the time needed to start an agent session.
+    Raises Unauthenticated if the certificate is a CA certificate, is not valid for client
+    authentication, or does not contain exactly one SPIFFE id.
     """
     # Imported here, because `client_context` must load fast.
     from cryptography import x509  # noqa: PLC0415
@@ -142,7 +152,7 @@ def caller_from_der(der: bytes) -> Caller:
 
 
 def key_id_of(authority_der: bytes) -> str:
-    """Return an authority's key id, as `Caller.issuer` has it."""
+    """Return a CA certificate's subject key identifier in hex, the format of `Caller.issuer`."""
     from cryptography import x509  # noqa: PLC0415  # as above
 
     extensions = x509.load_der_x509_certificate(authority_der).extensions
@@ -150,7 +160,11 @@ def key_id_of(authority_der: bytes) -> str:
 
 
 def _read_leaf_identity(leaf: "x509.Certificate") -> SpiffeId:
-    """Return the identity of a client leaf, or raise what `caller_from_der` catches."""
+    """Return the SPIFFE id in the client certificate `leaf`.
+
+    Raises InvalidRequest or an exception in `csr.UNREADABLE` if `leaf` is not a valid client
+    certificate.
+    """
     from cryptography import x509  # noqa: PLC0415  # as above
     from cryptography.x509.oid import ExtendedKeyUsageOID  # noqa: PLC0415
 
@@ -165,11 +179,12 @@ def _read_leaf_identity(leaf: "x509.Certificate") -> SpiffeId:
 
 
 class LiveContext:
-    """A server context whose certificate and authorities can be replaced; open connections stay.
+    """A TLS server context that can be replaced without closing open connections.
 
-    A listener gets its context once, but a manager renews its certificate while it runs. So the
-    listener keeps `front`, whose callback gives each new handshake the current context. OpenSSL
-    still uses the verification flags of `front`, so a new context must have the same ones.
+    A listener receives its `SSLContext` only once, but a manager renews its certificate while
+    running. The listener therefore uses the fixed context `front`, whose SNI callback switches each
+    new handshake to the current context. OpenSSL still uses the verification flags of `front`, so
+    every new context must have the same flags.
     """
 
     def __init__(self, context: ssl.SSLContext) -> None:
@@ -180,11 +195,12 @@ class LiveContext:
     def reload(
         self, context: ssl.SSLContext, rehearsal_client: ssl.SSLContext, trust_domain: str
     ) -> SpiffeId:
-        """Make `context` the current one and return its identity; call it on the loop's thread.
+        """Use `context` for new TLS connections, and return the identity in its certificate.
 
-        First it runs a complete handshake with `rehearsal_client` in memory (a client with the
-        manager's own certificate), so that a broken context never replaces a working one. If that
-        fails, it raises InvalidRequest or PermissionDenied and keeps the old context.
+        `context` is first tested in an in-memory handshake with `rehearsal_client`, a client
+        context with the manager's own certificate. If the test fails, InvalidRequest or
+        PermissionDenied is raised and the old context stays in use. Call this method on the event
+        loop's thread.
         """
         if (context.verify_mode, context.verify_flags, context.num_tickets) != (
             self.front.verify_mode,
@@ -203,9 +219,10 @@ class LiveContext:
 
 
 def try_handshake(server: ssl.SSLContext, client: ssl.SSLContext, trust_domain: str) -> SpiffeId:
-    """Return the identity of `server` after a handshake with `client` in memory.
+    """Run an in-memory TLS handshake between two contexts, and return the identity of `server`.
 
-    Raises InvalidRequest if one refuses the other, PermissionDenied if the server is not a manager.
+    Raises InvalidRequest if the handshake fails, and PermissionDenied if the server is not a
+    manager.
     """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     server_end = server.wrap_bio(to_server, to_client, server_side=True)

@@ -1,16 +1,17 @@
-"""Lets a new machine find out that it talks to the right cluster, before it sends its token.
+"""Lets a new machine verify the cluster's identity before sending its join token.
 
 The machine trusts no authority yet, so it cannot verify a manager's certificate. It has only the
-digest of the cluster's root certificate, from its join token. `ProvenCluster` goes on from there:
+digest of the cluster's root certificate, from its join token. `ProvenCluster` takes three steps:
 
 1. It fetches the *trust bundle* without verifying the server. The bundle is public: it has the
    certificates of the cluster's authorities, and no private key.
-2. It finds the root with that digest in the bundle, and checks that this root signed the others.
-3. It sends the token on a new connection, and only to a manager that these authorities have signed.
+2. It finds the root certificate with that digest, and checks that it signed the intermediate CAs.
+3. It sends the join token on a new connection, only to a manager with a certificate from those CAs.
 
-An impostor can hand out the true bundle, but cannot pass the third step. Each level of a bundle is
-a list, so that an authority can be replaced by a second one beside it. Operators, nodes and joining
-managers all enrol in this way. The calls block. Source: ADR 0007.
+An impostor can serve the genuine bundle, but cannot pass the third step. A bundle has a list of
+certificates for each type of authority, so that old and new certificates can coexist during a CA
+rotation. Operators, nodes and joining managers all enrol in this way. The network calls in this
+module are blocking. Source: ADR 0007.
 """
 
 import hashlib
@@ -35,14 +36,14 @@ from strongroom.cluster.protocol.responses import checked, parse
 
 FORMAT = 1
 CERTIFICATES_LIMIT = 8
-"""The most certificates in each list of a bundle; replacing an authority needs two."""
+"""The maximum number of certificates per type of CA in a trust bundle. A CA rotation needs two."""
 TIMEOUT_S: Final = 30.0
 
 R = TypeVar("R")
 
 
 class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
-    """DER certificates; the current one is first in each list."""
+    """The cluster's CA certificates in DER. In each list, the current certificate comes first."""
 
     roots: tuple[bytes, ...]
     control: tuple[bytes, ...]
@@ -50,13 +51,14 @@ class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
     format: int = FORMAT
 
     def root_digest(self) -> str:
-        """Return the hex SHA-256 of the current root's DER, which join tokens contain."""
+        """Return the hex SHA-256 of the current root certificate (DER), as used in join tokens."""
         return hashlib.sha256(self.roots[0]).hexdigest()
 
     def verify(self, root_digest: str) -> None:
-        """Raise PermissionDenied unless the root with this hex digest signed every intermediate.
+        """Check that the root CA with the hex digest `root_digest` signed every intermediate CA.
 
-        Other roots in the bundle do not count, so they cannot add an authority.
+        Raises PermissionDenied otherwise. Any other root certificates in the bundle are ignored, so
+        they cannot make another CA trusted.
         """
         pinned = [der for der in self.roots if hashlib.sha256(der).hexdigest() == root_digest]
         if not pinned:
@@ -72,7 +74,10 @@ class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
             _check_signed(_load(der), root)
 
     def has_signed(self, authority: bytes) -> bool:
-        """Return whether the root signed an authority (DER), which may be replaced or expired."""
+        """Return whether the current root CA signed `authority`, a CA certificate in DER.
+
+        The result does not depend on whether `authority` has expired or been replaced.
+        """
         try:
             _check_signed(_load(authority), _load(self.roots[0]))
         except errors.PermissionDenied:
@@ -80,9 +85,9 @@ class TrustBundle(msgspec.Struct, frozen=True, kw_only=True):
         return True
 
     def trust_domain(self, root_digest: str) -> str:
-        """Return the trust domain, which is the organisation in the root with this digest.
+        """Return the trust domain from the root certificate whose digest is `root_digest`.
 
-        Call `verify` first.
+        The trust domain is the organization (O) in the certificate's subject. Call `verify` first.
         """
         pinned = next(der for der in self.roots if hashlib.sha256(der).hexdigest() == root_digest)
         names = _load(pinned).subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
@@ -111,7 +116,7 @@ def _load(der: bytes) -> x509.Certificate:
 
 
 def _check_signed(certificate: x509.Certificate, root: x509.Certificate) -> None:
-    """Raise PermissionDenied unless `root` signed `certificate` and it is an authority itself."""
+    """Raise PermissionDenied unless `certificate` is a CA certificate signed by `root`."""
     try:
         certificate.verify_directly_issued_by(root)
         constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
@@ -134,10 +139,11 @@ class ProvenCluster:
 
     @classmethod
     def prove(cls, addresses: Sequence[str], root_digest: str) -> Self:
-        """Fetch the trust bundle from an unverified server, and verify it.
+        """Download the cluster's CA certificates, and verify them against `root_digest`.
 
-        Raises PermissionDenied if the cluster's root does not have this digest, InvalidRequest for
-        a port that takes known certificates only, or if this process could not use a certificate.
+        Raises PermissionDenied if the cluster's root certificate has a different digest. Raises
+        InvalidRequest if the server demands a client certificate (so the port is not a join port),
+        or if this process cannot create the memory files needed to load a certificate.
         """
         # Every join, enrolment and sign-on begins here, so no token is spent in vain.
         require_memory_files()
@@ -168,10 +174,11 @@ class ProvenCluster:
         headers: Mapping[str, str] | None = None,
         failover: Failover | None = None,
     ) -> R:
-        """Return the response to a request, or raise the error in it.
+        """Send `request` to a manager and return the response. Error responses are raised.
 
-        Tries the next manager if one has no majority. That is safe, because a manager recognises a
-        repeated request by the public key in it. `failover`: to go on after an earlier call.
+        If a manager has no quorum, the next manager is tried. Retrying is safe, because managers
+        recognize a repeated request by the public key that it contains. Pass the `failover` object
+        of an earlier call to skip the managers that have already failed.
         """
         failover, failures = failover or Failover(self.addresses), list[errors.Unavailable]()
         while True:
