@@ -1,13 +1,13 @@
 """Controls access to `strongroom ui`, and sets the security headers of each response.
 
 Any user of the machine can reach a port on loopback, and any web site can make a browser send
-requests to it. So a request needs, in this order:
+requests to that port. Each request must therefore pass these checks, in this order:
 
-    Host             the random name of this run: stops DNS rebinding
-    GET or HEAD      or POST, to the forms of a page that has some
-    Origin           none, or this page; Sec-Fetch-Site says the same for links from other sites.
-                     A POST must name this page, and the forms also check a token in its body
-    cookie           set once, for the browser that opened the one-time address first
+    Host             must be the random host name chosen at startup, which stops DNS rebinding
+    method           must be GET or HEAD; POST is allowed only on the paths of enabled forms
+    Origin           must be absent or the UI's own, and Sec-Fetch-Site must not show another site.
+                     A POST must have an Origin header, and the forms also check a CSRF token
+    cookie           must be the session cookie, given to the first browser to open the one-time URL
 """
 
 from collections.abc import Mapping, Sequence
@@ -49,7 +49,7 @@ _ENTERED: Final = (
 
 
 class Guard:
-    """The ASGI application around the pages."""
+    """ASGI middleware that checks access to the web UI and adds security headers."""
 
     def __init__(
         self,
@@ -60,9 +60,10 @@ class Guard:
         first: str = "/",
         posts: Sequence[str] = (),
     ) -> None:
-        """Wrap the pages, and create the one-time address.
+        """Wrap the ASGI application `pages`, and create the one-time login URL.
 
-        `first`: the page to which that address leads. `posts`: the path prefixes that accept POST.
+        `first` is the path that the browser opens after the login. `posts` lists the path prefixes
+        that accept POST.
         """
         self._posts = tuple(posts)
         self._pages = pages
@@ -74,11 +75,11 @@ class Guard:
 
     @property
     def address(self) -> str:
-        """The one-time address that opens the page."""
+        """The one-time URL that gives a browser access to the web UI."""
         return f"http://{self._host}{ENTRY}{self._one_time}"
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Respond to a request directly, or pass it on to the pages."""
+        """Check a request's access, and pass the request to the wrapped app if allowed."""
 
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
@@ -89,7 +90,7 @@ class Guard:
         await handler(scope, receive, send_with_headers)
 
     def _intercept(self, request: Request) -> Response | None:
-        """Return the response to a request that must not reach the pages, or None."""
+        """Return a refusal or a login response, or None if the web UI may handle `request`."""
         if request.headers.getlist("host") != [self._host]:
             return _refused(421, "this is not the address that `strongroom ui` printed")
         is_form = request.method == "POST" and request.url.path.startswith(self._posts)

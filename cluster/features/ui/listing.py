@@ -1,7 +1,8 @@
-"""Filters, sorts and paginates the web page's lists by the URL's query parameters.
+"""Filters, sorts and paginates the web UI's lists according to the URL's query parameters.
 
-The managers search secrets, configs, services and nodes. Short lists, and those of managers that
-have no search, are selected here by the same rules.
+For secrets, configs, services and nodes, the managers' search API does this work. Other lists are
+short, and are processed locally with the same rules. Local processing is also the fallback for
+older managers that lack the search API.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -19,7 +20,7 @@ ROWS: Final = 50
 FROM_DIGITS: Final = 7
 OLD_PAGE: Final = 1_000
 OLD_PAGES: Final = 5
-"""How many pages of `OLD_PAGE` objects are read from a manager without the search API."""
+"""The maximum number of list pages to fetch from an older manager that lacks the search API."""
 
 T = TypeVar("T", bound=Mapping[str, Any])
 
@@ -31,7 +32,7 @@ def first_row(query: Mapping[str, str]) -> int:
 
 
 def label_filters(text: str) -> list[str]:
-    """Return the filters `KEY` or `KEY=VALUE` that a field holds, separated by spaces or commas."""
+    """Split `text` at spaces and commas into label filters, each `KEY` or `KEY=VALUE`."""
     return text.replace(",", " ").split()
 
 
@@ -48,11 +49,11 @@ class Selection:
 
     @property
     def is_filtered(self) -> bool:
-        """Whether rows may be left out."""
+        """Whether a name, label or "needs attention" filter is active."""
         return bool(self.name or self.label or self.attention)
 
     def link(self, *, sort: str = "", first: int = 0) -> str:
-        """Return the address of the same search, in another order or from another row."""
+        """Return the query string for this search with a new sort order or row offset."""
         fields = {
             "name": self.name,
             "label": self.label,
@@ -65,15 +66,15 @@ class Selection:
 
 @dataclass(frozen=True, slots=True)
 class Listing(Generic[T]):
-    """A page of a list."""
+    """One page of a filtered and sorted list in the web UI, with the total number of matches."""
 
     selection: Selection
     rows: Sequence[T]
     found: int
     attention: Mapping[str, str] = field(default_factory=dict)
-    """Why rows need attention, by name, if the managers say so."""
+    """Maps the name of each listed object that needs attention to the manager's reason."""
     searched_only: int | None = None
-    """How many objects were searched, if that is not all."""
+    """The number of objects searched if the search was cut short, or None if all were searched."""
 
 
 @dataclass(frozen=True)
@@ -82,7 +83,7 @@ class Searchable(Generic[T]):
 
     default_sort: str
     orders: Mapping[str, Callable[[T], str]]
-    """Sort keys beside `name` and `state`."""
+    """The list's sort key functions by name, in addition to the built-in `name` and `state`."""
     needs_attention: Callable[[T], bool] = lambda _row: False
     labels_of: Callable[[T], Iterable[tuple[str, str]]] = lambda row: row.get("labels", {}).items()
 
@@ -113,9 +114,9 @@ class Searchable(Generic[T]):
         query: Mapping[str, str],
         list_page: Callable[..., ApiRequest[Any]],
     ) -> Listing[T]:
-        """Ask the managers for the page of objects that the query parameters select.
+        """Ask the managers for the page of objects that the URL's `query` parameters select.
 
-        `list_page`: the operation that lists them, for managers without a search.
+        `list_page` builds a plain list request. It is used if the managers lack the search API.
         """
         selection = self._selection(query)
         request = search_objects(

@@ -1,4 +1,4 @@
-"""Fetches for a page the files that nodes retain after a restore."""
+"""Finds the nodes that still hold secret versions which are missing from a restored backup."""
 
 from strongroom.cluster.client.retained_files import find_holders
 from strongroom.cluster.features.ui.client import PageClient

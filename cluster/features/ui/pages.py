@@ -1,8 +1,8 @@
-"""The routes of the page: each calls a view, draws its template, and can update itself.
+"""The routes of the web UI. Each route calls a view function and renders a template.
 
-A browser that asks for `text/event-stream` at a page's own address gets the page again whenever it
-has changed. Texts of the managers are escaped by the templates, and made printable, so that no
-label can hide or reorder the text beside it.
+For live updates, a browser requests a page's URL as `text/event-stream`, and then receives new HTML
+whenever the page changes. All text from the managers is HTML-escaped. Control and bidirectional
+characters are neutralised too, so that a malicious label cannot hide or reorder nearby text.
 """
 
 import asyncio
@@ -52,13 +52,13 @@ SHARE: Final = 10
 This limits the load that several open pages put on the managers.
 """
 READING: Final = SEEING_ALL | {"deployer", "member"}
-"""All roles but `backup`, which reads nothing."""
+"""The operator roles that can view pages in the web UI: all roles except `backup`."""
 
 _HERE: Final = Path(__file__).parent
 
 Query = Mapping[str, str]
 View = Callable[[PageClient, Commands, Query], dict[str, object]]
-"""Takes the parameters of path and query; returns the values of the template."""
+"""A function that takes a page's URL parameters and returns the variables for its template."""
 
 
 class Shown(NamedTuple):
@@ -68,7 +68,7 @@ class Shown(NamedTuple):
     template: str
     view: View
     heading: str = ""
-    """Its name in the navigation; "" for a view that others link to."""
+    """The title of the page's navigation tab, or "" if the page has no tab."""
     pause_s: float = PAUSE_S
     """The minimum time between two renderings during live updates."""
     without_cluster: Callable[[str], dict[str, object]] | None = None
@@ -125,13 +125,17 @@ class Drawn(NamedTuple):
 
 
 class _Templates(Environment):
-    """A Jinja environment that checks access to response fields, which mypy cannot do."""
+    """A Jinja environment that rejects reads of undeclared fields in API responses.
+
+    The check runs at render time because mypy cannot check templates.
+    """
 
     def getattr(self, obj: object, attribute: str) -> object:
-        """Return a field as it came, or undefined if a manager of another release lacks it.
+        """Look up `obj.attribute` for a template, where `obj` may be an API response.
 
-        Raises InvariantViolation for a field that is not declared, so that a template cannot
-        silently show nothing after a field was renamed.
+        A declared field that the response lacks is undefined, because the manager may run a
+        different release. A field that the API does not declare raises InvariantViolation, so that
+        renaming a field cannot silently blank part of a page.
         """
         if not isinstance(obj, dict) or hasattr(dict, attribute):
             return super().getattr(obj, attribute)
@@ -143,14 +147,17 @@ class _Templates(Environment):
             return dict.get(obj, attribute, self.undefined(obj=obj, name=attribute))
 
     def getitem(self, obj: object, argument: object) -> object:
-        """Return a field in the same way for filters such as `selectattr`."""
+        """Look up `obj[argument]` for a template, with the same field checks as `getattr`.
+
+        Jinja filters such as `selectattr` read fields through this method.
+        """
         if isinstance(obj, dict) and isinstance(argument, str) and not hasattr(dict, argument):
             return self.getattr(obj, argument)
         return super().getitem(obj, argument)
 
 
 class Pages:
-    """Draws the views for one operator."""
+    """Renders the pages of the web UI for the operator who started `strongroom ui`."""
 
     def __init__(self, args: Namespace, clock: Clock) -> None:
         self._args = args
@@ -179,13 +186,13 @@ class Pages:
         }
 
     def add_view(self, shown: Shown, templates: Path) -> Route:
-        """Return the route of another package's view, and make it the first tab."""
+        """Add a page from another package as the first tab, and return the page's route."""
         self._templates.loader = FileSystemLoader([_HERE / "templates", templates])
         self._tabs.insert(0, shown)
         return self.route(shown)
 
     def route(self, shown: Shown) -> Route:
-        """Return the route of a view."""
+        """Return the route that serves the page `shown`, as HTML or as live updates."""
 
         async def respond(request: Request) -> Response:
             query = {**request.query_params, **request.path_params}
@@ -248,10 +255,10 @@ class Pages:
         return HTMLResponse(drawn.html, drawn.status)
 
     async def _updates(self, draw: Callable[[], Drawn], pause_s: float) -> AsyncIterator[str]:
-        """Yield the page as a server-sent event, now and whenever it has changed.
+        """Yield a page's HTML as a server-sent event, initially and whenever it changes.
 
-        The event `drawn` follows each drawing with the seconds until the next, so that the browser
-        notices when the page falls behind.
+        Each rendering is followed by a `drawn` event with the number of seconds until the next
+        rendering, so that the browser can detect when updates have stalled.
         """
         sent = ""
         while True:
@@ -269,7 +276,10 @@ class Pages:
 
 
 def application(args: Namespace, clock: Clock, *more: Callable[[Pages], list[Route]]) -> Starlette:
-    """Return the pages, without a guard. `more`: each returns further routes."""
+    """Build the web UI's Starlette application, which has no access checks of its own.
+
+    Each function in `more` returns additional routes.
+    """
     pages = Pages(args, clock)
     static = Mount("/static", StaticFiles(directory=_HERE / "static"))
     return Starlette(
@@ -279,7 +289,7 @@ def application(args: Namespace, clock: Clock, *more: Callable[[Pages], list[Rou
 
 
 def _make_printable(value: object) -> object:
-    """Return what a template shows for a value: no control or bidirectional characters."""
+    """Format a value for a template, neutralising control and bidirectional characters."""
     if isinstance(value, Markup):
         return value
     return printable(value if isinstance(value, str) else cell(value))

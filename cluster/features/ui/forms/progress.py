@@ -1,4 +1,4 @@
-"""The page after a submission: follows the change to the nodes, as the command does."""
+"""The page shown after a form is submitted, which tracks the change's rollout to the nodes."""
 
 from typing import Final, NamedTuple
 
@@ -15,15 +15,15 @@ ROWS: Final = 50
 
 
 class Line(NamedTuple):
-    """A statement about a change."""
+    """One status message on the page that shows the progress of a submitted change."""
 
     tone: str
-    """`good`, `bad`, or `warn` for what is unfinished or needs attention."""
+    """The message's style: `good` (success), `bad` (failure) or `warn` (pending or notable)."""
     text: str
 
 
 def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
-    """Return the present state of a change, for forms/done.html."""
+    """Fetch the progress of a submitted change, as template variables for forms/done.html."""
     lines: list[Line] = []
     shown: dict[str, object] = {"lines": lines}
     rollout_id = outcome.rollout
@@ -62,7 +62,7 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
 
 
 def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> Line:
-    """Return how far a change has come, and the next step if it has stopped."""
+    """Return a status message for a rollout, with advice if the rollout is paused."""
     total, nodes = rollout["total"], rollout_report.describe_reach(rollout)
     state, reason = rollout.get("state", "finished"), rollout.get("reason")
     if not rollout["done"]:
@@ -93,7 +93,10 @@ def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> L
 def describe_rotation(
     started: rotations.RotationStarted, status: rotations.RotationStatus
 ) -> list[Line]:
-    """Return the state of a rotation to a generated value, and of its revocations."""
+    """Return status messages for the rotation of a secret to a generated value.
+
+    Once the rotation has finished, the messages also say whether the old versions were revoked.
+    """
     see = f"see `strongroom secret rotation {started['name']}`"
     rotation = rotation_report.own_rotation(status, started)
     if rotation is None:

@@ -1,15 +1,15 @@
-"""Shows each form, and carries out each submission once.
+"""The web UI's routes for showing and submitting forms.
 
-    GET  /edit/NAME            the form, with this run's token and a new request id
-    POST /edit/NAME            redirects to one of the next two
-    GET  /edit/NAME?again=ID   the form with its error, and every entry but the value
-    GET  /edit/done/ID         the outcome, which follows the change to the nodes
+    GET  /edit/NAME            the form, with a CSRF token and a new request id
+    POST /edit/NAME            redirects to one of the two pages below
+    GET  /edit/NAME?again=ID   the form with its error, refilled except for the secret value
+    GET  /edit/done/ID         the outcome, with the live progress of the rollout
 
-An error is redirected too: a browser retains the body of a request whose response it shows, in its
-history and in the files that restore its tabs.
+A POST is redirected even if it fails. If a browser displayed the response to the POST itself, it
+would save the request body, including the secret value, in its history and session files.
 
-The request id makes a double click harmless: the second request waits for the first and gets its
-outcome. Outcomes and errors are in memory, and never contain a value.
+The request id makes a double click harmless: the second request waits for the first and gets the
+same outcome. Outcomes and errors are stored only in memory, and never contain a secret value.
 """
 
 import asyncio
@@ -65,7 +65,7 @@ _SENT_BEFORE: Final = (
 
 @dataclass(frozen=True, slots=True)
 class _Attempt:
-    """A submission that has ended."""
+    """A processed form submission, with its outcome or error."""
 
     digest: bytes
     entries: Entries
@@ -73,7 +73,7 @@ class _Attempt:
 
 
 class Forms:
-    """The forms of one run."""
+    """Serves the forms of `strongroom ui --edit`, and remembers recent submissions."""
 
     def __init__(self, args: Namespace, entropy: Entropy, pages: Pages) -> None:
         if pages.offers is None:
@@ -89,7 +89,7 @@ class Forms:
         self._one_at_a_time = asyncio.Lock()
 
     def routes(self) -> list[Route]:
-        """Return the routes of all forms, and of their outcomes."""
+        """Return the routes of all forms, and of the page that shows a submission's result."""
         done = Shown(f"{FORMS}done/{{id}}", "forms/done.html", self._done, pause_s=PAUSE_S)
         forms = (*secrets.FORMS, *services.FORMS, *eviction.FORMS)
         return [self._pages.route(done), *map(self._route, forms)]
@@ -170,7 +170,10 @@ class Forms:
         return has_token and is_id(parts.texts.get("request_id", ""))
 
     async def _attempt_once(self, form: Form, parts: Parts) -> str:
-        """Carry out a submission unless that was done before; return its key in `_attempts`."""
+        """Process a form submission, unless the same request has already succeeded.
+
+        Returns the key under which the result is stored in `self._attempts`.
+        """
         key, digest = parts.texts["request_id"], self._digest(form, parts)
         entries = Entries(parts.texts)
         earlier = self._attempts.get(key)
@@ -197,10 +200,10 @@ class Forms:
         return digest.digest()
 
     def _submit(self, form: Form, parts: Parts) -> Outcome | FieldError:
-        """Carry out a submission, and return its outcome or error.
+        """Process a form submission, and return its outcome or error.
 
-        Errors are returned as new objects, because a raised error's traceback would retain the
-        value.
+        An error is copied into a new FieldError, because the original exception's traceback would
+        hold a reference to the secret value.
         """
         if parts.cut_at in VALUE_FIELDS:
             return FieldError(parts.cut_at, PayloadTooLarge().message)

@@ -1,7 +1,7 @@
-"""The forms of `service create`, `update --secret-add`, `update --secret-rm`, `rollback` and `rm`.
+"""The web forms that create, roll back and remove services, and attach and detach secrets.
 
-An update is made to the spec as it is when the form is sent, and names that spec's number, so it
-keeps what a colleague changed meanwhile.
+An update is based on the service's settings at the time of submission, and succeeds only if those
+settings are still current. It therefore never overwrites another operator's concurrent change.
 """
 
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ from strongroom.cluster.protocol.api.service_specs import Reference, ReferenceDr
 from strongroom.cluster.protocol.ids import check_name, check_service_name, check_target
 
 CHOICES: Final = 500
-"""The most names that a field suggests; others can be typed."""
+"""The maximum number of autocomplete suggestions for a secret or service name in a form."""
 _SECRETS: Final = Searchable[Secret]("name", {})
 
 
@@ -136,7 +136,10 @@ def _attach_view(client: PageClient, offers: Offers, entries: form.Entries) -> d
 
 
 def _occupant(service: api.Service, entries: form.Entries) -> Reference | None:
-    """Return the secret reference that already uses the form's file name, or None."""
+    """Return the service's existing secret reference with the file name entered in the form.
+
+    Returns None if none of the service's secrets uses that file name.
+    """
     target = entries.text("target") or entries.text("secret")
     references = service["spec"]["references"]
     return next(

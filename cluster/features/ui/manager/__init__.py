@@ -1,4 +1,4 @@
-"""The manager's side of the page: the search, the picture, the deliveries and the time line."""
+"""The API routes that a manager serves for the web UI: search, topology, deliveries, timeline."""
 
 from typing import Final
 

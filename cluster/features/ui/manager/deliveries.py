@@ -17,7 +17,7 @@ from strongroom.cluster.store.records.kinds import Kind
 from strongroom.cluster.store.records.secrets import SecretRecord
 
 NODES: Final = 12
-"""Nodes on a page of the matrix."""
+"""The number of nodes (columns) per page in the table of which nodes received which secrets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,11 +40,12 @@ class Deliveries:
         nodes_after: str = "",
         max_bytes: int | None = None,
     ) -> api.DeliveryMatrix:
-        """Return one page of the delivery matrix, which is paged by secrets and by nodes.
+        """Return one page of the table that shows which nodes received which secrets.
 
-        `prefix` and `contains` filter secret names, `label` takes `KEY` or `KEY=VALUE`, and `node`
-        is a substring of node names. `nodes_after` is the last node of the previous page. Raises
-        InvalidRequest for an invalid page.
+        `after` and `nodes_after` name the last secret and the last node of the previous page.
+        `prefix` and `contains` filter secrets by name, and `label` filters them by `KEY` or
+        `KEY=VALUE`. `node` filters nodes by a substring of their name. Raises InvalidRequest if the
+        paging parameters are invalid.
         """
         self.requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
         view = self.requests.store.view

@@ -1,7 +1,7 @@
-"""Finds the secrets that nodes were not given. Pure.
+"""Finds the secrets that certain nodes have never received. This module does no I/O.
 
-A node that has dropped a secret was still given it, and so was one that reported it after a
-restore. The caller must be allowed to list all secrets.
+A secret counts as received even if the node has since deleted it, or if the only evidence is the
+node's own report after a restore. Calling code must check that the operator may list all secrets.
 """
 
 from collections.abc import Sequence
@@ -27,7 +27,10 @@ def find_given(view: View, node: NodeRecord) -> set[str]:
 
 
 def find_not_given(view: View, nodes: Sequence[NodeRecord], chosen: SecretId | None) -> NotGiven:
-    """Return the secrets that none of these nodes received; `chosen` comes first."""
+    """Return the number and first few names of the secrets that none of `nodes` received.
+
+    If the secret `chosen` is among them, it is listed first.
+    """
     given = {secret_id for node in nodes for secret_id in find_given(view, node)}
     others = (stored for stored in view.secrets.by_name() if stored.record.id != chosen)
     ordered = chain([view.secrets[chosen]] if chosen else [], others)

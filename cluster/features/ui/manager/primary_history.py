@@ -1,14 +1,17 @@
-"""Derives when each version of a secret was primary, without the audit log.
+"""Reconstructs when each version of a secret was primary, without reading the audit log.
 
-A *turn* is the time between two changes of the primary version; turns are numbered from 1. The
-store has no list of them, but it has these facts:
+A *turn* is an unbroken period in which one version is primary. Turns are numbered from 1. The store
+has no list of turns, so they are inferred from these facts:
 
-- A version's first turn begins when it is created, and `left_turn` is the number of its last one.
-- A rollback has no overlap, so the `retire_at` of the version that it replaces is its time.
-- The newest rollouts have the time and the version of their change.
+- A version's first turn begins when the version is created.
+- A version's `left_turn` field is the number of the last turn in which that version was primary.
+- A rollback retires the replaced version at once, so that version's `retire_at` is the time of the
+  rollback.
+- Each recent rollout records when it began and which version it delivered.
 
-Repeated rollbacks overwrite some of them. So a time counts as known only if it lies between two
-changes with known numbers, and as many changes were found between them as the numbers require.
+Repeated rollbacks overwrite some of this evidence. A stretch of history is therefore reported as
+known only if no turn is missing from it. For example, between the starts of turns 3 and 6, exactly
+two other changes of the primary version must have been found.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -37,7 +40,7 @@ class Change(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class HistoryReader:
-    """Shows a secret's history to those who may inspect the secret."""
+    """Reports when each version of a secret was primary, after checking the operator's rights."""
 
     requests: Requests
 
@@ -83,14 +86,20 @@ def derive_history(secret: SecretRecord, rollouts: Iterable[Change]) -> list[Cha
 
 
 def _with_restore(changes: Sequence[Change], restored_at: float) -> list[Change]:
-    """Mark the time from the backup's last change to the restore as not known."""
+    """Insert a period with an unknown primary version into a restored secret's history.
+
+    The period runs from the last change recorded in the backup until `restored_at`.
+    """
     before = [change for change in changes if change.at <= restored_at]
     gap = Change(before[-1].at, None), Change(restored_at, before[-1].version)
     return [*before, *gap, *changes[len(before) :]]
 
 
 class _Turns:
-    """Infers in which turns (numbered periods as primary) each version may have been primary."""
+    """Infers the order in which a secret's versions were primary, including rollbacks.
+
+    Each unbroken period with the same primary version is called a turn. Turns are numbered from 1.
+    """
 
     def __init__(self, secret: SecretRecord) -> None:
         self.present = 1 + max(version.left_turn for version in secret.versions)
@@ -103,12 +112,12 @@ class _Turns:
         self._first = self._find_first_turns()
 
     def list_creations(self) -> Iterator[Change]:
-        """Yield the change that began the first turn of each version."""
+        """Yield a `Change` for the moment at which each secret version first became primary."""
         for version, turns in zip(self._versions, self._first, strict=True):
             yield Change(version.created_at, version.number, turns[0] if len(turns) == 1 else None)
 
     def list_rollbacks(self) -> Iterator[Change]:
-        """Yield the changes that must have been rollbacks, where their time is still stored."""
+        """Yield a `Change` for each rollback of the secret whose time can still be inferred."""
         for left in self._versions:
             turn = left.left_turn + 1
             may_be_first = turn <= self._forgotten_before or any(turn in t for t in self._first)
@@ -119,7 +128,10 @@ class _Turns:
         return version.left_turn or self.present
 
     def _find_owner(self, turn: int) -> int | None:
-        """Return the version that a rollback made primary in this turn, or None if ambiguous."""
+        """Return the number of the version that a rollback restored, or None if ambiguous.
+
+        The rollback is identified by `turn`, its position in the sequence of primary versions.
+        """
         if turn in self._by_last_turn:
             return self._by_last_turn[turn].number
         possible = [
@@ -130,7 +142,11 @@ class _Turns:
         return possible[0] if len(possible) == 1 else None
 
     def _find_first_turns(self) -> list[list[int]]:
-        """Return for each version the turns that can have been its first, in ascending order."""
+        """For each version of the secret, list the turns at which it may have been created.
+
+        A turn is a position in the sequence of primary versions, counted from 1. Each list is
+        sorted.
+        """
         found: list[list[int]] = []
         previous = [0]
         for index in range(len(self._versions)):
@@ -148,9 +164,10 @@ class _Turns:
         return found
 
     def _list_candidates(self, index: int) -> list[int]:
-        """Return the turns that could have been a version's first.
+        """Return the turns at which the secret version at `index` may have been created.
 
-        They are its last turn, and the earlier turns that were not the last of another version.
+        A turn is a position in the sequence of primary versions. The candidates are the version's
+        last turn, and any earlier turn that is not known to belong to another version.
         """
         version = self._versions[index]
         last = self._last(version)

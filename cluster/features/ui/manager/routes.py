@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.api.topology import show_topology
 
 
 def search_routes(edge: Edge, requests: Requests) -> Router:
-    """Return the route of the search."""
+    """Return a router that serves `/v1/search`."""
     router, search = Router(edge), Search(requests)
 
     @router.read(api.search_objects)
@@ -40,7 +40,7 @@ def search_routes(edge: Edge, requests: Requests) -> Router:
 
 
 def topology_routes(edge: Edge, requests: Requests) -> Router:
-    """Return the routes of the picture's data and of the table of deliveries."""
+    """Return a router that serves `/v1/topology` and `/v1/deliveries`."""
     router = Router(edge)
     router.read(show_topology)(TopologyReader(requests).read)
     router.read(list_deliveries)(Deliveries(requests).matrix)
@@ -48,7 +48,7 @@ def topology_routes(edge: Edge, requests: Requests) -> Router:
 
 
 def timeline_routes(edge: Edge, requests: Requests) -> Router:
-    """Return the route of a secret's time line."""
+    """Return a router that serves `/v1/timeline`, the history of a secret's primary versions."""
     router = Router(edge)
     router.read(show_timeline)(HistoryReader(requests).read)
     return router

@@ -1,8 +1,8 @@
-"""Searches, filters and sorts all objects of a kind, for the lists of the web page.
+"""Filters and sorts secrets, configs, services or nodes for the lists in the web UI.
 
-A search reads every record in the caller's scopes, without yielding to other requests. So the work
-per record is one cheap expression, and responses are built only for the requested page. Objects out
-of the caller's reach are neither returned nor counted.
+A search scans all records that the operator may see, and blocks the event loop while it does so.
+The test for each record is therefore cheap, and full response objects are built only for the
+requested page. Objects that the operator may not see are neither returned nor counted.
 """
 
 import math
@@ -40,7 +40,7 @@ _ACTIONS: Final[Mapping[api.SearchKind, policy.Action]] = {
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """The parameters of `search_objects`."""
+    """The filters, sort order and paging of a `/v1/search` request."""
 
     contains: str = ""
     labels: Sequence[str] = ()
@@ -53,16 +53,19 @@ class Query:
 
 @dataclass(frozen=True, slots=True)
 class _Searched(Generic[R]):
-    """The records of a kind that the caller may see."""
+    """The input of a search: all records of one type that the operator may see."""
 
     records: Sequence[R]
     labels_of: Callable[[R], Mapping[str, str]]
     troubled: Mapping[str, str]
-    """The reason for each record that needs attention, by id."""
+    """Maps the id of each record that needs attention to the reason, such as "rotation fails"."""
     times: Mapping[api.SearchOrder, Callable[[R], float]]
 
     def select(self, query: Query) -> tuple[Sequence[R], api.SearchResult]:
-        """Return the requested page, and the fields of a response that every kind has."""
+        """Return the page of records that `query` selects, and a partial search response.
+
+        The response has the total number of matches and the reasons why records need attention.
+        """
         found, troubled = self.records, self.troubled
         if part := query.contains.lower():
             found = [record for record in found if part in record.name.lower()]
@@ -79,7 +82,7 @@ class _Searched(Generic[R]):
         return page, {"found": len(found), "attention": reasons}
 
     def _page(self, found: Sequence[R], query: Query) -> Sequence[R]:
-        """Return the requested page of `found`; equal ones are sorted by name."""
+        """Sort `found` as `query` requests, breaking ties by name, and return one page."""
         start, end = query.skip, min(query.skip + query.limit, len(found))
         key = self._sort_key(query)
         is_reversed = query.is_reversed and query.sort == "name"
@@ -110,7 +113,10 @@ class Search:
     def find(
         self, principal: policy.Principal, kind: api.SearchKind, query: Query
     ) -> api.SearchResult:
-        """Return a page of the objects that match. Raises InvalidRequest for a wrong order."""
+        """Return one page of the objects of type `kind` that match `query`.
+
+        Raises InvalidRequest if that type does not support the requested sort order.
+        """
         self._requests.check(principal, _ACTIONS[kind], policy.Resource(kind))
         view = self._requests.store.view
         match kind:

@@ -1,9 +1,9 @@
-"""Describes the cluster for its picture.
+"""Collects the data for the web UI's live cluster diagram.
 
-The picture names the manager that each node is connected to, and the newest version of each secret
-that was sent to it. A small cluster is described node by node, a large one by groups of nodes, so
-that a response has the same size for ten nodes and for thousands. Where a list is cut, what fails
-is never left out for what works. No response has a field that could hold a secret value.
+For each node, the data names the node's manager and the latest version of each secret sent to the
+node. In a large cluster, nodes are summarised in groups, so that the response stays small even with
+thousands of nodes. When a list is truncated, failing items take priority over healthy items. The
+response has no field that could hold a secret value.
 """
 
 from collections import defaultdict
@@ -36,19 +36,22 @@ from strongroom.cluster.store.records.services import TaskStatusRecord, task_id
 from strongroom.cluster.store.view import View
 
 DETAILED: Final = 12
-"""The most nodes that are described one by one."""
+"""The maximum number of nodes that the cluster diagram shows individually, not in groups."""
 SERVICES: Final = 4
 """The default number of services listed for each node. The rest are only counted."""
 MOST_SECRETS: Final = 4
 """How many recently sent secrets and configs are listed for each service."""
 EVICTED_S: Final = 600.0
-"""How long an evicted node remains in the picture."""
+"""How long an evicted node remains visible in the web UI's cluster diagram."""
 NAMED: Final = 12
-"""The maximum length of the lists of waiting services, failing tasks and absent nodes."""
+"""The length limit for each list of problems in the cluster diagram.
+
+The lists name services that lack tasks, failing tasks and disconnected nodes.
+"""
 
 
 class TopologyReader:
-    """Describes the cluster's nodes to operators who may see their deliveries."""
+    """Serves the data for the web UI's cluster diagram, after checking the operator's rights."""
 
     def __init__(self, requests: Requests) -> None:
         self._requests = requests
@@ -61,7 +64,10 @@ class TopologyReader:
         secret: str = "",
         not_given: bool = False,
     ) -> Topology:
-        """Return the nodes with what was last sent to them, or groups of nodes."""
+        """Return each node with its services and the secret versions last sent to them.
+
+        In a large cluster, the response has only a summary of each manager's nodes.
+        """
         self._requests.check(principal, Action.NODE_EXPOSURE, Resource(Kind.NODE.value))
         if not_given:  # root on a manager's machine sees deliveries, but lists no secrets
             self._requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
@@ -77,10 +83,11 @@ def topology(
     *,
     not_given: bool = False,
 ) -> Topology:
-    """Return the nodes individually, or grouped by the manager to which they are connected.
+    """Return the data for the cluster diagram: the nodes, their services and their secrets.
 
-    `services`: the maximum number of services per node. `secret`: the name of a secret that is
-    never omitted.
+    In a large cluster, the nodes are summarised per manager. `services` limits the number of
+    services listed per node. `secret` names a secret to highlight, which takes priority when lists
+    are truncated.
     """
     nodes = sorted(
         (
@@ -277,9 +284,11 @@ def _failing_tasks(view: View) -> Iterator[FailingTask]:
 def _find_newest_change(
     view: View, chosen: SecretId | None
 ) -> tuple[NewestChange | None, set[NodeId], set[NodeId]]:
-    """Return the version to track, the nodes that need it, and those that confirmed it.
+    """Return the secret version whose delivery the cluster diagram shows, with its progress.
 
-    That is the chosen secret's primary version, or else the version of the latest rotation.
+    The result is (version, nodes that need the version, nodes that acknowledged the version). The
+    version is the primary version of the secret `chosen`. If `chosen` is None, it is the version
+    from the cluster's latest secret rotation.
     """
     if chosen is not None:
         secret = view.secrets[chosen].record
