@@ -1,9 +1,11 @@
-"""Finds the changes between two OpenAPI documents that would break a client of the older one.
+"""Finds the changes between two OpenAPI documents that would break a client of the older API.
 
-A client breaks if a request that it could send is no longer accepted, or if it can get a response
-that it did not have to expect. So one comparison serves both, in opposite directions: every value
-of the sender's schema must be valid for the receiver's. It knows the subset of JSON Schema that
-`cluster/api/openapi.py` writes.
+A client breaks if a formerly valid request is rejected, or if it can get a response that the older
+document did not allow. Both cases need the same check: every value that the sender's schema allows
+must be valid in the receiver's schema. The sender is the old client for requests, and the new
+server for responses.
+
+Only the subset of JSON Schema that `cluster/api/openapi.py` writes is supported.
 """
 
 from collections.abc import Iterator
@@ -13,7 +15,7 @@ from operator import ge, le
 from strongroom.cluster.api.openapi import Schema
 
 _LIMITS = {"minimum": ge, "exclusiveMinimum": ge, "maximum": le, "maxLength": le, "maxItems": le}
-"""How the sender's limit must compare to the receiver's."""
+"""Maps each JSON Schema limit to a test that the sender's limit is within the receiver's limit."""
 
 
 def breaking_changes(old: Schema, new: Schema) -> list[str]:
@@ -45,7 +47,7 @@ def _compare_operation(old: Schema, new: Schema, before: Schema, after: Schema) 
 
 
 def _parameters(operation: Schema) -> Schema:
-    """Return an operation's parameters as the schema of one object."""
+    """Return a JSON Schema for an object with one property for each parameter of `operation`."""
     parameters = operation.get("parameters", ())
     return {
         "type": "object",
@@ -56,7 +58,7 @@ def _parameters(operation: Schema) -> Schema:
 
 @dataclass(frozen=True)
 class _Comparison:
-    """Compares what one document may send with what the other accepts."""
+    """Checks that every value that is valid in the `sender` API is valid in the `receiver` API."""
 
     sender: Schema
     receiver: Schema
@@ -120,12 +122,18 @@ def _resolve(document: Schema, schema: Schema) -> Schema:
 
 
 def _options(document: Schema, schema: Schema) -> list[Schema]:
-    """Return the alternatives of a schema, each with the limits that are stated beside them."""
+    """Return the `anyOf` alternatives of `schema`, or `schema` alone if it has none.
+
+    Limits of the outer schema, such as `maximum`, are copied into each alternative.
+    """
     shared = {key: value for key, value in schema.items() if key in _LIMITS}
     return [{**_resolve(document, option), **shared} for option in schema.get("anyOf", [schema])]
 
 
 def _fits(sent: Schema, accepted: Schema) -> bool:
-    """Return whether the type of `accepted` includes that of `sent`; no type is any type."""
+    """Return whether the JSON type of schema `accepted` includes the type of schema `sent`.
+
+    A schema without `type` allows every type.
+    """
     types = sent.get("type"), accepted.get("type")
     return types[1] in {None, types[0]} or types == ("integer", "number")

@@ -1,7 +1,8 @@
-"""File hygiene: what no file of this repository may hold, and how text files end.
+"""Checks the repository's files for forbidden content, such as private keys, and bad whitespace.
 
-Run on the files named, or on every file git knows or would add. Used by pre-commit and by
-tests/rules; needs nothing but the standard library. Prints one line a problem and exits 1.
+It checks the files named on the command line, or by default every file that git does not ignore. It
+prints one line per problem, and exits with 1 if there are any. Both pre-commit and tests/rules use
+this script, which needs only the standard library.
 """
 
 import re
@@ -12,8 +13,10 @@ from pathlib import Path
 
 PACKAGES = frozenset({"cluster", "agent"})
 LONG_MODULE_LINES, MAX_MODULE_LINES = 600, 900
-"""Limits for a module's length. Above the first, a warning asks whether it has a second job.
-Above the second, the check fails. No module is split for its length alone."""
+"""The line counts above which a module causes a warning and an error, respectively.
+
+The warning asks whether the module has more than one purpose. Length alone is no reason to split.
+"""
 
 GENERATED = re.compile(r"_pb2(_grpc)?\.pyi?$")
 BINARY_SUFFIXES = frozenset({".bin", ".png", ".db"})
@@ -49,7 +52,7 @@ FORBIDDEN: tuple[tuple[str, re.Pattern[str], re.Pattern[str] | None], ...] = (
 
 
 def known_files(root: Path) -> list[Path]:
-    """Return every file that git tracks or would add, relative to `root`."""
+    """Return the files that git tracks or does not ignore, as paths relative to `root`."""
     listing = subprocess.run(
         ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
         cwd=root,
@@ -61,7 +64,7 @@ def known_files(root: Path) -> list[Path]:
 
 
 def problems(root: Path, path: Path) -> Iterator[str]:
-    """Yield what is wrong with one file."""
+    """Yield a message for each problem with the content or layout of the file `root / path`."""
     if path.suffix in BINARY_SUFFIXES:
         return
     try:
@@ -93,7 +96,7 @@ def _layout_problems(path: Path, text: str) -> Iterator[str]:
 
 
 def main(arguments: list[str]) -> int:
-    """Print the problems of the files named, or of all."""
+    """Check the files in `arguments` (by default, all), print problems, return the exit code."""
     root = Path.cwd()
     count = 0
     for path in [Path(name) for name in arguments] or known_files(root):

@@ -1,4 +1,4 @@
-"""The reference of the HTTP API and its OpenAPI file, from the declarations in `protocol/api`."""
+"""Generates the HTTP API reference and `openapi.json` from the declarations in `protocol/api`."""
 
 import json
 import re
@@ -20,7 +20,7 @@ from tests.processes.attacks.authorisation_table import DOCKER_TABLE, TABLE
 _SUMMARY = re.compile(r"[^;]+?(?=;|\.( |$))")
 _ROLES = {"blue-deployer": "deployer", "red-deployer": "deployer", "other-node": "node",
     "red-member": "member", "viewer": "member", "newcomer": "member"}  # fmt: skip
-"""Maps callers in the authorisation test's table to their roles, where the names differ."""
+"""Maps each test identity in `authorisation_table.py` to its role, if the two names differ."""
 
 _INTRODUCTION = """\
 # HTTP API
@@ -90,7 +90,7 @@ as a string, such as `"0440"`, and decimal as a number: `288`, not `440`. Only `
 
 
 def openapi_file() -> str:
-    """Return the OpenAPI description of all listeners."""
+    """Return the content of `openapi.json`, which describes all of a manager's HTTP endpoints."""
     return json.dumps(openapi_document(), indent=1) + "\n"
 
 
@@ -119,7 +119,7 @@ def _served_by(
 
 
 def _list_operations(operations: Sequence[Operation[..., object]]) -> Iterator[str]:
-    """Yield the operations, grouped by the roles that may call them."""
+    """Yield Markdown lines that list `operations`, grouped by the roles that may call them."""
     groups: defaultdict[str, list[str]] = defaultdict(list)
     for operation in operations:
         summary = _SUMMARY.match(_described(operation)["description"])
@@ -137,7 +137,7 @@ def _list_operations(operations: Sequence[Operation[..., object]]) -> Iterator[s
 
 
 def _callers(operation: Operation[..., object]) -> str:
-    """Return who may call an operation, as the authorisation test proves it."""
+    """Return the roles that may call `operation`, according to the authorisation test's table."""
     for row in (*TABLE, *DOCKER_TABLE):
         if (row.method, row.route) == (operation.method, operation.path):
             callers = reversed(row.allowed.split())
@@ -151,14 +151,14 @@ def _described(operation: Operation[..., object]) -> Schema:
 
 
 def _body_schema(operation: Operation[..., object]) -> Schema:
-    """Return the schema of the request's body; that of a plain string if there is none."""
+    """Return the request body's schema for `operation`, or a string schema if it has no body."""
     part = _described(operation).get("requestBody", {})
     schemas = (media["schema"] for media in part.get("content", {}).values())
     return next(schemas, {"type": "string"})
 
 
 def _list_objects(schemas: Iterable[Schema]) -> Iterator[str]:
-    """Yield the objects in some schemas with their fields, by name."""
+    """Yield Markdown lines that list each object type used in `schemas`, with its fields."""
     components = openapi_document()["components"]["schemas"]
     names: set[str] = set()
     found = list(schemas)
@@ -172,7 +172,7 @@ def _list_objects(schemas: Iterable[Schema]) -> Iterator[str]:
 
 
 def _fields(schema: Schema) -> Iterator[str]:
-    """Yield each field with its type or default, if these say more than its name."""
+    """Yield a short description of each field in `schema`, such as `uid?:integer` or `uses=1`."""
     for name, field in schema["properties"].items():
         is_required, kind = name in schema["required"], _type(field)
         default = (
@@ -209,7 +209,7 @@ def _type(schema: Schema) -> str:
 
 
 def _wrapped(start: str, text: str) -> list[str]:
-    """Return a text wrapped with a hanging indent."""
+    """Wrap `text` into lines with a hanging indent, and begin the first line with `start`."""
     indent = " " * (len(start) + 2)
     lines = textwrap.wrap(text, 116 - len(indent), break_on_hyphens=False, break_long_words=False)
     return [f"{start}  {lines[0]}", *(f"{indent}{line}" for line in lines[1:])]
@@ -220,7 +220,10 @@ def _row(cells: list[str]) -> str:
 
 
 def _rights() -> list[str]:
-    """Return the policy's table, evaluated entry by entry."""
+    """Return the Markdown section that shows which roles may perform each action.
+
+    Its table is built by evaluating the real access policy for every role and action.
+    """
     actions = defaultdict(list)
     for action in Action:
         reaches = ((role, _reach(role, action)) for role in Role)
@@ -240,7 +243,11 @@ def _rights() -> list[str]:
 
 
 def _reach(role: Role, action: Action) -> str | None:
-    """Return the objects on which a role may perform an action: "" for all, None for none."""
+    """Return a note on the condition under which `role` may perform `action`.
+
+    An example is " (own labels)". Returns "" if the action is always allowed, and None if it is
+    never allowed.
+    """
     labels = {} if role is Role.MEMBER else {"scope": "x"}
     identity = SpiffeId("example", Kind.OPERATOR, "me")
     me = partial(Principal, identity, "me", role, labels)
@@ -261,7 +268,7 @@ def _reach(role: Role, action: Action) -> str | None:
 
 
 def _errors() -> Iterator[str]:
-    """Yield the table of errors: one row for each kind, with its cases."""
+    """Yield the Markdown section on errors, with a row for each base class and its subclasses."""
     yield from [
         "## Errors",
         "",
@@ -286,7 +293,7 @@ def _errors() -> Iterator[str]:
 
 
 def _findings() -> Iterator[str]:
-    """Yield the codes of the findings."""
+    """Yield the Markdown section that lists the problem codes of `GET /v1/status`."""
     yield from [
         "## Findings",
         "",
@@ -300,7 +307,7 @@ def _findings() -> Iterator[str]:
 
 
 def _below(cls: type[ClusterError]) -> Iterator[type[ClusterError]]:
-    """Yield every class below `cls`, in the order of definition."""
+    """Yield all direct and indirect subclasses of `cls`, depth first, in order of definition."""
     for child in cls.__subclasses__():
         yield child
         yield from _below(child)

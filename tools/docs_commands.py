@@ -1,7 +1,7 @@
-"""The reference of both command lines, written from their parsers.
+"""Generates the command reference of `strongroom` and `strongroom-agent` from their parsers.
 
-Rendered from the parsers' actions, not from their help texts: argparse words those differently from
-one Python to the next.
+The page is built from argparse's `Action` objects, because the output of `--help` differs between
+Python versions.
 """
 
 import argparse
@@ -39,15 +39,18 @@ AGENT_EXIT_CODES = {
 }
 
 _REPEATED = re.compile(r"(\S+) \[\1 \.\.\.\]")
-"""`NAME [NAME ...]`, which takes one or more."""
+"""Matches `NAME [NAME ...]`, the notation for a repeatable argument in a usage line."""
 _MANY_FLAGS = 12
-"""If two commands share more flags than this, the second refers to the first."""
+"""The number of shared flags above which a command's entry refers to an earlier command.
+
+The entry then lists only the flags that differ.
+"""
 
 Tree = Iterator[tuple[argparse.ArgumentParser, str]]
 
 
 def commands_page() -> str:
-    """Return the index of `strongroom` and `strongroom-agent`."""
+    """Return the Markdown page that lists all commands of `strongroom` and `strongroom-agent`."""
     connection, others = Parser("connection", add_help=False), Parser("others", add_help=False)
     add_connection(connection)
     add_connection_or_admin_socket(others)
@@ -93,7 +96,11 @@ def commands_page() -> str:
 
 
 def _sections() -> Iterator[tuple[str, list[tuple[argparse.ArgumentParser, str]]]]:
-    """Yield the title of each table with its parsers: a noun's verbs, or all that have no noun."""
+    """Yield the title and the argument parsers for each section of the command reference.
+
+    The first section has the `strongroom` commands without subcommands. Each command group, such as
+    `strongroom secret`, then has its own section, and `strongroom-agent` comes last.
+    """
     found = list(operator_parsers())
     nouns = [command for command in found if list(leaves(*command)) != [command]]
     yield "strongroom", [command for command in found if command not in nouns]
@@ -109,9 +116,10 @@ def _entry(
     flags: list[str],
     before: dict[str, list[str]],
 ) -> Iterator[str]:
-    """Yield a command's required arguments and summary, and then its optional flags.
+    """Yield the lines that document one command: required arguments, summary and optional flags.
 
-    `before` has the flags of the commands above; one that repeats most of another's names it.
+    `before` maps the earlier commands of the section to their flags. If this command shares many
+    flags with an earlier command, the lines name that command and list only the differences.
     """
     needed = [action for action in actions_of(leaf) if action.required or not action.option_strings]
     call = _REPEATED.sub(r"\1...", usage(leaf.prog, needed).removeprefix(title).strip())
@@ -129,7 +137,10 @@ def _entry(
 
 
 def _optional(leaf: argparse.ArgumentParser, common: set[str]) -> list[str]:
-    """Return a command's optional flags, except those common to all commands that use a context."""
+    """Return the optional flags of the command that `leaf` parses.
+
+    The connection flags in `common` are omitted if the command has all of them.
+    """
     actions = [action for action in actions_of(leaf) if action.option_strings]
     uses_context = common <= {action.dest for action in actions}
     return [
@@ -154,7 +165,7 @@ def _parsers() -> Tree:
 
 
 def operator_parsers() -> Tree:
-    """Yield the parser of each noun of `strongroom`, with its summary."""
+    """Yield (parser, summary) for each top-level command of `strongroom`, such as `secret`."""
     for name, summary in COMMANDS.items():
         parser = Parser(f"strongroom {name}", description=summary.capitalize() + ".")
         command_module(name).add_commands(parser)
@@ -162,7 +173,7 @@ def operator_parsers() -> Tree:
 
 
 def agent_parsers() -> Tree:
-    """Yield the parser of each verb of `strongroom-agent`, with its summary."""
+    """Yield (parser, summary) for each subcommand of `strongroom-agent`, such as `exec`."""
     for name, summary in VERBS.items():
         verb = argparse.ArgumentParser(prog=f"strongroom-agent {name}")
         load_verb(name).add_arguments(verb)
@@ -170,7 +181,10 @@ def agent_parsers() -> Tree:
 
 
 def _codes() -> list[str]:
-    """Return the exit codes of both programs, with the agent's meaning only where it differs."""
+    """Return a Markdown table of the exit codes of `strongroom` and `strongroom-agent`.
+
+    The agent gets a separate row only where the same code has a different meaning.
+    """
     own = {int(code): meaning for code, meaning in EXIT_CODES.items()}
     rows = [f"| {code} | {meaning} |" for code, meaning in own.items()]
     others = [
@@ -182,7 +196,7 @@ def _codes() -> list[str]:
 
 
 def actions_of(parser: argparse.ArgumentParser) -> list[argparse.Action]:
-    """Return the arguments of a parser for people, without its help flag."""
+    """Return the arguments of `parser`, except `--help` and arguments hidden from the help."""
     actions = parser._actions  # noqa: SLF001  # argparse has no public way to list them
     return [
         action
@@ -192,7 +206,7 @@ def actions_of(parser: argparse.ArgumentParser) -> list[argparse.Action]:
 
 
 def leaves(parser: argparse.ArgumentParser, summary: str) -> Tree:
-    """Yield the commands below a parser that take arguments, each with its line of help."""
+    """Yield (parser, summary) for each runnable command in `parser` and its subparsers."""
     for action in actions_of(parser):
         if isinstance(action, argparse._SubParsersAction):  # noqa: SLF001  # as above
             if not action.required:  # the noun is a command too
@@ -234,7 +248,7 @@ def _metavar(action: argparse.Action) -> str:
 
 
 def named(action: argparse.Action) -> str:
-    """Return a flag with its value; empty for an argument without a flag."""
+    """Return a flag as shown in help, such as `--name NAME`, or "" for a positional argument."""
     names = ", ".join(action.option_strings)
     return f"{names} {_metavar(action)}" if names and action.nargs != 0 else names
 

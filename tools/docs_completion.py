@@ -1,10 +1,14 @@
-"""Completion for bash, zsh and fish, from the parsers: commands, flags, and the choices of flags.
+"""Generates completion scripts for bash, zsh and fish from the command-line parsers.
 
-In the commands of objects, the scripts ask `strongroom completion SHELL --names` for names. They
-give it the typed words on standard input, and less than a second. Its output is never expanded.
-Where nothing of ours fits, the shell completes file names: values, tokens and keys come from files.
-Source: bash(1) "Programmable Completion", zshcompsys(1),
-fish's complete(1).
+The scripts complete commands, flags, and the allowed values of flags. To complete the name of a
+secret, config, service or node, they run `strongroom completion SHELL --names`. That command gets
+the typed words on standard input, and has a timeout of under a second. The shell never expands the
+command's output.
+
+If nothing else matches, the shell completes file names, because secret values, tokens and keys are
+read from files.
+
+Sources: bash(1) "Programmable Completion", zshcompsys(1), fish's complete(1).
 """
 
 import argparse
@@ -124,7 +128,11 @@ def _table(
 
 
 def _tables() -> tuple[dict[str, str], dict[str, str]]:
-    """Return what may follow each command, and each flag that has choices."""
+    """Return two tables of completion candidates, whose values are space-separated words.
+
+    The first table maps each command to its subcommands and flags. The second maps "COMMAND FLAG"
+    to the flag's allowed values.
+    """
     words: dict[str, list[str]] = {"strongroom": ["--context", "--version"], "strongroom-agent": []}
     choices: dict[str, str] = {}
     for parser, _summary in (*operator_parsers(), *agent_parsers()):

@@ -1,6 +1,8 @@
-"""The manual pages of both programs, written from their parsers: a page for each noun.
+"""Generates the man pages of `strongroom` and `strongroom-agent` from their argument parsers.
 
-Source: man-pages(7), groff_man(7).
+Each top-level command of `strongroom`, such as `secret`, gets its own page.
+
+Sources: man-pages(7), groff_man(7).
 """
 
 import argparse
@@ -25,7 +27,7 @@ AGENT_SUMMARY = "delivers a cluster's secrets to the services on this node"
 
 
 def pages() -> dict[str, Callable[[], str]]:
-    """Return every page's path in the repository, and what renders it."""
+    """Map each man page's path in the repository to the function that generates the page."""
     found: dict[str, Callable[[], str]] = {
         f"{DIRECTORY}/strongroom.1": overview,
         f"{DIRECTORY}/strongroom-agent.1": agent_page,
@@ -36,7 +38,7 @@ def pages() -> dict[str, Callable[[], str]]:
 
 
 def overview() -> str:
-    """Return strongroom(1)."""
+    """Return the roff source of the man page strongroom(1)."""
     lines = [*_head("strongroom", SUMMARY), ".SH SYNOPSIS", ".B strongroom", "COMMAND [ARGUMENTS]"]
     lines += [".SH DESCRIPTION", _text("Each command has a manual page of its own.")]
     for name, summary in COMMANDS.items():
@@ -56,7 +58,7 @@ def overview() -> str:
 
 
 def noun_page(name: str) -> str:
-    """Return the page of one noun, with each of its verbs."""
+    """Return the man page for the `strongroom` command `name` and all its subcommands."""
     summary = COMMANDS[name]
     parser = Parser(f"strongroom {name}")
     command_module(name).add_commands(parser)
@@ -65,7 +67,7 @@ def noun_page(name: str) -> str:
 
 
 def agent_page() -> str:
-    """Return strongroom-agent(1)."""
+    """Return the roff source of the man page strongroom-agent(1)."""
     lines = [*_head("strongroom-agent", AGENT_SUMMARY), *_commands(list(agent_parsers()))]
     return _page([*lines, *_codes(AGENT_EXIT_CODES), ".SH SEE ALSO", ".BR strongroom (1)"])
 
@@ -110,7 +112,11 @@ def _sentence(text: str) -> str:
 
 
 def _text(text: str) -> str:
-    """Return text that roff takes as it is: no escape, no request, hyphens that can be copied."""
+    """Escape `text` so that roff prints it literally.
+
+    Backslashes, quotes and a leading dot lose their special meaning. Hyphens stay ASCII hyphens, so
+    that flags can be copied from the man page.
+    """
     escaped = " ".join(text.split()).replace("\\", "\\e").replace("-", "\\-").replace('"', "\\(dq")
     return f"\\&{escaped}" if escaped.startswith((".", "'")) else escaped
 

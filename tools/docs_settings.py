@@ -1,4 +1,4 @@
-"""The reference of both configuration files, written from the dataclasses that hold them."""
+"""Generates the reference for the manager's and the agent's settings from their dataclasses."""
 
 import ast
 import dataclasses
@@ -18,7 +18,7 @@ _AGENT_TEXTS = {
 
 
 def settings_page() -> str:
-    """Return the reference of both files."""
+    """Return the Markdown page that documents the configuration files of managers and agents."""
     lines = [
         "# Configuration",
         "",
@@ -81,7 +81,7 @@ def _default(field: "dataclasses.Field[object]") -> str:
 
 
 def _docstrings(config: type) -> dict[str, str]:
-    """Return the fields' docstrings, each joined into one line."""
+    """Map each field of the dataclass `config` to its docstring, joined into one line."""
     source = Path(inspect.getsourcefile(config) or "").read_text()
     (body,) = (
         node.body

@@ -1,4 +1,7 @@
-"""The list of the lab's tasks on its page. The lab itself shows texts, hints and solutions."""
+"""Generates the table of exercises in docs/tutorial/lab.md.
+
+The table has no instructions, hints or solutions, because `strongroom lab` shows those.
+"""
 
 from pathlib import Path
 
@@ -9,7 +12,7 @@ _PAGE = Path(__file__).resolve().parent.parent / "docs" / "tutorial" / "lab.md"
 
 
 def lab_page() -> str:
-    """Return the lab's page, with one row a task in its list."""
+    """Return the text of docs/tutorial/lab.md, with its table of exercises brought up to date."""
     rows = ["| exercise | title | difficulty | minutes |", "|---|---|---|--:|"]
     rows += [
         f"| `{task.name}` | {task.title} | {task.difficulty} | {task.minutes} |" for task in TASKS

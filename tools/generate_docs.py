@@ -25,7 +25,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 def threat_model_page() -> str:
-    """Return the threat model, its column of tests filled in from the tests' marks."""
+    """Return docs/design/threats.md, with each threat's tests filled in from pytest marks."""
     text = (ROOT / "docs/design/threats.md").read_text()
     tests = _tests_of_threats()
     lines = []
@@ -38,7 +38,11 @@ def threat_model_page() -> str:
 
 
 def _tests_of_threats() -> dict[str, set[str]]:
-    """Return the tests of each row: files, and each control with the mechanism that it removes."""
+    """Map each threat's id to Markdown references to the tests that cover the threat.
+
+    An ordinary test is listed by its file. A control test, which disables a defence to show that
+    the attack then works, is listed by name together with that defence.
+    """
     tests = ROOT / "tests"
     found: dict[str, set[str]] = defaultdict(set)
     controlled = set()
@@ -68,7 +72,10 @@ PAGES: dict[str, Callable[[], str]] = {
 
 
 def main() -> int:
-    """Write the pages, or with `--check` name those that differ from the code."""
+    """Write the generated documentation, and return the exit code.
+
+    With `--check`, only report the files that are out of date.
+    """
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
         "--check", action="store_true", help="write nothing; exit 1 if a page differs"

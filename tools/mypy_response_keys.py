@@ -14,10 +14,10 @@ from mypy.types import Type, TypedDictType
 
 
 class ResponseKeys(Plugin):
-    """Replaces the check of `TypedDict.get`."""
+    """A mypy plugin that rejects unknown keys in `TypedDict.get`, and treats all as optional."""
 
     def get_method_hook(self, fullname: str) -> Callable[[MethodContext], Type] | None:
-        """Return the check for a method, if it is `get`."""
+        """Return the custom type check if `fullname` is `Mapping.get`, and otherwise None."""
         return _check_get if fullname == "typing.Mapping.get" else None
 
 

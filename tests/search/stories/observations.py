@@ -1,4 +1,4 @@
-"""Builds fake observations of a cluster, for the tests of the promise checks."""
+"""Builds fake observations of a cluster, for testing the checks in `promises.py`."""
 
 from dataclasses import replace
 
@@ -14,7 +14,10 @@ from tests.search.stories.stage import initial_model
 
 
 def observation(now=0.0, db=("first-db",), logins=None, report=None, files=None, **changes):
-    """Return an observation of a new cluster in which the secret db has the values `db`."""
+    """Return a fake observation of a newly set up cluster.
+
+    The argument `db` has the value of each version of the secret "db", oldest first.
+    """
     model = initial_model(0.0)
     model.services[PLACED].nodes = ("n1",)
     contents = {

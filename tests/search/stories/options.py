@@ -1,4 +1,4 @@
-"""Parses the options of `make stories` and `make simulate`, and copies the product to test."""
+"""Parses the options of `make stories` and `make simulate`, and copies the code under test."""
 
 import argparse
 import compileall
@@ -57,7 +57,10 @@ def _action_names(text: str) -> list[str]:
 
 
 def prepare_product(options: argparse.Namespace, bugs: Mapping[str, Bug], place: Path) -> Path:
-    """Copy the checkout, so that it may be edited during a run; return the copy's Python."""
+    """Copy the checkout to `place`, and return the Python interpreter that runs the copy.
+
+    Tests run on the copy, so that the original can be edited during a run.
+    """
     python = plant_tree(bugs[options.plant].edits if options.plant else (), place)
     if options.commit:
         for name in PRODUCT:

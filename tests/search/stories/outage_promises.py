@@ -9,7 +9,7 @@ from tests.search.stories.recovery import Place
 from tests.search.stories.recovery_promises import Contents
 
 READS_END_S: Final = 11.0
-"""A manager without a majority refuses reads after 10 s."""
+"""The time after which a manager without a majority must refuse reads: 10 s plus a margin."""
 FAILOVER_S: Final = 15.0
 NOTICED_S: Final = 60.0
 """The time within which `status` must report a failed manager or node."""
@@ -30,9 +30,10 @@ def find_violations(model: Model, seen: Observation) -> Iterator[Violation]:
 
 
 def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Place, Contents]:
-    """Return the allowed contents of each file, given that some nodes are unreachable.
+    """Return the allowed contents of each file: `assigned`, corrected for unreachable nodes.
 
-    Such a node keeps the files that it had, except that leased files may disappear.
+    An unreachable node keeps the files that it had when its outage began, except that files with a
+    lease may disappear.
     """
     allowed = {at: contents for at, contents in assigned.items() if at[0] not in model.away}
     for fault in model.outages.nodes.values():

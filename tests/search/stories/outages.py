@@ -20,12 +20,12 @@ class Outages:
     """The managers that have a fault, by name; they are always a minority."""
     nodes: dict[str, Fault] = field(default_factory=dict)
     returning: set[str] = field(default_factory=set)
-    """The nodes that could reach no majority since the cluster was last at rest."""
+    """The nodes that have just recovered from an outage; cleared once the cluster is stable."""
     sent_to: set[str] = field(default_factory=set)
     """The nodes that were reported as ready when the cluster was last stable."""
     has_slow_disks: bool = False
 
     @property
     def disturbed(self) -> set[str]:
-        """The nodes whose leases may end, and whose tasks may move."""
+        """The nodes that are, or just were, cut off, and so may lose leased files and tasks."""
         return self.nodes.keys() | self.returning

@@ -1,7 +1,8 @@
-"""Faults that release 0.2.0 had, planted again in a copy of the product: stories must find each.
+"""Plants bugs of release 0.2.0 in copies of the product, to check that `make stories` finds them.
 
-`make stories-planted [ARGS="NAME ..."]` plays random stories on each copy until one breaks the
-expected promise, and then the same steps on the product without the bug, where they must pass.
+For each bug, `make stories-planted [ARGS="NAME ..."]` runs random sequences of operator actions
+until the expected violation occurs. It then replays the failing sequence without the bug, and that
+replay must pass.
 """
 
 import subprocess
@@ -21,10 +22,10 @@ class Bug:
     """The kind of violation that reveals the bug, or "any"."""
     edits: tuple[Replacement, ...]
     first: int = 0
-    """The number of the story at which the search begins.
+    """The index of the first story (random test sequence) to run when searching for this bug.
 
-    It is set for a bug that only rare steps reveal. Otherwise the machine's speed would decide
-    whether the search gets that far.
+    For a bug that few stories reveal, this skips ahead. Otherwise a slow machine might run out of
+    time before it reached such a story.
     """
 
 
@@ -155,7 +156,7 @@ class Search:
         return int(not all(is_found for is_found, _ in results.values()))
 
     def _search(self, name: str) -> tuple[bool, str]:
-        """Return whether the bug counts as found, and how or why not."""
+        """Plant the bug `name` and search for it; return whether it was found, and a message."""
         wanted, first = self.bugs[name].kind, str(self.bugs[name].first)
         with tempfile.TemporaryDirectory(prefix="srs-") as directory:
             aim = ("--plant", name, "--first", first, "--until", wanted)

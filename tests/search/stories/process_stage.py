@@ -1,4 +1,7 @@
-"""Runs stories on real processes: three agents, and three managers on etcd or one on SQLite."""
+"""A cluster of real processes on which `make stories` runs its random operator actions.
+
+The cluster has three agents, and either three managers with etcd or one manager with SQLite.
+"""
 
 import contextlib
 import shlex
@@ -44,10 +47,10 @@ class ProcessStage(Stage):
             added = cluster.add_manager()
             self.addresses[added.name] = added.api, added.join
         self.manager, *self.others = cluster.managers
-        """The manager that creates, restores or recovers the cluster, and those that join it."""
+        """`manager` creates, restores or recovers the cluster; the `others` then join it."""
         self.agents: dict[str, AgentProcess] = {}
         self.former_operators: dict[str, Credential] = {}
-        """The certificates that operators had when the managers were last lost."""
+        """The certificate that each operator had before the last call of `lose_managers`."""
         self._is_alone = True
 
     def start(self) -> None:
@@ -74,7 +77,7 @@ class ProcessStage(Stage):
         self._as_root(manager, "unlock", key_file)
 
     def lose_managers(self) -> None:
-        """Start empty managers at the same addresses; operators lose their contexts."""
+        """Restart all managers without their data, and delete the operators' saved contexts."""
         self.former_operators = {name: self.credential(name) for name in self.contexts.names()}
         for name in self.contexts.names():
             self.contexts.remove(name)
@@ -94,12 +97,15 @@ class ProcessStage(Stage):
             manager.start()
 
     def run_as_root(self, line: str) -> Done:
-        """Type a `strongroom` command on the manager's machine."""
+        """Run the `strongroom` command `line` through the first manager's admin socket."""
         self.record(f"sudo strongroom {line}")
         return self._shell.run(*shlex.split(line), "--admin-socket", str(self.manager.admin_socket))
 
     def run_on_node(self, node: str, line: str) -> Done:
-        """Type a `strongroom-agent` command; `{data}` and `{run}` are the agent's directories."""
+        """Run the `strongroom-agent` command `line` for `node`.
+
+        The placeholders `{data}` and `{run}` are replaced by the agent's data and run directories.
+        """
         agent = self.agents[node]
         self.record(f"ssh {node} strongroom-agent {line.format(data='DIR', run='DIR')}")
         words = shlex.split(line.format(data=agent.data_dir, run=agent.run_dir))
@@ -156,7 +162,7 @@ class ProcessStage(Stage):
         return {name: node_id_of(self._node_credential(name)) for name in self.agents}
 
     def is_trusted(self, node: str) -> bool:
-        """Return whether a node and the manager accept each other's authority."""
+        """Return whether `node` and the manager each trust the CA of the other's certificate."""
         return trust_each_other(self._node_credential(node), self.credential("admin"))
 
     def is_operator(self, credential: Credential) -> bool:
@@ -172,7 +178,7 @@ class ProcessStage(Stage):
         return [row["id"] for row in rows if row["role"] == role]
 
     def find_rotation(self, role: str) -> dict[str, Any] | None:
-        """Return the new authority of a role while it replaces the old one."""
+        """Return the API's entry for the new CA of `role` during a CA rotation, or else None."""
         rows = self.call("GET", "/v1/authorities")["authorities"]
         return next((row for row in rows if row["role"] == role and row["step"]), None)
 
@@ -201,7 +207,10 @@ class ProcessStage(Stage):
         return Credential(identity.chain_pem, identity.key_pem, identity.bundle.control)
 
     def _trusting(self, credential: Credential) -> Credential:
-        """Return `credential` with the current authorities, so only the manager can refuse."""
+        """Return a copy of `credential` that trusts the cluster's current CAs.
+
+        A failed TLS handshake then means that the manager rejected the client, not the reverse.
+        """
         return replace(credential, control=self.credential("admin").control)
 
 

@@ -1,6 +1,7 @@
-"""Checks the product's guarantees (*promises*) by comparing the model with an observation.
+"""Checks the product's guarantees (*promises*) by comparing an observed cluster with its model.
 
-They must hold once the cluster is stable. Each check yields its violations. No I/O.
+The guarantees must hold once the cluster is stable. Each check yields the violations that it finds.
+This module does no I/O.
 """
 
 import re
@@ -24,7 +25,10 @@ OVERDUE_S: Final = 20 * MINUTE
 
 
 def find_violations(model: Model, seen: Observation) -> list[Violation]:
-    """Return the differences between `seen` and a model that `Model.follow` has updated."""
+    """Compare the observation `seen` with `model`, and return the violated guarantees.
+
+    `model` must already have been updated with `Model.follow(seen)`.
+    """
     found = [*team_promises.check_foreign_files(model, seen)]
     found += [*_check_access(model, seen), *_check_services(model, seen)]
     found += _check_programs(model, seen)
@@ -48,15 +52,15 @@ def find_violations(model: Model, seen: Observation) -> list[Violation]:
 
 
 def names(finding: str, name: str) -> bool:
-    """Return whether a finding has the name of an object as a word."""
+    """Return whether the status message `finding` contains `name` as a whole word."""
     return re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", finding) is not None
 
 
 def is_reported(secret: Secret, seen: Observation, subject: str) -> bool:
-    """Return whether `status` has a finding about the secret that matches `subject`.
+    """Return whether `strongroom status` reports a problem with `secret`.
 
-    A finding that only counts failing rotations suffices if `secret ls` shows this secret as
-    failing.
+    The message must name the secret and match the regular expression `subject`. A message with only
+    the number of failing rotations is also accepted, if `secret ls` shows this secret as failing.
     """
     if any(
         names(finding, secret.name) and re.search(subject, finding) for finding in seen.findings
@@ -117,7 +121,10 @@ def _check_needed_passwords(model: Model, secret: Secret, seen: Observation) -> 
 
 
 def _check_programs(model: Model, seen: Observation) -> Iterator[Violation]:
-    """Check that programs use their current password, and routine rotations fail no login."""
+    """Check that the test programs use their current passwords.
+
+    Also check that no Redis login failed because of a routine rotation.
+    """
     for (node, service, name), password in sorted(seen.failed_logins):
         secret = model.secrets[name]
         versions = [version for version in secret.versions.values() if version.value == password]
@@ -133,9 +140,9 @@ def _check_programs(model: Model, seen: Observation) -> Iterator[Violation]:
 def _check_revoked_pin(
     model: Model, secret: Secret, number: int, seen: Observation
 ) -> Iterator[Violation]:
-    """Check that `status` names each service that pins a revoked password.
+    """Check that `status` names each service that pins the revoked version `number`.
 
-    This can happen because another team's pin does not keep an exposed password valid.
+    An exposed password is revoked even if a service of a team other than its owner pins it.
     """
     value = secret.versions[number].value
     is_stored_twice = sum(version.value == value for version in secret.versions.values()) > 1

@@ -1,31 +1,34 @@
-"""The model's state from a restore until the operator has decided about every file. Pure."""
+"""Models the period after a restore, until every lost version has been replaced or discarded.
+
+This module does no I/O.
+"""
 
 from dataclasses import dataclass, field
 
 Place = tuple[str, str, str]
-"""Node, service and file name."""
+"""Identifies a secret file as (node, service, file name)."""
 
 
 @dataclass(frozen=True)
 class HeldFile:
-    """A file that a node had when the manager was lost."""
+    """A secret file that was on a node when the test destroyed the managers' data."""
 
     content: str
     secret: str
     version: int
     is_lost: bool
-    """Whether the backup lacks this version."""
+    """Whether this file's version is missing from the backup that was restored."""
 
 
 @dataclass
 class Recovery:
     files: dict[Place, HeldFile]
     awaited: set[str]
-    """The nodes that await admission."""
+    """The nodes that have not yet been admitted after the restore."""
     distrusting: set[str]
-    """The awaited nodes that cannot connect, because the control authority was rotated."""
+    """The unadmitted nodes that cannot connect, because of a CA rotation since the backup."""
     passwords: dict[str, frozenset[str]]
-    """What Redis accepted at the restore, by account."""
+    """The passwords that each Redis account accepted at the time of the restore."""
     decided: set[Place] = field(default_factory=set)
     """The files that the operator has replaced or discarded."""
     vanished: set[tuple[str, str, str, int]] = field(default_factory=set)
@@ -44,19 +47,22 @@ class Recovery:
         return {place: held for place, held in self.undecided().items() if held.is_lost}
 
     def reported(self) -> dict[Place, HeldFile]:
-        """Return the retained files of the nodes that can report to the manager."""
+        """Return the files with lost versions that `backup lost` must list.
+
+        These are the results of `retained`, except on nodes that cannot connect to a manager.
+        """
         return {at: held for at, held in self.retained().items() if at[0] not in self.distrusting}
 
 
 @dataclass
 class Keys:
-    """The files of the keys that open backups."""
+    """The file names of the unlock key and the recovery key, which decrypt backups."""
 
     unlock: str = "unlock.key"
     recovery: str | None = None
     recovery_id: str = ""
     removed: dict[str, str] = field(default_factory=dict)
-    """The last key of each kind that was removed or replaced."""
+    """Maps "unlock" and "recovery" to the file of the last such key that was made invalid."""
 
     def valid(self) -> dict[str, str]:
         return {"unlock": self.unlock} | ({"recovery": self.recovery} if self.recovery else {})

@@ -1,4 +1,4 @@
-"""The story actions for backups, restores, admission of nodes and decisions on lost values."""
+"""The test actions that create and restore backups, admit nodes, and resolve lost versions."""
 
 import copy
 import json
@@ -12,13 +12,13 @@ from tests.search.stories.recovery import HeldFile, Keys, Place, Recovery
 from tests.search.stories.story import DENIED, Backup, Story, expect, require
 
 DOWN_AFTER_S: Final = 65
-"""A wait that outlasts the time after which managers move a silent node's tasks."""
+"""A delay long enough that managers would normally move tasks off an unresponsive node."""
 
 
 def create_backup(story: Story, kind: str) -> None:
-    """Run `backup create`; check that all valid keys open it, and that removed keys do not.
+    """Run `backup create`, and check that valid keys decrypt the backup and removed keys do not.
 
-    An increment becomes a full backup if there is no backup to continue.
+    If `kind` is "increment" but there is no earlier backup to build on, a full backup is made.
     """
     model, base = story.model, story.increment_base if kind == "increment" else None
     require(model.redis_runs)
@@ -35,9 +35,10 @@ def create_backup(story: Story, kind: str) -> None:
 
 
 def restore(story: Story, backup: str, key: str) -> None:
-    """Lose every manager with its disk, and restore a backup while the agents run.
+    """Destroy the data of all managers, and restore a backup while the agents keep running.
 
-    The unlock key opens it if it has no recovery key.
+    `key` selects the "unlock" or "recovery" key for decrypting the backup. If the backup has no
+    recovery key, the unlock key is used.
     """
     stage, lost = story.stage, story.model
     require(story.backups and lost.redis_runs)
@@ -80,7 +81,10 @@ def restore(story: Story, backup: str, key: str) -> None:
 
 
 def recover_quorum(story: Story) -> None:
-    """Lose two of three managers with their disks. Files stay, and teams wait for admission."""
+    """Destroy the data of two of the three managers, and run `store recover-quorum`.
+
+    The nodes must keep their files. Team members must have no access until they are admitted again.
+    """
     stage, model = story.stage, story.model
     require(stage.others and model.redis_runs and not stage.find_rotation("control"))
     stage.call("GET", "/v1/status", at=stage.manager.name)  # it has every write of the story
@@ -94,7 +98,7 @@ def recover_quorum(story: Story) -> None:
 
 
 def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
-    """Return the keys that are valid after a restore.
+    """Return the unlock key and the recovery key that are valid after a restore.
 
     The unlock key is the key that the restore used or created. A recovery key stays valid if it was
     never removed.
@@ -112,7 +116,10 @@ def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
 
 
 def _held_files(story: Story, restored: Model, survivors: set[str]) -> dict[Place, HeldFile]:
-    """Return the version in each file, by the model of the cluster that is about to be lost."""
+    """Return the secret and version in each file of the nodes `survivors`, before a restore.
+
+    A file is marked as lost if its version is missing from `restored`, the model of the backup.
+    """
     lost, files = story.model, story.seen.files
     numbers: dict[Place, int | None] = {}
     for node, service, secret, pin in lost.references():
@@ -141,7 +148,10 @@ def _forget_ended_overlaps(story: Story, held: dict[Place, HeldFile]) -> None:
 
 
 def _restore_passwords(story: Story, backup: Backup, model: Model) -> dict[str, frozenset[str]]:
-    """Let Redis accept the backup's passwords again, beside the newer ones; return them all."""
+    """Add the passwords that were valid at the time of `backup` to Redis again.
+
+    Newer passwords stay valid. Returns all accepted passwords, keyed by Redis account.
+    """
     accepted = {}
     for account, now in story.seen.logins.items():
         secret, then = model.secrets[account], backup.seen.logins[account]
@@ -155,7 +165,7 @@ def _restore_passwords(story: Story, backup: Backup, model: Model) -> dict[str, 
 
 
 def _admit_rights(story: Story) -> None:
-    """Check that the restore gave no right back, then admit the rights that should return."""
+    """Check that former operators have no access after a restore, then admit the team members."""
     stage = story.stage
     for operator, credential in stage.former_operators.items():
         detail = f"the certificate that {operator} had before the restore is accepted"
@@ -199,7 +209,10 @@ def _evict_again(story: Story, node: str) -> None:
 
 
 def admit(story: Story, node: str) -> None:
-    """`node admit`; a node that no longer trusts the manager gets a token instead."""
+    """Admit `node`, or all waiting nodes if it is "all", with `node admit` after a restore.
+
+    A node that does not trust the restored cluster's CA gets a trust token instead.
+    """
     stage, recovery = story.stage, story.model.recovery
     nodes = story.model.awaited if node == "all" else story.model.awaited & {node}
     require(nodes)
@@ -216,7 +229,10 @@ def admit(story: Story, node: str) -> None:
 
 
 def delay_admission(story: Story) -> None:
-    """Wait in real time, because the timer that moves tasks does not follow the calendar."""
+    """Leave the nodes unadmitted for so long that managers would normally move their tasks.
+
+    This sleeps in real time, because the timer that moves tasks ignores the fake clock.
+    """
     require(story.model.awaited and not story.has_delayed)
     story.stage.note(f"wait {DOWN_AFTER_S} s")
     time.sleep(DOWN_AFTER_S)

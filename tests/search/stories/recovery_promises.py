@@ -9,7 +9,11 @@ Contents = set[str | None]
 
 
 def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Place, Contents]:
-    """Return what each file may contain, given what the restored store assigns."""
+    """Return the allowed contents of each file after a restore.
+
+    `assigned` has the contents according to the restored store. Files on unadmitted nodes, and
+    files with lost versions, must keep their old contents instead.
+    """
     recovery = model.recovery
     if recovery is None:
         return assigned
@@ -41,7 +45,10 @@ def name_wrong_file(model: Model, place: Place) -> str:
 
 
 def check_lost_list(model: Model, seen: Observation) -> Iterator[Violation]:
-    """Check that `backup lost` lists every retained file, and otherwise only unassigned files."""
+    """Check that `backup lost` lists every file with a lost version.
+
+    The command may also list files that the restored store does not assign to their node.
+    """
     expected, optional = set(), set()
     if recovery := model.recovery:
         assigned = {
@@ -66,7 +73,7 @@ def check_lost_list(model: Model, seen: Observation) -> Iterator[Violation]:
 
 
 def check_reported_versions(model: Model, seen: Observation) -> Iterator[Violation]:
-    """A file has the bytes of the version that `service ps` calls mounted."""
+    """Check that each file contains the version that `service ps` reports as mounted."""
     recovery = model.recovery
     for place, number in sorted(seen.mounted.items()):
         if place[0] in model.awaited | model.away or model.nodes[place[0]].evicted:
@@ -83,7 +90,11 @@ def check_reported_versions(model: Model, seen: Observation) -> Iterator[Violati
 
 
 def check_held_passwords(model: Model, seen: Observation) -> Iterator[Violation]:
-    """Check that no password is revoked while a node awaits admission or retains it in a file."""
+    """Check that no Redis password is revoked too early after a restore.
+
+    All passwords must stay valid until every node is admitted. A password in a lost version must
+    stay valid until the operator replaces or discards that version.
+    """
     if (recovery := model.recovery) is None:
         return
     retained = {held.content for held in recovery.retained().values()}

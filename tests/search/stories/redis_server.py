@@ -1,4 +1,4 @@
-"""A real Redis server that stories can stop, start, and query for the passwords it accepts."""
+"""A real Redis server that tests can stop, start, and query for the passwords it accepts."""
 
 import hashlib
 import os
@@ -14,7 +14,7 @@ UNKNOWN = "unknown password "
 
 
 class RedisServer(Process):
-    """A Redis process on a unix socket, whose default user is the administrator."""
+    """A Redis server on a Unix socket. Its `default` user has administrator rights."""
 
     def __init__(self, base: Path, passwords: Mapping[str, str]) -> None:
         """Write the ACL file; `passwords` has the first password of each account."""
@@ -36,7 +36,7 @@ class RedisServer(Process):
         wait_until(lambda: self._send("PING")[0] == "+PONG", "Redis responds")
 
     def change_user(self, account: str, rule: str) -> None:
-        """Change an account as its administrator would, and save it."""
+        """Apply the ACL `rule`, such as `>password`, to `account`, and save the ACL file."""
         responses = self._send(f"ACL SETUSER {account} {rule}", "ACL SAVE")
         if responses[:2] != ["+OK", "+OK"]:
             raise subprocess.SubprocessError(f"Redis refused a change: {responses}")
@@ -45,9 +45,10 @@ class RedisServer(Process):
         return self._send(f"AUTH {account} {password}")[0] == "+OK"
 
     def accepted_passwords(self, account: str, known: Iterable[str]) -> frozenset[str]:
-        """Return the passwords that Redis accepts, with placeholders for any not in `known`.
+        """Return the passwords that Redis accepts for `account`.
 
-        While the server is stopped, its aclfile says what it will accept.
+        Redis stores only hashes, so a password that is not in `known` is returned as a placeholder.
+        If the server is stopped, the hashes are read from its ACL file.
         """
         by_digest = {_digest(password): password for password in known}
         lines = self._send("ACL LIST") if self.running else self._aclfile.read_text().splitlines()

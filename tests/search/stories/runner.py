@@ -1,4 +1,7 @@
-"""Plays stories for a time, or a number of them, and reports each kind of failure once."""
+"""Runs stories (random sequences of operator actions), and reports each type of failure once.
+
+A run ends after a given time, or after a given number of stories.
+"""
 
 import itertools
 import pickle
@@ -21,21 +24,21 @@ from tests.search.stories.story import NotApplicableError, Story, ViolationError
 
 STORIES_PER_SEED: Final = 1_000
 SHORT_PATIENCE_S: Final = 4.0
-"""The shorter timeout for a kind of violation that has already outlasted the full timeout."""
+"""How long to wait for a violation to disappear if its type has already failed this run."""
 
 
 @dataclass(frozen=True)
 class Mode:
-    """The settings that differ between stories on real processes and in the simulation."""
+    """The settings that differ between `make stories` (real processes) and `make simulate`."""
 
     target: str
     """The `make` target that runs this mode."""
     new_stage: Callable[[int], AbstractContextManager[Stage]]
     weights: Mapping[str, int]
     ending: str = ""
-    """The last steps of every drawn story."""
+    """The steps to append to every randomly generated sequence, in the syntax of `--replay`."""
     repeats: bool = False
-    """Whether a seed also repeats the timing."""
+    """Whether runs are deterministic, so that the same seed also gives the same timing."""
 
 
 @dataclass
@@ -45,7 +48,7 @@ class Outcome:
     transcript: list[str] = field(default_factory=list)
     violation: Violation | None = None
     lasted_s: float = 0.0
-    """The story's duration on the cluster's monotonic clock, which may be simulated."""
+    """How long the steps took on the cluster's monotonic clock, which may be simulated."""
 
     @property
     def kind(self) -> str:
@@ -63,7 +66,7 @@ class Runner:
         self._began = time.monotonic()
 
     def run(self) -> int:
-        """Return the exit code: 1 after a violation."""
+        """Run the test sequences, and return the exit code: 1 if any failed, otherwise 0."""
         options = self._options
         if options.replay is not None:
             outcome = self._play(parse_steps(options.replay), logs=options.output / "replay")

@@ -1,4 +1,7 @@
-"""The *stage* on which a story runs: managers, three agents, two teams, Redis and a shell."""
+"""The *stage*: the test environment in which random operator actions run.
+
+It consists of managers, three agents, two teams, a Redis server and a command line.
+"""
 
 import abc
 import base64
@@ -80,10 +83,10 @@ def initial_model(now: float) -> Model:
 
 
 class Stage(abc.ABC):
-    """Runs a story's commands on a cluster, records them, and observes the results."""
+    """A test cluster that runs operator commands, records them, and observes their results."""
 
     pauses_s = (0.0, 0.01, 0.02, 0.03, 0.05, 0.08, 0.12, 0.2, 0.3, 0.5)
-    """The pauses before successive observations after a step; the last pause repeats."""
+    """The polling intervals while waiting for a stable cluster. The last interval is repeated."""
 
     def __init__(self, base: Path, shell: CommandLine, redis: RedisServer) -> None:
         self.base, self.redis = base, redis
@@ -98,7 +101,7 @@ class Stage(abc.ABC):
         self._connections: dict[str, KeptOpen] = {}
         self._credentials: dict[str, Credential] = {}
         self._revision = ""
-        """The newest revision that a command has seen; no observation may be older."""
+        """The newest store revision that any command saw, and the minimum for later reads."""
         self._wakes = self._rests = 0
 
     @abc.abstractmethod
@@ -113,11 +116,11 @@ class Stage(abc.ABC):
 
     @abc.abstractmethod
     def list_ended(self) -> list[str]:
-        """Return the managers and nodes that have ended by themselves."""
+        """Return the names of the managers and agents that exited without being stopped."""
 
     @abc.abstractmethod
     def list_healthy(self) -> list[str]:
-        """Return the managers that must serve."""
+        """Return the names of the managers that are currently expected to serve requests."""
 
     @abc.abstractmethod
     def move_calendar(self, seconds: float) -> None: ...
@@ -127,16 +130,16 @@ class Stage(abc.ABC):
         """Return whether a node's certificate opens a session."""
 
     def may_skip_timers(self) -> bool:
-        """Return whether the calendar may be moved to end a wait for a manager's timer."""
+        """Return whether the fake clock may be advanced to avoid waiting for a manager's timer."""
         return True
 
     def note_rest(self, _seen: Observation) -> None:
-        """Note that every promise holds."""
+        """Record that the cluster is stable and matches the model."""
         self._rests += 1
 
     @property
     def observed(self) -> str:
-        """The manager that observations query; it changes with each step."""
+        """The name of the manager to query for the cluster's state. The managers take turns."""
         healthy = self.list_healthy()
         return healthy[self._rests % len(healthy)]
 
@@ -162,7 +165,7 @@ class Stage(abc.ABC):
             self._shell.ok("--context", "admin", *words, stdin=f"first-{words[2]}".encode())
 
     def run(self, line: str, *, by: str = "admin", stdin: str = "") -> Done:
-        """Type a `strongroom` command as an operator."""
+        """Run the `strongroom` command `line` as the operator `by`, and log it in `transcript`."""
         words = shlex.split(line)
         done = self._shell.run("--context", by, *words, stdin=stdin.encode())
         self._credentials.pop(by, None)  # any command may renew it
@@ -201,9 +204,9 @@ class Stage(abc.ABC):
         self.record(f"redis-cli ACL SETUSER {account} '{rule}'; redis-cli ACL SAVE")
 
     def pass_time(self, seconds: float) -> None:
-        """Move the wall clock forward, and make a small write to wake the managers' duties.
+        """Advance the wall clock by `seconds`, and wake the managers' duties with a small write.
 
-        The duties sleep on monotonic timers, so they would not notice the new time.
+        The duties sleep on monotonic timers, so without the write they would not notice the jump.
         """
         self.move_calendar(math.ceil(seconds))
         self.offset_s += math.ceil(seconds)
@@ -213,7 +216,10 @@ class Stage(abc.ABC):
     def call(
         self, method: str, path: str, body: Any = None, by: str = "admin", at: str = ""
     ) -> dict[str, Any]:
-        """Send a request that is no part of the story. Raises ConnectionError if it fails."""
+        """Send an API request without logging it in `transcript`, and return the response body.
+
+        Raises ConnectionError if the request fails.
+        """
         headers = {"strongroom-revision": self._revision} if self._revision else {}
         connection = self.connect(at or self.observed)
         response = connection.call(self.credential(by), method, path, body, headers)
@@ -222,7 +228,11 @@ class Stage(abc.ABC):
         return response.body
 
     def observe(self, model: Model) -> Observation:
-        """Return a snapshot of the cluster; rotations' states are read before their results."""
+        """Return a snapshot of the cluster's files, Redis passwords and API responses.
+
+        The progress of rotations is read first, so a rotation that is reported as finished has
+        already changed the files and passwords in the snapshot.
+        """
         began_s = time.monotonic()
         rotations = {name: self.call("GET", f"/v1/secrets/{name}/rotation") for name in ACCOUNTS}
         rows = self.call("GET", "/v1/secrets")["secrets"]
@@ -275,7 +285,7 @@ class Stage(abc.ABC):
         return {node: files for node, files in found.items() if files is not None}
 
     def read_files(self) -> dict[tuple[str, str, str], str]:
-        """Return every file of every service, also on nodes that should have none."""
+        """Return the content of every secret file on any node, keyed by (node, service, name)."""
         files = {}
         for node in NODES:
             for service in _visible_entries(self.secrets_directory(node)):

@@ -1,4 +1,4 @@
-"""Steps as data: drawn from a seed, written as text, and reduced to a short failing sequence."""
+"""Generates random test steps, converts them to and from text, and shortens failing sequences."""
 
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -21,7 +21,7 @@ SIMULATED: Final = {
     "repair_manager": 14, "lose_majority": 2, "toggle_slow_disks": 1, "fail_nodes": 7,
     "repair_nodes": 16, "wait": 5, "interrupt_manager": 5, "fail_site": 2,
 }  # fmt: skip
-"""The relative frequency of each action in simulated stories.
+"""The relative frequency of each action in `make simulate`.
 
 Actions that need etcd, the admin socket or child processes are left out.
 """
@@ -31,7 +31,10 @@ _THEMES: Final = (
     {"change_grant", "toggle_member", "toggle_guest", "prune", "rotate_by_hand"},
     {"fail_nodes", "rotate_generated", "evict", "wait"},
 )
-"""Groups of related actions; each simulated story draws one group four times as often."""
+"""Groups of related actions for `make simulate`.
+
+Each test sequence favours one group, whose actions get four times their normal frequency.
+"""
 
 
 @dataclass(frozen=True)
@@ -51,7 +54,7 @@ def format_steps(steps: Sequence[Step]) -> str:
 
 
 def parse_steps(text: str) -> list[Step]:
-    """Return the steps in a text of `format_steps`. Raises ValueError."""
+    """Parse `text` as written by `format_steps`. Raises ValueError if it is invalid."""
     steps = []
     for name, *words in filter(None, map(str.split, text.split(";"))):
         if name not in ACTIONS:
@@ -70,10 +73,11 @@ def parse_steps(text: str) -> list[Step]:
 def draw_steps(
     seed: int, without: Sequence[str] = (), table: Mapping[str, int] = ON_PROCESSES
 ) -> Iterator[Step]:
-    """Yield steps without end. They depend on the seed and the table alone.
+    """Yield an endless, reproducible sequence of random test steps.
 
-    Each story leaves some actions out and prefers one secret, which makes long chains of related
-    steps likelier than uniform draws do (Groce et al., "Swarm Testing", ISSTA 2012).
+    `table` has the relative frequency of each action. Each seed disables some actions and favours
+    one secret. This makes long chains of related steps more likely than uniform sampling would
+    (Groce et al., "Swarm Testing", ISSTA 2012).
     """
     draws = random.Random(seed)
     theme = _THEMES[seed % len(_THEMES)] if table is SIMULATED else set()
@@ -98,9 +102,10 @@ def draw_steps(
 def shrink(
     steps: Sequence[Step], replay: Callable[[Sequence[Step]], Sequence[Step] | None], tries: int
 ) -> list[Step]:
-    """Return the shortest and simplest failing sequence that `tries` replays find.
+    """Shorten and simplify the failing sequence `steps`, with at most `tries` calls of `replay`.
 
-    `replay` returns the steps that were performed up to the same failure, or None without it.
+    `replay` runs a candidate sequence. If the original failure occurs again, it returns the steps
+    that ran. Otherwise it returns None.
     """
     best, tried = list(steps), {tuple(steps)}
     size = len(best)
@@ -120,7 +125,11 @@ def shrink(
 
 
 def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]]:
-    """Yield simpler sequences, the largest cuts first, each with the size of its cut."""
+    """Yield shorter or simpler variants of `steps`, with the largest removals first.
+
+    Each variant is paired with the `size` for the next call, which limits how many consecutive
+    steps are removed at once.
+    """
     last = len(steps) - 1  # the step that showed the failure stays
     for secret in _secrets(steps):
         named = [step for step in steps[:last] if ("secret", secret) in step.arguments]
@@ -137,7 +146,10 @@ def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]
 
 
 def _secrets(steps: Sequence[Step]) -> list[str]:
-    """Return the secret that was named last, which the failure most likely concerns."""
+    """Return a list with the last secret that `steps` name, or an empty list if they name none.
+
+    A failure at the end of `steps` most likely involves that secret.
+    """
     named = (dict(step.arguments).get("secret") for step in reversed(steps))
     return list(filter(None, named))[:1]
 

@@ -1,4 +1,4 @@
-"""A story in progress: a cluster, its model, and the wait until the two agree.
+"""Holds the state of a running story, and waits until the cluster matches its model.
 
 A *story* is a random sequence of operator actions. After each action, the cluster must reach the
 state that the model expects.
@@ -16,25 +16,31 @@ from tests.search.stories.promises import find_violations
 from tests.search.stories.stage import Stage
 
 _NEAR_S: Final = 10 * MINUTE
-"""The clock is moved past any deadline this close, so that it cannot disturb the next step."""
-_TIMER_STEPS_S: Final = (31, 31, 62, 124, 601)
-"""The clock jumps that skip the random delay of overdue rotations and the retry pauses."""
-_LATE_STEP_EVERY_S: Final = 5
-"""How often the first jump of `_TIMER_STEPS_S` is repeated once all have been used.
+"""How near an overlap's end or a scheduled rotation must be for the fake clock to skip ahead.
 
-A schedule may wait for 25 s of real time after a manager has acquired its duty, and the random
-delay begins only then.
+The clock jumps past such an event, so that the event cannot occur during the next test step.
+"""
+_TIMER_STEPS_S: Final = (31, 31, 62, 124, 601)
+"""The successive jumps of the fake clock while a test waits for a manager's timer.
+
+They skip the random delay before an overdue rotation, and the pauses between retries.
+"""
+_LATE_STEP_EVERY_S: Final = 5
+"""The interval between further jumps of the fake clock, after `_TIMER_STEPS_S` is used up.
+
+Further jumps are needed because a manager that takes over the rotation duty may first wait for 25 s
+of real time. The random delay before a scheduled rotation begins only after that wait.
 """
 _TAKEOVER_S: Final = 10
-"""How long another manager needs to take over the placement duty.
+"""The time until a second manager takes over task placement from a failed manager.
 
-The new holder then waits a full minute for absent nodes.
+The second manager then waits a full minute before it moves tasks off unreachable nodes.
 """
 USAGE, DENIED, STILL_WAITING = 2, 3, 4
 
 
 class NotApplicableError(Exception):
-    """The step makes no sense in this state; nothing was changed."""
+    """Raised to skip a test step whose preconditions do not hold. The step has changed nothing."""
 
 
 class ViolationError(Exception):
@@ -50,13 +56,13 @@ def require(condition: object) -> None:
 
 
 def expect(condition: object, kind: str, detail: str) -> None:
-    """End the story with a violation unless `condition` is true."""
+    """Raise ViolationError with `kind` and `detail` unless `condition` is true."""
     if not condition:
         raise ViolationError(Violation(kind, detail))
 
 
 def _draw_timer_steps() -> Iterator[int]:
-    """Yield by how many seconds to move the calendar now; 0 if it stays."""
+    """Yield the seconds by which to advance the fake clock at each poll; 0 means no jump."""
     yield from _TIMER_STEPS_S
     while True:
         due_at = time.monotonic() + _LATE_STEP_EVERY_S
@@ -67,7 +73,7 @@ def _draw_timer_steps() -> Iterator[int]:
 
 @dataclass(frozen=True)
 class Backup:
-    """A full backup with its increments, and the cluster's state at the last of them."""
+    """A full backup and its increments, with the cluster's state when the last file was made."""
 
     files: tuple[str, ...]
     model: Model
@@ -77,12 +83,15 @@ class Backup:
 
 @dataclass(frozen=True)
 class Wait:
-    """The comparisons made while waiting for a stable cluster, saved for `again.py`."""
+    """The observations made during one wait for a stable cluster, saved for `again.py`."""
 
     after: str
-    """The last line of the transcript."""
+    """The last command or comment that was logged before this wait began."""
     comparisons: list[bytes] = field(default_factory=list)
-    """Each model with its observation. They are pickled at once, because steps change the model."""
+    """A pickled (model, observation) pair for each time that the cluster was polled.
+
+    Each pair is pickled immediately, because later test steps modify the model.
+    """
 
 
 @dataclass
@@ -92,27 +101,33 @@ class Story:
     patience_s: float
     """The timeout for commands that wait for nodes, and for the cluster to match the model."""
     is_older_product: bool = False
-    """Whether a usage error means a flag that this release lacks."""
+    """Whether an older commit is under test, which may lack some command-line flags.
+
+    If so, a usage error skips the current step instead of failing the test.
+    """
     short_patience_s: dict[str, float] = field(default_factory=dict)
     """Shorter timeouts that replace `patience_s`, by kind of violation."""
     ignored: Collection[str] = ()
     """The kinds of violations that `wait_until_stable` ignores."""
     seen: Observation = field(init=False)
-    """The last observation in which every promise held."""
+    """The most recent observation of the cluster that had no violations."""
     backups: list[Backup] = field(default_factory=list)
     increment_base: Backup | None = None
-    """The last backup, unless a restore or a new root key has ended its chain."""
+    """The backup on which the next incremental backup builds.
+
+    It is reset to None by a restore, a quorum recovery, or a rotation of the root key.
+    """
     has_delayed: bool = False
     waits: list[Wait] = field(default_factory=list)
     _numbers: int = 0
 
     def next_number(self) -> int:
-        """Return a number for a new name or value."""
+        """Increment and return a counter, which is used to make names and values unique."""
         self._numbers += 1
         return self._numbers
 
     def run(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
-        """Type a command that must exit with one of `codes`, by default 0."""
+        """Run the command `line`, and check that its exit code is in `codes` (by default, 0)."""
         if by != "admin" and self.model.turn is None:
             self.model.begin_turn(by, self.seen.files)
         if DENIED not in codes:  # a denial must also hold at a manager that is behind
@@ -128,13 +143,13 @@ class Story:
         return done
 
     def run_and_wait(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
-        """Type a command that waits for the nodes."""
+        """Like `run`, but add `--timeout`, for a command that waits until nodes have a change."""
         if self.model.away:
             codes = (*(codes or (0,)), STILL_WAITING)
         return self.run(f"{line} --timeout {self.patience_s:.0f}s", *codes, by=by, stdin=stdin)
 
     def wait_until_stable(self, after_s: float = 0.0) -> None:
-        """Wait until every promise holds. Raises ViolationError if one stays broken.
+        """Wait until the cluster matches the model. Raises ViolationError after a timeout.
 
         `after_s` delays the first observation, and counts towards the timeout.
         """
@@ -165,7 +180,7 @@ class Story:
         return self.short_patience_s.get(kind, self.patience_s + longer_s)
 
     def _compare(self) -> list[Violation]:
-        """Observe the cluster and return the violations; without any, update the model."""
+        """Observe the cluster, and return the violations. If there are none, update the model."""
         stage = self.stage
         for name in stage.list_ended():
             may_end = name in self.model.nodes and self.model.nodes[name].evicted

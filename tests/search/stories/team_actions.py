@@ -1,4 +1,4 @@
-"""The story actions that reserve nodes, confine secrets, and try to use another team's nodes."""
+"""The test actions that reserve nodes, confine secrets, and try to use another team's nodes."""
 
 import copy
 import json
@@ -13,9 +13,10 @@ _OWN_NODES: Final = {"blue": "n1", "red": "n3"}
 
 
 def toggle_reservation(story: Story, node: str, team: str) -> None:
-    """Reserve a node for a team's `team` and `pool` labels, or end the reservation.
+    """Reserve `node` for `team`, or end the node's reservation if it has one.
 
-    No team controls the `pool` label.
+    The node is reserved for both labels `team=TEAM` and `pool=TEAM`. No team has a grant for the
+    `pool` label.
     """
     require(not story.model.nodes[node].evicted)
     present = story.model.nodes[node].reserved_for
@@ -26,7 +27,10 @@ def toggle_reservation(story: Story, node: str, team: str) -> None:
 
 
 def toggle_confinement(story: Story, secret: str, node: str, by: str) -> None:
-    """Keep a secret off a node, or allow it there again; that needs `control` of the secret."""
+    """Forbid the delivery of `secret` to `node`, or lift the secret's existing confinement.
+
+    The command must be denied unless the operator `by` has the access level `control`.
+    """
     modelled = story.model.secrets[secret]
     (other,) = MEMBERS.keys() - {modelled.team}
     operator = {"admin": "admin", "owner": MEMBERS[modelled.team], "other": MEMBERS[other]}[by]
@@ -42,9 +46,10 @@ def toggle_confinement(story: Story, secret: str, node: str, by: str) -> None:
 
 
 def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
-    """Apply a restriction, and check that its preview lists exactly the tasks that end.
+    """Run the command `line`, which changes a node's reservation or a secret's confinement.
 
-    Without `--yes`, the command must refuse to end any task.
+    With `--dry-run`, the command must list exactly the tasks that it would stop. Without `--yes`,
+    it must refuse to stop any task. `after` is the expected model after the command.
     """
     model = story.model
     # Generated values are learned from files, so these two always keep a node.
@@ -78,7 +83,10 @@ def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
 
 
 def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
-    """A member asks for a service on any node, with any secret; or removes that service."""
+    """As a member of `team`, try to create a service that uses `secret` on `node`.
+
+    If an earlier call created that service, remove the service instead.
+    """
     model, name, member = story.model, f"guest-{team}", MEMBERS[team]
     require(model.allows(member, "control", team))
     if name in model.services:
@@ -102,10 +110,10 @@ def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
 
 
 def borrow_label(story: Story, team: str) -> None:
-    """Let a member try to use the other team's reserved node by setting its `pool` label.
+    """Let a member of `team` try to run a service on a node reserved for the other team.
 
-    An admin first reserves that node if necessary. The command may succeed or be denied:
-    `team_promises` checks the resulting files.
+    The member gives the service the other team's `pool` label. An admin first reserves the node if
+    necessary. The command may succeed or be denied; `team_promises` checks the resulting files.
     """
     model, member = story.model, MEMBERS[team]
     (other,) = MEMBERS.keys() - {team}

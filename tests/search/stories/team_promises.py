@@ -1,8 +1,13 @@
-"""Checks that no team changes another team's files, except through a secret that it shares.
+"""Checks that a member of one team cannot change the secret files of another team.
 
-It compares the files before and after a member's step, and uses none of the model's predictions. A
-team's files are those of its services, all files on a node that is reserved for it, and its
-confined secrets on other nodes. The owner of a shared secret may rotate or confine it.
+The check compares the files before and after a member's command, and does not rely on the model's
+predictions. A file belongs to a team in any of these cases:
+
+- One of the team's services uses the file.
+- The file is on a node that is reserved for the team.
+- The file contains one of the team's confined secrets, on a node that the confinement excludes.
+
+As an exception, a team may rotate or confine its own secret even if another team uses that secret.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The model accepts a cluster that keeps its promises, and each check can fail."""
+"""Tests that each check in `promises.py` accepts a correct cluster and detects a faulty cluster."""
 
 from dataclasses import replace
 
@@ -22,7 +22,7 @@ def model():
 
 @pytest.fixture
 def rotated(model):
-    """A requested rotation has made `second` primary, with an overlap of an hour."""
+    """A model in which the secret `db` was just rotated to "second", with a one-hour overlap."""
     model.secrets["db"].requests.append(None)
     return advance_model(model, after_rotation())
 

@@ -1,4 +1,8 @@
-"""After a restore, the checks accept only a cluster that waits for the operator's decisions."""
+"""Tests the checks that apply after a restore.
+
+They must reject a cluster that changes files or passwords before the operator has admitted the
+nodes and dealt with the lost versions.
+"""
 
 from dataclasses import replace
 
@@ -15,7 +19,10 @@ LOST = frozenset({(*N1, 2), (*N2, 2)})
 
 @pytest.fixture
 def model():
-    """The nodes have version 2 of db, which the backup lacks; n1 awaits admission."""
+    """A model just after a restore, in which node n1 has not been admitted yet.
+
+    The nodes have version 2 of the secret `db`, which is missing from the backup.
+    """
     model = advance_model(initial_model(0.0), observation())
     files = {
         place: HeldFile(content, place[2], 1 + (place[2] == "db"), is_lost=place[2] == "db")
@@ -60,7 +67,7 @@ def test_no_schedule_runs_while_a_node_is_awaited(model):
 
 @pytest.mark.parametrize("has_begun", [True, False])
 def test_a_scheduled_rotation_may_end_after_the_observation_that_saw_it_begin(model, has_begun):
-    """The managers set the next time before they store the version."""
+    """The model allows managers to schedule the next rotation before storing the new version."""
     model.recovery.awaited.clear()
     now, later = 4 * HOUR, 7 * HOUR
     model = model.follow(waiting(now=now, report={"next_at": later, "is_busy": has_begun}))

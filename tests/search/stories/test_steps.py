@@ -1,4 +1,4 @@
-"""Seeds repeat their steps, steps survive being printed, and a failure is reduced to its cause."""
+"""Tests that random steps are reproducible, and that they can be printed, parsed and shrunk."""
 
 from itertools import islice
 
@@ -20,7 +20,7 @@ def drawn(seed, count=40, **more):
 
 
 def fails_after(cause, replays):
-    """Return a replay that fails once the steps of `cause` have happened in their order."""
+    """Return a fake `replay` function that fails once all steps of `cause` have run in order."""
 
     def replay(steps):
         replays.append(steps)

@@ -1,4 +1,4 @@
-"""The check of isolation between teams accepts permitted changes and detects the others."""
+"""Tests that the check of isolation between teams reports only forbidden changes of files."""
 
 import pytest
 
@@ -12,7 +12,10 @@ SHARED = ("n1", "batch", "cache")
 
 
 def changed(model, before, after):
-    """Return whether bob of red breaks the promise by changing some files."""
+    """Return whether changing the files from `before` to `after` violates team isolation.
+
+    The change is attributed to the operator "bob" of the team "red".
+    """
     if model.turn is None:
         model.begin_turn("bob", observation(files=before).files)
     return bool([*check_foreign_files(model, observation(files=after))])
