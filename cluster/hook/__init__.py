@@ -1,1 +1,1 @@
-"""Hooks: programs and web services that change a credential where it is checked."""
+"""Hooks: programs and web services that update a rotated credential in an external system."""

@@ -1,7 +1,7 @@
-"""The message that a hook receives, and its possible results.
+"""The message that a hook receives, and the results that a hook can return.
 
-The message contains values: it is passed on the hook's standard input or in a request body, never
-in an argument, an environment variable, a log or an error. Reference:
+The message contains secret values. It is therefore passed only on the hook's standard input or in a
+request body, never in an argument, an environment variable, a log or an error. Reference:
 docs/how-to/hooks.md#write-a-hook.
 """
 
@@ -21,20 +21,23 @@ class HookAction(StrEnum):
     """What a hook must do at the third party."""
 
     PREPARE = "prepare"
-    """Accept the new credential, and the old one as well if possible."""
+    """Make the third party accept the new credential, if possible alongside the old credential."""
     CONFIRM = "confirm"
-    """Every node has the new credential: check that it works."""
+    """Check that the new credential works. This action runs once every node has received it."""
     RETIRE = "retire"
-    """The old credential is no longer used: stop accepting it."""
+    """Make the third party reject the old credential, which is no longer in use."""
     ROLLBACK = "rollback"
-    """The new credential is no longer used: stop accepting it, and check that the old one works."""
+    """Make the third party reject the new credential, and check that the old credential works."""
     TEST = "test"
-    """An operator's test, without values: check what the other actions need, and change nothing."""
+    """Check that the hook is ready for a rotation, without changing anything.
+
+    An operator triggers this action with `strongroom hook test`. The message has no secret values.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Credential:
-    """A version, with its value if that is still stored."""
+    """A secret's version number and value. The value is None if it is no longer stored."""
 
     version: VersionNumber
     value: SecretBytes | None
@@ -42,26 +45,32 @@ class Credential:
 
 @dataclass(frozen=True, slots=True)
 class HookCall:
-    """One call of a hook. A retry after a failure has the same fields."""
+    """The arguments of one call to a hook. A retry uses the same arguments."""
 
     operation: str
-    """The rotation's id. A hook that has already done this action for it must report success."""
+    """The id of the secret rotation that this call belongs to.
+
+    A hook that has already performed the same action for this id must report success.
+    """
     action: HookAction
     secret: str
     new: Credential
     previous: Credential
     active: tuple[Credential, ...] = ()
-    """The other versions that the server must go on accepting: pinned, or in their overlap. Only
-    the database hooks receive them."""
+    """The secret's versions, besides `new` and `previous`, that the database must still accept.
+
+    Such a version is pinned by a service or is still in its overlap period. Only database hooks
+    receive this field.
+    """
 
     @property
     def idempotency_key(self) -> str:
-        """Identifies the call; the same in every attempt."""
+        """A string that identifies this hook call, and stays the same across retries."""
         return f"{self.operation}/{self.action.value}"
 
     @property
     def revoked(self) -> Credential:
-        """The version that `retire` or `rollback` makes the server refuse."""
+        """The secret version that this `retire` or `rollback` call revokes."""
         return self.previous if self.action is HookAction.RETIRE else self.new
 
     @property
@@ -88,35 +97,46 @@ class HookCall:
 
 @dataclass(frozen=True, slots=True)
 class HookResult:
-    """The result of a successful hook call. No field contains a value or a value's hash.
+    """The result of a successful hook call. No field contains a secret value or its hash.
 
-    A program or an endpoint does its own checks, so its success is the default result.
+    Program hooks and HTTPS hooks report only success or failure, and are expected to verify their
+    own work. For these hooks, every field has its default value.
     """
 
     checked: bool = True
-    """Whether the outcome was verified: the new credential logs in (`prepare`, `confirm`), or the
-    revoked one is refused (`retire`, `rollback`)."""
+    """Whether the hook verified its work.
+
+    After `prepare` or `confirm`, this means that a login with the new credential succeeded. After
+    `retire` or `rollback`, it means that the revoked credential was refused.
+    """
     not_checked_reason: str = ""
-    """Why the outcome was not verified; empty if it was."""
+    """Why the hook could not verify the credential change, or "" if it was verified."""
     other_passwords: tuple[str, ...] = ()
-    """After `retire` and `rollback`: one sentence for each other way to log in that the account
-    still accepts, with the command that removes it."""
+    """Warnings about unexpected credentials that the database account still accepts.
+
+    Each warning includes the command that removes the credential. Only the `retire` and `rollback`
+    actions set this field.
+    """
     open_sessions: int | None = None
-    """After `retire` and `rollback`: sessions that are still open and may have logged in with the
-    revoked credential; None if that is unknown."""
+    """The number of open database sessions that may have logged in with the revoked credential.
+
+    It is None if unknown. Only the `retire` and `rollback` actions set this field.
+    """
     warning: str = ""
-    """After `test`: a warning about harm that a rotation may do with the hook's settings."""
+    """A warning from the `test` action if the hook's settings could make a rotation harmful."""
 
 
 class CredentialRefused(HookFailed):
-    """The server refuses the new credential, or its set-up would lock the clients out.
+    """Raised by a hook when a new credential cannot be put into use, and a retry would not help.
 
-    Another attempt would fail too: the manager does not deliver the version, and rolls back.
+    Either the database server rejects the credential, or the server is configured so that the
+    change would lock clients out. The manager rolls the rotation back without delivering the new
+    version.
     """
 
 
 OWN_HOOKS: Final = frozenset({"program", "https"})
-"""The kinds of hooks that operators write; others change the password of a database's account."""
+"""The kinds of hooks that operators implement themselves, unlike the built-in database hooks."""
 
 
 def _text(value: SecretBytes | None) -> str | None:

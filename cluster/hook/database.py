@@ -1,6 +1,7 @@
-"""The interface to hooks that change an account's password at a database server.
+"""The interface to the built-in hooks that change an account's password in a database.
 
-Such a hook is a description with a `type`. A feature reads it, and speaks to the server.
+An operator configures such a hook with a TOML file that has a `type` field. The code that
+interprets the file and talks to the database server is in a package under `cluster/features`.
 """
 
 from collections.abc import Awaitable, Callable
@@ -19,33 +20,43 @@ class RoleServer(Protocol):
     account: str
 
     async def list_roles(self, timeout_s: float) -> list[str]:
-        """Return the roles of versions that can log in; changes nothing. Raises HookFailed."""
+        """Return the database roles created for the secret's versions that can still log in.
+
+        Nothing is changed. Raises HookFailed if the query fails.
+        """
 
     async def revoke_role(self, role: str, timeout_s: float) -> int:
         """Revoke a role, and return the number of its open sessions. Raises HookFailed."""
 
     def find_role(self, value: SecretBytes) -> str:
-        """Return the name of the role that a secret's value logs in as, or "" if there is none."""
+        """Return the database role name contained in a secret's `value`, or "" if none."""
 
 
 @dataclass(frozen=True, slots=True)
 class DatabaseHook:
-    """A hook for a database server, built from a valid description.
+    """A hook that changes a database password, built from a validated TOML configuration file.
 
-    `change` and `test` take a timeout in seconds, and raise HookFailed.
+    The functions `change` and `test` take a call and a timeout in seconds. They raise HookFailed on
+    failure.
     """
 
     secret: str
-    """The only secret that this hook is for."""
+    """The name of the secret that this hook rotates. The hook refuses any other secret."""
     change: Callable[[HookCall, float], Awaitable[HookResult]]
     test: Callable[[HookCall, float], Awaitable[HookResult]]
     role_server: RoleServer | None
 
 
 DatabaseHookReader = Callable[[Path, dict[str, str]], DatabaseHook]
-"""Builds a hook from a description's path and fields. Raises HookFailed for a wrong field."""
+"""A function that builds a database hook from the path and fields of its TOML file.
+
+The function raises HookFailed if a field is invalid.
+"""
 
 
 def describe_stray_role(role: str) -> str:
-    """Return the entry of `other_passwords` for a role that belongs to no active version."""
+    """Return a warning about a database role that belongs to no active version of the secret.
+
+    The warning is meant for `HookResult.other_passwords`.
+    """
     return f'role {role} belongs to no active version; `ALTER ROLE "{role}" NOLOGIN` disables it'

@@ -1,4 +1,4 @@
-"""The view for the live picture: the current or last known managers, nodes and services."""
+"""The web UI's live cluster diagram, with the current or last known managers and nodes."""
 
 import socket
 from collections.abc import Mapping, Sequence
@@ -15,15 +15,16 @@ from strongroom.cluster.protocol.errors import NotFound, Unavailable
 CONNECT_S: Final = 0.5
 CACHE_KEY: Final = "picture"
 SERVICES: Final = 40
-"""The most services of each node."""
+"""The maximum number of services shown for each node in the cluster diagram."""
 _NOTHING_KNOWN: Final[Topology] = {"found": 0, "nodes": []}
 
 
 def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return the template values for the live picture, highlighting the query's `secret`.
+    """Return the template variables for the live cluster diagram.
 
-    With `not_given` in the query, it also shows the secrets that each node did not receive. While
-    no manager can respond, it shows the nodes' last known state, since they retain their secrets.
+    The query parameter `secret` selects a secret to highlight, and `not_given` adds the secrets
+    that each node never received. During an outage of the managers, the diagram shows the nodes'
+    last known state, because nodes retain their secrets.
     """
     chosen = query.get("secret", "").strip()
     not_given = bool(query.get("not_given"))
@@ -67,7 +68,7 @@ def _topology(client: PageClient, chosen: str, *, not_given: bool) -> Topology:
 
 
 def _list_known_managers(endpoints: Sequence[str]) -> list[Manager]:
-    """Return the managers by address alone, for use before any of them has responded."""
+    """Return a placeholder `Manager` for each address, to show until a manager has responded."""
     return [Manager(endpoint, endpoint, drawing.LOCKED) for endpoint in endpoints]
 
 
@@ -86,7 +87,7 @@ def _probe_manager(manager: Manager) -> Manager:
 
 
 def _without_connections(topology: Topology) -> Topology:
-    """Return what was known of the nodes, without their connections to managers."""
+    """Return a copy of a cached `topology` in which no node is connected to a manager."""
     known: Topology = {
         **topology,
         "nodes": [{**node, "manager": None} for node in topology["nodes"]],

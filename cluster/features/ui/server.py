@@ -1,12 +1,14 @@
-"""Runs the page's server until the command is interrupted, on sockets and a host name of its own.
+"""The HTTP server of `strongroom ui`, which listens on loopback under a random host name.
 
-In a container the page listens on another address, whose port the engine publishes on the loopback
-address of the machine.
+Inside a container, the server listens on the container's address instead, and Docker publishes the
+port on the host's loopback address.
 
-Browsers resolve `NAME.localhost` themselves, to ::1 and 127.0.0.1 (RFC 6761 section 6.3). So the
-port is taken on both: otherwise another user of the machine could listen on the other one and
-receive the one-time address. Each run has a random name, because cookies ignore ports: a server on
-another port of `localhost` never receives this run's cookie.
+The host name has the form `RANDOM.localhost`. Browsers resolve such names to both ::1 and 127.0.0.1
+(RFC 6761 section 6.3), so the server binds both addresses. Otherwise another local user could bind
+the free address and capture the one-time login URL.
+
+The name is random because cookies are not separated by port. With plain `localhost`, the browser
+would also send the session cookie to servers on other ports.
 """
 
 import errno
@@ -30,7 +32,7 @@ from strongroom.cluster.protocol.errors import Conflict
 
 _FAMILIES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 _NO_FAMILY: Final = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}
-"""The errors of a machine without IPv6, or without IPv4."""
+"""The errno values which mean that this machine lacks an address family, such as IPv6."""
 _TRIES: Final = 20
 _STRANGE: Final = (
     "{name!r} is no address of this machine or container; give --listen one of its own, or leave "
@@ -45,15 +47,16 @@ NAME_BYTES: Final = 10
 
 
 def new_host_name(entropy: Entropy) -> str:
-    """Return a host name that no other run has."""
+    """Return a random host name of the form `HEX.localhost`."""
     return f"{entropy.token(NAME_BYTES).hex()}.localhost"
 
 
 def listen(port: int, name: str = "", advice: str = _OTHER_PORT) -> list[socket.socket]:
-    """Return listening sockets on one port of all loopback addresses; 0 selects a free port.
+    """Return sockets that listen on `port` at both 127.0.0.1 and ::1. Port 0 picks a free port.
 
-    `name`: a name or address of this machine to listen on instead. Raises Conflict, with `advice`,
-    if the port is taken on any address, and also if the name is none of this machine's.
+    If `name` is given, the sockets listen on that host name or address instead. Raises Conflict if
+    `name` does not refer to this machine or if the port is in use. `advice` is appended to the
+    message about a port in use.
     """
     places = _resolve_addresses(name) if name else _FAMILIES
     for _ in range(_TRIES if port == 0 else 1):
@@ -111,11 +114,17 @@ def _add(sockets: list[socket.socket], family: int, address: str, port: int) -> 
 
 
 CONNECTIONS: Final = 100
-"""The maximum number of connections. A browser uses six, plus one for each live page."""
+"""The maximum number of concurrent connections to the web UI's server.
+
+A browser uses six connections, plus one for each open page that receives live updates.
+"""
 
 
 class Addition(NamedTuple):
-    """A start page that another package adds. It also works while there is no cluster."""
+    """A start page that another package, such as the lab, adds to the web UI.
+
+    With such a page, the web UI can start before a cluster exists.
+    """
 
     path: str
     """The start page's path. Paths below it accept POST."""
@@ -123,14 +132,14 @@ class Addition(NamedTuple):
 
 
 class Server:
-    """One run of `strongroom ui`."""
+    """The HTTP server of `strongroom ui`."""
 
     def __init__(
         self, args: Namespace, *, is_default_port: bool, addition: Addition | None = None
     ) -> None:
-        """Build the pages and start listening.
+        """Build the web application and open the listening sockets.
 
-        Raises the errors of `connect` if the operator has no usable context.
+        Unless `addition` is given, an error is raised if the operator has no usable context.
         """
         first, posts = "/picture" if args.picture else "/", [FORMS] if args.edit else []
         entropy = Entropy()
@@ -152,7 +161,7 @@ class Server:
 
     @property
     def address(self) -> str:
-        """The one-time address that opens the page."""
+        """The one-time URL that gives a browser access to the web UI."""
         return self._guard.address
 
     def run(self) -> None:

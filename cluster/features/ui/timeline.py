@@ -1,4 +1,7 @@
-"""Lays out the timeline of a secret's primary versions, in percent of its width. Pure."""
+"""Lays out the chart that shows when each version of a secret was primary.
+
+All positions are percentages of the chart's width. This module does no I/O.
+"""
 
 import math
 from collections.abc import Sequence
@@ -9,7 +12,7 @@ from typing import Final, NamedTuple
 from strongroom.cluster.protocol.api.timeline import PrimaryPeriod
 
 BARS: Final = 12
-"""How many of the newest periods the timeline shows."""
+"""The maximum number of bars in the timeline of a secret's versions. Older bars are omitted."""
 NARROWEST: Final = 0.4
 MOST_TICKS: Final = 6
 _MINUTE, _HOUR, _DAY = 60, 3600, 86_400
@@ -22,7 +25,7 @@ _STEPS_S: Final = (
 
 
 class Bar(NamedTuple):
-    """The time in which a version was primary."""
+    """A bar in a secret's timeline, covering one period in which a version was primary."""
 
     version: int | None
     """The version number, or None if it is not known."""
@@ -34,26 +37,26 @@ class Bar(NamedTuple):
 
 
 class Tick(NamedTuple):
-    """A mark on the axis."""
+    """A labelled mark on the time axis of a secret's timeline."""
 
     x: float
     text: str
 
 
 class Timeline(NamedTuple):
-    """The bars, the oldest first, and their axis."""
+    """A chart of when each version of a secret was primary. The oldest bar comes first."""
 
     bars: list[Bar]
     ticks: list[Tick]
 
     @property
     def rows(self) -> list[int | None]:
-        """The versions that have a bar, the newest first and None last."""
+        """The version number for each row of the chart, descending; None (unknown) is last."""
         return sorted({bar.version for bar in self.bars}, key=lambda version: -(version or 0))
 
 
 def timeline(periods: Sequence[PrimaryPeriod], now: datetime) -> Timeline:
-    """Return a bar for each of the newest periods."""
+    """Lay out a secret's timeline chart, with one bar for each of the last `BARS` periods."""
     visible = periods[-BARS:]
     if not visible:
         return Timeline([], [])
@@ -76,7 +79,7 @@ def timeline(periods: Sequence[PrimaryPeriod], now: datetime) -> Timeline:
 
 
 def _ticks(first_s: float, end_s: float) -> list[tuple[int, str]]:
-    """Return round times between two moments, and their texts."""
+    """Return (Unix time, label) for evenly spaced axis ticks from `first_s` to `end_s`."""
     least_s = math.ceil((end_s - first_s) / MOST_TICKS)
     step_s = next((step for step in _STEPS_S if step >= least_s), least_s)
     form = "%H:%M:%S" if step_s < _MINUTE else "%H:%M" if step_s < 6 * _HOUR else "%m-%d %H:%M"

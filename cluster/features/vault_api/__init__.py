@@ -1,1 +1,1 @@
-"""The metadata of secrets in the form of Vault's API. It needs no other feature."""
+"""A Vault-compatible API for reading secret metadata. It depends on no other feature."""

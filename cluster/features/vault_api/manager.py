@@ -1,4 +1,4 @@
-"""Attaches Vault's API to a manager."""
+"""Adds the Vault-compatible API routes to a manager."""
 
 from typing import Final
 

@@ -1,7 +1,7 @@
-"""The names, labels and versions of secrets for `vault kv list` and `vault kv metadata get`.
+"""Serves secret names, labels and versions to `vault kv list` and `vault kv metadata get`.
 
-Each route calls the operation that `/v1/secrets` calls, with its authorisation. As there, none
-gives a value. Source: Vault's HTTP API, KV secrets engine, version 2.
+These routes use the same code and authorisation as `/v1/secrets`, and never return a secret's
+value. Source: Vault's HTTP API, KV secrets engine, version 2.
 """
 
 from collections.abc import Mapping
@@ -27,7 +27,7 @@ _METADATA_ONLY: Final = (
 
 
 def routes(edge: Edge, secrets: Secrets) -> Router:
-    """Return the routes that Vault's command calls for the mount `secret/`."""
+    """Return the routes that the `vault` CLI calls for a KV engine mounted at `secret/`."""
     router = Router(in_schema=False)
 
     async def respond(request: Request) -> Response:

@@ -1,1 +1,4 @@
-"""The views of the page, by noun: managers' responses in, the values of each template out."""
+"""The web UI's view functions, which turn API responses into template variables.
+
+There is one module for each type of object, such as secrets or nodes.
+"""

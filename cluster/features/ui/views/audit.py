@@ -1,4 +1,4 @@
-"""The view of the audit log."""
+"""The web UI's audit log page."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -12,16 +12,16 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 FILTERS: Final = ("request_id", "caller", "action", "resource")
 READINGS: Final = 5
-"""The maximum number of requests for one page.
+"""The maximum number of audit log requests made to render one web page.
 
-If they find no entry, the page offers to continue the search.
+If none of these requests finds a matching entry, the page offers to continue the search.
 """
 
 
 def index(client: PageClient, commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a page of the audit's entries that match, the newest first.
+    """Return the template variables for the audit entries that match `query`, newest first.
 
-    It does not update itself: each reading of the audit is an entry in it.
+    This page has no live updates, because every read of the audit log adds an entry to the log.
     """
     wanted = [(name, query[name]) for name in FILTERS if query.get(name)]
     if query.get("refused"):

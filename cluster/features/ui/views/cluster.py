@@ -1,4 +1,4 @@
-"""The start page with its findings, and the page of managers and keys."""
+"""The web UI's start page, which lists the cluster's problems, and its managers page."""
 
 import re
 from collections.abc import Mapping
@@ -20,22 +20,28 @@ _RESTRICTED: Final = frozenset({"node", "operator"})
 
 
 class ShownFinding(NamedTuple):
-    """A finding with its links and commands."""
+    """A problem from `strongroom status`, with hyperlinks and suggested commands for the web UI."""
 
     parts: list[tuple[str, str]]
-    """Its text in pieces, each with the path that it links to, or ""."""
+    """The problem's message as (text, URL path) segments. The path is "" for plain text."""
     links: list[tuple[str, str]]
-    """Text and path for the objects that the text does not name."""
+    """Hyperlinks, as (title, URL path), to affected objects that the message does not mention."""
     commands: list[tuple[str, str]]
     """The suggested commands, each with the condition under which it applies."""
     rotate: str | None
-    """The name of the secret, if it must be rotated and the operator may do that."""
+    """The name of the exposed secret that the page should offer to rotate, if any.
+
+    It is set only if the operator is allowed to rotate that secret.
+    """
 
 
 def attention(
     client: PageClient, commands: Commands, _query: Mapping[str, str]
 ) -> dict[str, object]:
-    """Return the cluster's numbers and the findings, those of exposed secrets first."""
+    """Return the template variables for the start page: the cluster's status and problems.
+
+    The problems are grouped by severity, starting with exposed secrets.
+    """
     status = client.send(read_status())
     client.remember_managers(list_api_addresses(status))
     shown: dict[str, list[ShownFinding]] = {"exposed": [], "unhealthy": [], "weak": []}
@@ -82,9 +88,11 @@ def _present_finding(finding: Finding, client: PageClient, commands: Commands) -
 
 
 def _link_name(parts: list[tuple[str, str]], named: FindingObject) -> bool:
-    """Make a link of an object's name in the text; return whether the text has the name.
+    """Turn a mention of the object `named` in a message into a hyperlink.
 
-    The name must follow its kind or stand in a list, because it may be an ordinary word as well.
+    `parts` holds the message as (text, URL path) segments, and is modified in place. Returns
+    whether a mention was found. A name can also be an ordinary word, so it is recognised only after
+    the object's type (as in "secret db") or inside a list.
     """
     kind, name = re.escape(named["kind"]), re.escape(named["name"])
     pattern = re.compile(rf"(?:\b(?i:{kind})s? |\(|, )({name})(?=[ ,:;)]|$)")
@@ -118,7 +126,7 @@ def _path(named: FindingObject) -> str:
 def managers(
     client: PageClient, _commands: Commands, _query: Mapping[str, str]
 ) -> dict[str, object]:
-    """Return the managers, their engine, and the keys that open the store and its backups."""
+    """Return the template variables for the page on managers, storage and encryption keys."""
     status = client.send(read_status())
     return {
         "status": status,
@@ -128,7 +136,7 @@ def managers(
 
 
 def _recovery_keys(client: PageClient) -> list[RecoveryKeyState] | None:
-    """Return the recovery keys; None if the role may not see them, or the managers have none."""
+    """Fetch the list of recovery keys. Returns None if access is denied or the API is too old."""
     try:
         response = client.send_if_permitted("recovery keys", list_recovery_keys())
     except NotFound:

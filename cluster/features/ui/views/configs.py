@@ -1,4 +1,7 @@
-"""The views of configs. They never fetch content, because people put secrets into configs."""
+"""The web UI's pages for configs.
+
+The pages never fetch a config's content, because people sometimes put secrets into configs.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -12,7 +15,7 @@ _CONFIGS: Final = Searchable[Config]("name", {"changed": lambda config: config["
 
 
 def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a page of the configs that match."""
+    """Return the template variables for one page of the configs that match `query`."""
     return {"listing": _CONFIGS.search(client, "config", query, list_configs)}
 
 

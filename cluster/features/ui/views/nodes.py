@@ -1,4 +1,4 @@
-"""The list of nodes, and one node with what it received."""
+"""The web UI's list of nodes, and the detail page that shows the secrets a node received."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
@@ -21,12 +21,18 @@ _NODES: Final = Searchable[Node](
 
 
 def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a page of the nodes that match, by default those that are not ready first."""
+    """Return the template variables for one page of the nodes that match `query`.
+
+    By default, nodes that are not ready come first.
+    """
     return {"listing": _NODES.search(client, "node", query, list_nodes)}
 
 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return one node, also an evicted one, with a page of its deliveries."""
+    """Return the template variables for a node's page, including the secrets it received.
+
+    Evicted nodes have a page too.
+    """
     name = query["name"]
     exposure = client.send(exposure_api.show_node_exposure(name, max_bytes=client.max_bytes))
     try:
@@ -62,11 +68,17 @@ class _EvictionRow(NamedTuple):
     secret: str
     versions: Sequence[int]
     rotates: bool | None
-    """Whether an eviction rotates the secret at once, or None if the managers do not say."""
+    """Whether evicting the node would rotate this secret automatically.
+
+    It is None if the managers run an older release that does not report this.
+    """
 
 
 def _eviction(exposure: exposure_api.NodeExposure) -> Sequence[_EvictionRow]:
-    """Return the secrets that `node evict --rotate` would rotate or mark, by name."""
+    """Return the secrets that `node evict --rotate` would rotate or flag for manual rotation.
+
+    The rows are sorted by secret name.
+    """
     if (previews := exposure.get("eviction")) is not None:
         return [_EvictionRow(row["secret"], row["versions"], row["rotates"]) for row in previews]
     live: dict[str, set[int]] = {}  # managers of 0.1.0, which do not say what has a schedule

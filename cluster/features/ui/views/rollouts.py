@@ -1,4 +1,4 @@
-"""The list of rollouts, and one rollout with its tasks."""
+"""The web UI's list of rollouts, and the detail page that shows a rollout's tasks."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -17,14 +17,21 @@ _ROLLOUTS: Final = Searchable[Rollout](
 
 
 def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a page of the rollouts that match: by default paused, running, then the newest."""
+    """Return the template variables for one page of the rollouts that match `query`.
+
+    By default, paused rollouts come first, then running rollouts, then the rest from newest to
+    oldest.
+    """
     listed = client.send(list_rollouts())["rollouts"]
     listed.sort(key=lambda rollout: bool(rollout.get("finished_at")))
     return {"listing": _ROLLOUTS.select(listed, query), "is_rollback": is_rollback}
 
 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return one rollout with a page of its tasks, those that failed or wait first."""
+    """Return the template variables for a rollout's page, with a paginated list of tasks.
+
+    Tasks that have failed or whose node is down come first.
+    """
     progress = client.send(inspect_rollout(query["id"]))
     down = frozenset(progress.get("nodes_down") or ())
     targets = sorted(

@@ -1,4 +1,4 @@
-"""The list of secrets, one secret, and the matrix of secrets and nodes."""
+"""The web UI's pages for secrets: the list, the detail page, and the secret-by-node table."""
 
 from collections.abc import Container, Mapping
 from dataclasses import replace
@@ -19,16 +19,19 @@ from strongroom.cluster.protocol.api.timeline import show_timeline
 from strongroom.cluster.protocol.errors import NotFound
 
 MATRIX_ROWS: Final = 20
-"""Secrets on a page of the matrix. The manager selects its columns."""
+"""The number of secrets (rows) per page in the table of which nodes received which secrets."""
 NODES: Final = 25
-"""Nodes on a secret's page, each with all its receipts."""
+"""The maximum number of recipient nodes listed at once on a secret's detail page."""
 SOON: Final = timedelta(days=7)
 """How long before its expiry a secret is flagged, as in `strongroom status`."""
 _NEVER: Final = "9999"
 
 
 def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a page of the secrets that match, by default those with a problem first."""
+    """Return the template variables for one page of the secrets that match `query`.
+
+    By default, secrets with a problem come first.
+    """
     now = client.now()
     searchable = Searchable[Secret](
         "state",
@@ -46,7 +49,10 @@ def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> 
 
 
 def problem_of(secret: Secret, now: datetime) -> tuple[str, str] | None:
-    """Return the text and tone of a secret's worst problem, or None."""
+    """Return a badge for a secret's worst problem, such as ("expired", "bad"), or None.
+
+    The badge consists of a label and a severity, which is "bad" or "warn".
+    """
     rotation, expires_at = secret.get("rotation"), secret.get("expires_at")
     if why := secret.get("must_rotate"):
         return "must be retired" if why.startswith("version ") else "must be rotated", "bad"
@@ -110,7 +116,10 @@ def _fetch_matrix(
 
 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a secret's metadata, unless it was removed, and a page of its deliveries."""
+    """Return the template variables for a secret's page: its metadata and recipient nodes.
+
+    For a removed secret, only the recipients are available.
+    """
     name = query["name"]
     node_part, nodes_after = query.get("node", ""), query.get("nodes_after", "")
     where = client.send(
@@ -159,10 +168,11 @@ def _fetch_paused_rollout(client: PageClient, name: str) -> Rollout | None:
 
 
 def rollback_target(secret: Secret, revoked: Container[int] = ()) -> int | None:
-    """Return the version before the primary one, unless going back to it is known to do harm.
+    """Return the version to suggest for a rollback: the version just before the primary.
 
-    It does if that value was stolen, was rolled back from or has an expiry, and if a hook has
-    replaced it at a third party. `revoked`: the versions that a former hook has revoked.
+    Returns None if that version is unsafe to restore, because it was exposed, was already rolled
+    back, has an expiry date, has been destroyed or is listed in `revoked`. Also returns None if the
+    secret has a hook, because the hook has replaced the old password at the third party.
     """
     schedule, versions = secret.get("schedule"), secret["versions"]
     primary = next((version["number"] for version in versions if version["state"] == "primary"), 0)

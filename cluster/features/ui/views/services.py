@@ -1,4 +1,4 @@
-"""The list of services, and one service with its tasks."""
+"""The web UI's list of services, and the detail page that shows a service's tasks."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -10,11 +10,11 @@ from strongroom.cluster.features.ui.listing import ROWS, Searchable, first_row
 from strongroom.cluster.protocol.api import services as api
 
 ENDED: Final = 5
-"""Ended tasks on a service's page."""
+"""The maximum number of ended tasks shown on a service's page in the web UI."""
 
 
 def problem_of(service: api.Service) -> tuple[str, str] | None:
-    """Return the text and tone of a badge for failing or missing tasks, or None."""
+    """Return a (label, severity) badge if a service has failing or missing tasks, or None."""
     if failing := service.get("tasks_failing"):
         return f"{failing} failing", "bad"
     if service["tasks_running"] < service["tasks_desired"]:
@@ -23,7 +23,10 @@ def problem_of(service: api.Service) -> tuple[str, str] | None:
 
 
 def task_state(task: api.Task) -> tuple[str, str]:
-    """Return the text and tone of a task's state; "ready" only if its node reported that."""
+    """Return a (label, severity) badge for a task's state, such as ("failing", "bad").
+
+    A task is labelled "ready" only after its node has reported that the right files are mounted.
+    """
     if task["node_state"] != "ready":
         return f"node {task['node_state']}", "bad"
     if task.get("error"):
@@ -50,13 +53,19 @@ _WORST_FIRST: Final = ("bad", "warn", "good")
 
 
 def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a page of the services that match, by default those with a problem first."""
+    """Return the template variables for one page of the services that match `query`.
+
+    By default, services with a problem come first.
+    """
     listing = _SERVICES.search(client, "service", query, api.list_services)
     return {"listing": listing, "problems": [problem_of(service) for service in listing.rows]}
 
 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a service with a page of its tasks, those that fail or wait first."""
+    """Return the template variables for a service's page, with a paginated list of tasks.
+
+    Failing tasks come first, followed by waiting tasks.
+    """
     service = client.send(api.inspect_service(query["name"]))
     listed = client.send(api.list_tasks(query["name"]))
     tasks = [(task, *task_state(task)) for task in listed["tasks"]]

@@ -1,4 +1,4 @@
-"""The views of teams, projects and operators."""
+"""The web UI's pages for teams, projects and operators."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -31,7 +31,10 @@ _OPERATORS: Final = Searchable[Operator](
 
 
 def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a page of the teams that match, and the projects. Labels are those of grants."""
+    """Return the template variables for the page that lists teams and projects.
+
+    A label filter in `query` selects the teams that have a grant on that label.
+    """
     projects = client.send_optional(list_projects())
     return {
         "listing": _TEAMS.select(_fetch_teams(client), query),
@@ -40,14 +43,14 @@ def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> 
 
 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a team with its people and grants."""
+    """Return the template variables for a team's page, which shows its members and grants."""
     return {"team": client.send(inspect_team(query["name"]))}
 
 
 def operators(
     client: PageClient, _commands: Commands, query: Mapping[str, str]
 ) -> dict[str, object]:
-    """Return a page of the operators that match, and the teams that name each."""
+    """Return the template variables for the list of operators, with each operator's teams."""
     listing = _OPERATORS.select(client.send(list_operators())["operators"], query)
     teams = _fetch_teams(client)
     return {
@@ -63,7 +66,7 @@ def operators(
 def operator(
     client: PageClient, _commands: Commands, query: Mapping[str, str]
 ) -> dict[str, object]:
-    """Return an operator, and the teams that name them."""
+    """Return the template variables for an operator's page, including the operator's teams."""
     name, listed = query["name"], client.send(list_operators())["operators"]
     found = next((row for row in listed if row["name"] == name), None)
     if found is None:
