@@ -1,4 +1,8 @@
-"""One name for both programs: `cluster` is the manager and its command line, `agent` a node."""
+"""The top-level package of Strongroom.
+
+`strongroom.cluster` contains the manager and the `strongroom` command. `strongroom.agent` contains
+the agent that runs on each node.
+"""
 
 import os
 import sys
@@ -7,9 +11,10 @@ __version__ = "0.7.0"
 
 
 def _leave_no_bytecode() -> None:
-    """Write no bytecode, and delete what root has written for the modules that came before.
+    """Stop writing .pyc files, and delete root-owned .pyc files of already imported modules.
 
-    uv installs none, and its user could not upgrade an installation with root's files in it.
+    This is needed when root runs a user's installation. uv installs no .pyc files, so Python would
+    create them as root, and the user could then no longer upgrade the installation.
     """
     from contextlib import suppress  # noqa: PLC0415  # other starts do without these
     from pathlib import Path  # noqa: PLC0415

@@ -1,4 +1,4 @@
-"""`python -m strongroom` is the command `strongroom`."""
+"""The entry point for `python -m strongroom`, which runs the `strongroom` command."""
 
 import sys
 

@@ -1,10 +1,13 @@
-"""Installs a database hook's files, for `small-cluster hook`. Runs as root in the manager's image.
+"""Installs the files of a database hook; `small-cluster hook` runs this script.
 
-    check DESCRIPTION DIRECTORY     prints the secret, the host and the client's package
-    install DESCRIPTION DIRECTORY   prints the SQL that creates the hook's role, if it needs one
+    check DESCRIPTION DIRECTORY     prints the secret's name, database host and client package
+    install DESCRIPTION DIRECTORY   copies the files, and prints any SQL to create the hook's role
 
-A PostgreSQL hook whose `password_file` does not exist gets a generated password. That stays in
-DIRECTORY: the SQL has only its hash.
+The script runs as root in the manager's image. DESCRIPTION is the hook's TOML configuration file,
+and DIRECTORY is the manager's hook directory.
+
+If the `password_file` of a PostgreSQL hook does not exist, a password is generated. The password
+is stored only in DIRECTORY; the printed SQL contains its hash.
 """
 
 import os
@@ -23,7 +26,7 @@ from strongroom.cluster.protocol.errors import ClusterError, HookFailed
 from strongroom.cluster.protocol.ids import check_name
 
 Fields = Mapping[str, str]
-"""The fields of a hook's description."""
+"""The settings in a hook's TOML configuration file, by name."""
 
 POSTGRESQL: Final = "postgresql-client"
 CLIENTS: Final = {"postgresql": POSTGRESQL, ONE_ROLE: POSTGRESQL, "mariadb": "mariadb-client"}
@@ -45,9 +48,12 @@ END $do$;
 
 
 def read_hook(description: Path) -> tuple[Server, dict[str, bytes], str]:
-    """Return the server, the hook's files by name, and the name of a generated one or "".
+    """Read and validate the hook configuration file `description`, and the files that it names.
 
-    The manager's own rules are applied to a private copy. Raises ClusterError and OSError.
+    Return the database server's settings, the contents of the hook's files by name, and the name of
+    the password file if its password was generated (otherwise an empty string). A temporary copy of
+    the files is validated with the same rules that the manager applies. Raises ClusterError and
+    OSError.
     """
     if description.suffix != ".toml":
         raise HookFailed("name a description, such as shop.toml")
@@ -83,7 +89,11 @@ def _check_file_name(field: str, name: str) -> None:
 
 
 def plan_files(description: Path, directory: Path) -> tuple[Server, dict[str, bytes], str]:
-    """Return the result of `read_hook`, adjusted to the hooks already installed in `directory`."""
+    """Read a hook as `read_hook` does, and check that it can be installed in `directory`.
+
+    If a password for the same database server is already installed, it is reused instead of a newly
+    generated password. Raises HookFailed if a file of another secret's hook would be overwritten.
+    """
     server, files, generated = read_hook(description)
     installed = {
         path.name: tomllib.loads(path.read_text("utf-8-sig")) for path in directory.glob("*.toml")
@@ -97,7 +107,10 @@ def plan_files(description: Path, directory: Path) -> tuple[Server, dict[str, by
 
 
 def install(description: Path, directory: Path) -> str:
-    """Copy the hook's files, and return the SQL for its role. Raises ClusterError and OSError."""
+    """Copy a hook's files to `directory`, and return the SQL that creates its database role.
+
+    The SQL is empty unless the hook uses a generated password. Raises ClusterError and OSError.
+    """
     server, files, generated = plan_files(description, directory)
     owner = directory.stat()
     for name, content in reversed(files.items()):  # the description last
@@ -123,10 +136,11 @@ def _list_files(fields: Fields) -> set[str]:
 def _is_password_for_same_server(
     name: str, fields: Fields, installed: Mapping[str, Fields]
 ) -> bool:
-    """Return whether hooks use this file, and all of them as their password at this server.
+    """Return whether the installed file `name` is a password for the database server in `fields`.
 
-    All projects share the directory, and `db.password` is a common name. So the name alone does not
-    show that the password in it was generated for this database.
+    At least one installed hook must use the file. Every such hook must use it as `password_file`,
+    with the same server address. The file name alone proves nothing, because all compose projects
+    share the hook directory, and names such as `db.password` are common.
     """
     users = [other for other in installed.values() if name in _list_files(other)]
     keys = ("address", "password_file")
@@ -148,7 +162,7 @@ def _refuse_replacing_others(
 
 
 def main(verb: str, description: str, directory: str) -> None:
-    """Run one of the two verbs."""
+    """Run the subcommand `verb`, which is `check` or `install`."""
     os.umask(0o077)
     try:
         if verb == "install":

@@ -1,7 +1,8 @@
-"""`python -m tests.search.faults`: one seeded run of faults against a cluster, judged at its end.
+"""Runs one seeded fault-injection test against a cluster: `python -m tests.search.faults`.
 
-Exit 0: everything held. Exit 1: something did not, and the seed, the replay command, the smallest
-history and the ends of the logs are printed.
+The cluster's guarantees are checked at the end of the run. The exit code is 0 if no guarantee was
+violated. Otherwise it is 1, and the output shows the seed, a command to repeat the run, the
+shortest failing history of operations, and the last lines of each log.
 """
 
 import sys

@@ -1,6 +1,7 @@
-"""Runs `strongroom` commands as the admin during a fault run.
+"""Runs `strongroom` commands as the admin operator during a fault-injection test.
 
-Any command may renew the admin's certificate, so the shell then passes it on to the API clients.
+Any command may renew the admin's certificate. After each command, the current certificate is
+therefore passed to the test's API clients, which also act as the admin.
 """
 
 import base64
@@ -19,16 +20,17 @@ TIMED_OUT: Final = 124
 
 
 def load_credential(shell: CommandLine) -> Credential:
-    """Return the certificate of a shell's default context."""
+    """Return the operator certificate and private key that `shell` uses by default."""
     context = ContextFiles(read_settings(shell.env)).chosen(None)
     control = tuple(map(base64.b64decode, context.control))
     return Credential(context.chain_pem.encode(), context.key_pem.reveal(), control)
 
 
 class AdminShell:
-    """The admin's command line, with the unlock key in its home directory.
+    """Runs `strongroom` commands as the admin operator.
 
-    Several threads may run commands at once.
+    The cluster's unlock key is saved in the commands' home directory. Several threads may run
+    commands at once.
     """
 
     def __init__(self, cluster: FaultCluster, home: Path) -> None:

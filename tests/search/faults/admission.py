@@ -12,7 +12,7 @@ from tests.search.faults.certificates import trust_each_other
 from tests.search.faults.cluster import FaultAgent
 
 REPEAT_S: Final = 300.0
-"""How long a command may go on failing."""
+"""How long a failing command is retried before the test fails."""
 
 
 def repeat(attempt: Callable[[], bool], admin: AdminShell) -> None:
@@ -24,7 +24,11 @@ def repeat(attempt: Callable[[], bool], admin: AdminShell) -> None:
 
 
 def admit(admin: AdminShell, agent: FaultAgent, counts: Counter[str]) -> None:
-    """Admit a node with `node admit`, or with a trust token if the authority has been rotated."""
+    """Admit the node of `agent` to a restored cluster.
+
+    This uses `node admit`, or a trust token if a CA rotation has left the node and the cluster
+    unable to verify each other's certificates.
+    """
     node, operator = Credential.of_node(agent.data_dir), admin.cluster.operator
     assert operator is not None
     is_trusted = trust_each_other(node, operator)

@@ -1,4 +1,4 @@
-"""Checks the client history that a failed run saved, without running a cluster.
+"""Checks the saved operation history of a fault-injection test again, without a cluster.
 
 python -m tests.search.faults.again build/faults/seed-7/history.jsonl
 """
@@ -12,7 +12,7 @@ from tests.search.faults.judgement import client_violations
 
 
 def main(paths: Sequence[str]) -> int:
-    """Judge each history; return the exit code."""
+    """Check each saved operation history in `paths`; return 1 if any has a violation, else 0."""
     found = 0
     for path in paths:
         history = History.load(Path(path))

@@ -1,8 +1,9 @@
-"""Checks that every successful backup verifies, restores, and holds a consistent snapshot.
+"""Checks that every successful backup passes verification, can be restored, and is consistent.
 
-A backup counts as a read of every key, from the start of its command to the end. Its results are
-what a manager shows after restoring it, and go into the clients' history. So the checker finds a
-backup that lacks a write that was acknowledged before it began.
+Each backup is restored on a temporary manager, and its objects are read. These reads are added to
+the test clients' operation history, as if they had happened while the backup command ran. The
+linearizability checker then detects a backup that lacks a write which was acknowledged before the
+backup began.
 """
 
 import shutil
@@ -33,9 +34,12 @@ class Content:
     """The state of one secret, service or node in a backup."""
 
     number: int | None
-    """The highest version number or the spec number; None if the object does not exist."""
+    """A secret's highest version number, a service's spec number, or 0 for a node.
+
+    It is None if the object is not in the backup.
+    """
     value: str = ""
-    """A service's or node's tag, or the mark of a secret's primary value."""
+    """A service's or node's `tag` label, or the first line of a secret's primary value."""
 
 
 @dataclass(slots=True)
@@ -46,25 +50,34 @@ class Backup:
     start: float
     end: float
     contents: dict[str, Content] = field(default_factory=dict)
-    """The state of each object by its history key, filled in after a trial restore."""
+    """The state of each object in the backup, under a key such as `secret:NAME`.
+
+    It is empty until the test has restored the backup.
+    """
 
     @property
     def name(self) -> str:
         return self.files[-1].name
 
     def has(self, secret: str, version: int | None) -> bool:
-        """Return whether the backup contains this version; the secret must never be removed."""
+        """Return whether the backup contains `version` of `secret`.
+
+        The result is reliable only for secrets that the test never removes.
+        """
         highest = self.contents.get(key_of("secret", secret), Content(None)).number
         return version is not None and version <= (highest or 0)
 
     def inheritance(self, now: float) -> Iterator[Operation]:
-        """Yield the operations with which the history of a restored cluster begins."""
+        """Yield an `inherit` operation for each object in the backup.
+
+        These operations define the initial state in the operation history of a restored cluster.
+        """
         for key, content in self.contents.items():
             what = {"start": now, "end": now, "outcome": "ok", "result": content.number}
             yield Operation(0, self.name, key, "inherit", content.value, **what)
 
     def reads(self) -> Iterator[Operation]:
-        """Yield the backup's contents as read operations for the clients' history."""
+        """Yield the backup's contents as read operations, for the linearizability check."""
         for key, content in self.contents.items():
             what = {"start": self.start, "end": self.end, "outcome": "ok"}
             is_secret = key.startswith("secret:")
@@ -75,7 +88,10 @@ class Backup:
 
 
 def judge_backups(backups: Sequence[Backup], admin: AdminShell, workload: Workload) -> list[str]:
-    """Verify and restore each backup, and add its contents to the history; return what failed."""
+    """Verify and restore each backup, and return a message for each failure.
+
+    Each backup's contents are added to `workload.history` as read operations.
+    """
     wrong = []
     for backup in backups:
         try:
@@ -88,7 +104,11 @@ def judge_backups(backups: Sequence[Backup], admin: AdminShell, workload: Worklo
 
 
 def _restore_and_read(backup: Backup, admin: AdminShell, workload: Workload) -> dict[str, Content]:
-    """Restore on a manager that has no hooks, at an address that no agent knows."""
+    """Restore `backup` on a temporary manager, and return the state of each object in it.
+
+    The manager cannot affect the cluster under test, because it has no hooks and no agent knows its
+    address.
+    """
     base = admin.cluster.base / "drill"
     shell = CommandLine(base / "home", admin.cluster.env)
     opened = [*map(str, backup.files), "--unlock-key-file", str(admin.shell.home / UNLOCK_KEY_FILE)]
@@ -107,7 +127,11 @@ def _restore_and_read(backup: Backup, admin: AdminShell, workload: Workload) -> 
 
 
 def _export_marks(shell: CommandLine, opened: Sequence[str]) -> dict[str, str]:
-    """Return the mark of the primary value of each secret that nodes are issued."""
+    """Export the `CHAIN_SECRETS` from a backup, and return each primary value's first line.
+
+    The first line identifies a test value. `opened` holds the command-line arguments that name the
+    backup and its unlock key.
+    """
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
         chosen = [f"--secret={name}" for name in CHAIN_SECRETS]
         shell.ok("backup", "export", *opened, *chosen, "--output", directory)

@@ -1,7 +1,9 @@
-"""Polls a service's certificate files, and checks that they are consistent and stay in place.
+"""Polls a service's TLS files, and checks that they match each other and do not disappear.
 
-A valid set of files must never be replaced by an invalid set. A node that reaches no manager keeps
-its files, so expiry is checked only between faults, even if a manager's clock is still wrong.
+An agent must never replace a valid certificate with an invalid certificate. However, a certificate
+may expire while its node cannot reach a manager. Expiry is therefore checked only in the pauses
+between injected faults. A manager's clock may still be wrong during these pauses, which does not
+excuse an expired certificate.
 """
 
 import itertools
@@ -35,7 +37,10 @@ class CertificateSet:
     authority: bytes
 
     def fault(self, service: str) -> str:
-        """Return what is wrong with the files, ignoring their dates; empty if nothing is."""
+        """Return an error message unless the TLS files match each other and belong to `service`.
+
+        Return an empty string if they do. The certificate's validity period is not checked.
+        """
         try:
             leaf = x509.load_pem_x509_certificates(self.chain)[0]
             key = load_pem_private_key(self.key, None)
@@ -52,7 +57,7 @@ class CertificateSet:
         return "" if uris == wanted else f"it names {uris}"
 
     def is_current(self) -> bool:
-        """Return whether it is valid now."""
+        """Return whether the current time is within the certificate's validity period."""
         leaf = x509.load_pem_x509_certificates(self.chain)[0]
         return leaf.not_valid_before_utc <= datetime.now(UTC) <= leaf.not_valid_after_utc
 
@@ -69,7 +74,7 @@ def find_distrust(sets: Mapping[str, CertificateSet]) -> Iterator[str]:
 
 
 def trust_each_other(first: Credential, other: Credential) -> bool:
-    """Return whether each has the control authority that signed the other's certificate."""
+    """Return whether `first` trusts the CA that signed `other`'s certificate, and vice versa."""
     return all(
         any(
             _is_signed_by(x509.load_pem_x509_certificate(shown.chain_pem), authority)
@@ -88,9 +93,10 @@ def _is_signed_by(leaf: x509.Certificate, authority: x509.Certificate) -> bool:
 
 
 def look(mount: Path) -> CertificateSet | None:
-    """Return the certificate files in a mount, or None if it has none.
+    """Read `tls.crt`, `tls.key` and `ca.crt` from `mount`; return None if they are missing.
 
-    All three are read from one directory, as applications are told to.
+    The symbolic link `..data` is resolved only once, so that the three files belong together. The
+    manual tells applications to do the same.
     """
 
     def read() -> CertificateSet:
@@ -111,7 +117,7 @@ class CertificateObserver:
     """The agent on which the certificate must never disappear after its first delivery."""
     faults: list[str] = field(default_factory=list)
     seen: dict[str, set[bytes]] = field(default_factory=dict)
-    """Agent -> the certificates it had."""
+    """All certificate chains that were observed on each agent, by the agent's name."""
     judged_under_skew: int = 0
     _stop: threading.Event = field(default_factory=threading.Event)
     _thread: threading.Thread | None = None
@@ -160,9 +166,10 @@ class CertificateObserver:
             self.faults.append(f"{agent.name} {self.service}: gave up a valid certificate")
 
     def require_valid(self, all_serve: Callable[[], None], patience_s: float = RENEWAL_S) -> None:
-        """Wait until all mounted certificates are valid; record those that stay invalid.
+        """Wait until every agent has a currently valid certificate; record a failure on timeout.
 
-        The time counts from when the managers serve: after a fault they may still be starting.
+        The timeout `patience_s` starts only after `all_serve` has waited for the managers, which
+        may still be restarting after an injected fault.
         """
         self.judged_under_skew += 1
         if not self._list_invalid():

@@ -1,11 +1,15 @@
-"""Checks that a key's history is linearizable, and that watches see each change once, in order.
+"""Checks that client operations are linearizable, and that etcd watches miss no change.
 
-The search is that of Wing and Gong, with Lowe's memoisation. It walks the calls and returns in time
-order and tries each call that could take effect next. It remembers each pair of applied operations
-and state, so that no situation is searched twice. A call with an unknown outcome may take effect at
-any time after its start, or never.
+A watch must receive each change exactly once, and in order.
 
-Linearizability is local (Herlihy and Wing), so each key is checked separately. No I/O.
+The linearizability check uses the algorithm of Wing and Gong, with Lowe's memoisation. It sorts the
+operations' start and end events by time, and tries each operation that could take effect next. It
+caches each combination of applied operations and resulting state, so that no combination is
+explored twice. An operation with an unknown outcome may take effect at any time after its start, or
+never.
+
+Each object (secret, service or node) is checked separately. This is sufficient, because a history
+is linearizable if each object's history is (Herlihy and Wing). This module does no I/O.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -15,26 +19,26 @@ from tests.search.faults.history import FOREVER, Operation, until
 from tests.search.faults.models import IMPOSSIBLE, State, step
 
 SEARCH_LIMIT = 3_000_000
-"""The maximum number of search steps; beyond it a history is undecided, never accepted."""
+"""The number of steps after which the linearizability check gives up and raises `Undecided`."""
 
 
 class Undecided(Exception):  # noqa: N818  # a result, not an error of the program
-    """The search took too long."""
+    """Raised when the linearizability check exceeds `SEARCH_LIMIT` steps without a result."""
 
 
 @dataclass(slots=True, eq=False)
 class _Node:
-    """A call or a return in the list of operations that are not yet linearized."""
+    """An operation's start or end event, in the list of operations not yet linearized."""
 
     operation: Operation
     bit: int
     returns: "_Node | None" = None
-    """The node of this call's return, or None if this node is itself a return."""
+    """For an operation's start event, the matching end event; None for an end event."""
     before: "_Node | None" = None
     after: "_Node | None" = None
 
     def lift(self) -> None:
-        """Take a call and its return out of the list."""
+        """Remove this operation's start and end events from the doubly linked list."""
         for node in (self, self.returns):
             if node is not None:
                 if node.before is not None:
@@ -43,7 +47,7 @@ class _Node:
                     node.after.before = node.before
 
     def unlift(self) -> None:
-        """Put a call and its return back into the list, undoing `lift`."""
+        """Put this operation's start and end events back into the list, undoing `lift`."""
         for node in (self.returns, self):
             if node is not None:
                 if node.before is not None:
@@ -55,7 +59,7 @@ class _Node:
 def linearizable(operations: Sequence[Operation], initial: State = None) -> bool:
     """Return whether some sequential order of the operations explains every response.
 
-    Raises Undecided.
+    Raises Undecided if the search exceeds `SEARCH_LIMIT` steps.
     """
     useful = [
         operation
@@ -100,11 +104,12 @@ def linearizable(operations: Sequence[Operation], initial: State = None) -> bool
 
 
 def _list_candidates(head: _Node, state: State) -> Iterator[_Node]:
-    """Return the calls that could take effect next: those that began before the first return.
+    """Return the operations that could be linearized next, in the order in which to try them.
 
-    If a call changes nothing and matches the state, only that call is returned, because applying it
-    now rules out no solution. Otherwise the call that returned first is tried first: a call that
-    was open for minutes usually took effect at its end.
+    The candidates are the remaining operations that started before any remaining operation ended.
+    If a candidate changes nothing and is consistent with `state`, only that candidate is returned,
+    because applying it first is always safe. Otherwise the candidates are sorted by end time,
+    because an operation that ran for minutes usually took effect near its end.
     """
     calls = []
     node = head.after
@@ -126,9 +131,10 @@ _BEGINNINGS = frozenset({"create", "inherit", "remove", "assign"})
 
 
 def _claimed_numbers(operations: Sequence[Operation]) -> frozenset[int]:
-    """Return the version or spec numbers that acknowledged writes received.
+    """Return the version or spec numbers that were assigned to one object's acknowledged writes.
 
-    The result is empty unless the key was created exactly once, because numbers could then repeat.
+    Return an empty set unless the object was created exactly once and never removed. A recreated
+    object can reuse numbers.
     """
     creations = [operation for operation in operations if operation.action in _BEGINNINGS]
     if len(creations) != 1:
@@ -141,7 +147,10 @@ def _claimed_numbers(operations: Sequence[Operation]) -> frozenset[int]:
 
 
 def _build_list(operations: Sequence[Operation]) -> _Node:
-    """Return the head of a list of all calls and returns in time order; calls win ties."""
+    """Build a linked list of the operations' start and end events, and return its head.
+
+    The events are sorted by time. At equal times, start events come first.
+    """
     moments: list[tuple[float, int, int, _Node]] = []
     for index, operation in enumerate(operations):
         returned = _Node(operation, 1 << index)
@@ -156,7 +165,10 @@ def _build_list(operations: Sequence[Operation]) -> _Node:
 
 
 def smallest_failing(operations: Sequence[Operation], initial: State = None) -> list[Operation]:
-    """Return the shortest failing prefix of a history, without the irrelevant reads."""
+    """Return the shortest prefix of `operations` that is not linearizable.
+
+    Reads that are not needed to show the violation are omitted.
+    """
     ends = sorted({operation.end for operation in operations if operation.end != FOREVER})
     low, high = 0, len(ends) - 1
     while low < high:
@@ -174,9 +186,10 @@ def smallest_failing(operations: Sequence[Operation], initial: State = None) -> 
 
 
 def lost_writes(operations: Iterable[Operation]) -> list[Operation]:
-    """Return the acknowledged writes whose number is higher than the last read found afterwards.
+    """Return the acknowledged writes to one object that are missing from its final read.
 
-    The linearizability check fails for these too, but this function names the lost writes.
+    A write is lost if it ended before the final read began, but that read found a lower version or
+    spec number. The linearizability check also fails in this case, but does not identify the write.
     """
     ordered = sorted(operations, key=lambda operation: operation.end)
     if any(operation.action == "remove" for operation in ordered):
@@ -205,12 +218,18 @@ def lost_writes(operations: Iterable[Operation]) -> list[Operation]:
 # --- watches ---
 
 Change = tuple[str, str]
-"""A key in hex, and the digest of its new value; empty for a removal."""
+"""A change in the storage engine, as (key in hex, digest of the new value).
+
+The digest is empty if the key was deleted.
+"""
 
 
 @dataclass(slots=True)
 class Watched:
-    """The changes that one uninterrupted watch received, by revision, in order of arrival."""
+    """The changes that one uninterrupted etcd watch received.
+
+    They are grouped by revision, and listed in order of arrival.
+    """
 
     name: str
     batches: list[tuple[int, tuple[Change, ...]]] = field(default_factory=list)
@@ -219,7 +238,10 @@ class Watched:
 
 
 def watch_faults(watches: Sequence[Watched]) -> list[str]:
-    """Return a message for each revision that is reordered, repeated, missing or inconsistent."""
+    """Return a message for each revision that an etcd watch missed, repeated or reordered.
+
+    A revision is also reported if two watches received different changes for it.
+    """
     faults: list[str] = []
     everything: dict[int, tuple[str, frozenset[Change]]] = {}
     for watch in watches:
@@ -238,7 +260,7 @@ def watch_faults(watches: Sequence[Watched]) -> list[str]:
 
 
 def unbroken(watches: Sequence[Watched]) -> int:
-    """Return the revision up to which the watches together received every change."""
+    """Return the highest revision up to which every change was received by at least one watch."""
     spans = [
         (0 if watch.from_start else watch.batches[0][0], watch.batches[-1][0])
         for watch in watches

@@ -1,10 +1,10 @@
-"""Decrypts the changes that the watches received, and writes them out in revision order.
+"""Decrypts the etcd changes recorded during a fault test, and writes them out in revision order.
 
-It runs as a separate process, with the unlock key on standard input:
+This module runs as a separate process, with the unlock key on standard input:
 `python -m tests.search.faults.chronicle SOCKET SEAL_FILE SEALED OUTPUT`
 
-The output also shows which manager held the duty, and which of the duty's actions were audited. No
-secret's value is decrypted.
+The output also shows which manager was elected to run the duties, and the audit entries for actions
+that only the elected manager may perform. No secret's value is decrypted.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ PATIENCE_S: Final = 180.0
 
 
 async def fetch_keyring(socket: Path, root_key: SecretBytes) -> Keyring:
-    """Return the keyring that a manager's store has now."""
+    """Read the store's current keyring from etcd at `socket`, and decrypt it with `root_key`."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             try:
@@ -60,9 +60,10 @@ async def fetch_keyring(socket: Path, root_key: SecretBytes) -> Keyring:
 
 
 def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: SecretBytes) -> Keyring:
-    """Return the current keyring, extended by the epochs of all earlier keyrings in `lines`.
+    """Return `keyring`, extended with the old record encryption keys that were since destroyed.
 
-    The store retains the former root keys, which decrypt the earlier keyrings.
+    The old keys come from earlier versions of the keyring in `lines`, the recorded etcd changes.
+    These versions can be decrypted because the store retains its former root keys.
     """
     root_keys, wrapped = [root_key], []
     kind = Kind.ROOT_KEY
@@ -82,7 +83,11 @@ def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: Secr
 
 
 def opened(lines: Iterable[str], keyring: Keyring) -> Iterator[Event]:
-    """Yield each revision's decrypted record changes and duty events, in revision order."""
+    """Decrypt the recorded etcd changes in `lines`, and yield one event per revision, in order.
+
+    An event lists the changed records, any change of the manager that holds the duties, and any
+    audited actions of those duties.
+    """
     opener = _Opener(keyring)
     for moment, revision, changes in sorted(map(json.loads, lines), key=lambda line: line[1]):
         sealed = [(bytes.fromhex(key), _content(value)) for key, value in changes]
@@ -93,7 +98,7 @@ OpenedChange = tuple[str, str, Body | None]
 
 
 class _Opener:
-    """Decrypts stored changes, which it must receive in revision order."""
+    """Decrypts recorded etcd changes, which must be passed in revision order."""
 
     def __init__(self, keyring: Keyring) -> None:
         self._keyring = keyring
@@ -101,11 +106,14 @@ class _Opener:
         self._kinds = {keyring.kind_prefix(kind): Kind(kind) for kind in kinds}
         self._streams: dict[bytes, str] = {}
         self._known: dict[bytes, str] = {}
-        """Engine key -> id, of every record."""
+        """Maps the etcd key of each record seen so far to the record's id."""
         self._rollouts: dict[str, RolloutRecord] = {}
 
     def records(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
-        """Yield the decrypted record changes, and remember any new audit chains."""
+        """Decrypt `changes`, and yield (kind, id, record) for each; a deleted record is None.
+
+        New audit chains are not yielded, but remembered so that `duty` can decrypt their entries.
+        """
         for key, sealed in changes:
             kind = self._kinds.get(key[:PREFIX_SIZE])
             if kind is None:
@@ -132,14 +140,21 @@ class _Opener:
             yield kind.value, record.id, plain(record)
 
     def _apply_step(self, step: RolloutStepRecord) -> Iterator[OpenedChange]:
-        """Yield the rollout after a step, unless the step was only re-encrypted."""
+        """Apply the progress record `step` to its rollout, and yield the updated rollout.
+
+        Yield nothing if `step` was already applied, and was written again only to re-encrypt it.
+        """
         rollout = self._rollouts.get(step.rollout_id)
         if rollout is not None and step.number > rollout.steps:
             self._rollouts[rollout.id] = after = with_step(rollout, step)
             yield Kind.ROLLOUT.value, after.id, plain(after)
 
     def duty(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
-        """Yield changes of the duty's holder, and audited actions that require the duty."""
+        """Yield the events in `changes` that concern the managers' duties.
+
+        Such an event is either a change of the manager that holds the duties, or an audit record of
+        actions that only that manager may perform.
+        """
         for key, value in changes:
             stream = self._streams.get(key[:PREFIX_SIZE])
             if key == DUTY_KEY:

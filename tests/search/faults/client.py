@@ -1,7 +1,8 @@
-"""An API client that resends a write under the same request id until it knows the outcome.
+"""A test API client that resends a write with the same request id until the outcome is known.
 
-Each read carries the newest revision that any client has seen, and the response must be at least
-that fresh. This makes reads from any manager linearizable, and they are checked as such.
+Each read request includes the newest store revision that any test client has seen, and the manager
+must respond with data that is at least as new. Reads from any manager must therefore be
+linearizable, and the test verifies that they are.
 """
 
 import contextlib
@@ -21,15 +22,15 @@ from tests.harness.clusters.running import TRUST_DOMAIN
 from tests.search.faults.history import FOREVER, History, Operation
 
 EXCHANGE_S: Final = 6.0
-"""The timeout of one attempt; a paused manager blocks a client for this long."""
+"""The timeout of one HTTP request. A suspended manager blocks a client for this long."""
 PATIENCE_S: Final = 25.0
-"""How long a client resends a write before it leaves the outcome unknown."""
+"""How long a client keeps resending a write before it records the outcome as unknown."""
 RETRYABLE: Final = frozenset({401, 429, 500, 502, 503, 504})
 
 
 @dataclass(slots=True)
 class Newest:
-    """The newest revision that anybody has seen."""
+    """Tracks the newest store revision that any test client has seen in a response."""
 
     text: str = ""
     _number: int = -1
@@ -56,7 +57,7 @@ class ApiResponse:
 
     @property
     def code(self) -> str:
-        """The code of a refusal."""
+        """The error code in the response's body, or an empty string if there is none."""
         found = self.body.get("error", self.body)
         return str(found.get("code", "")) if isinstance(found, dict) else ""
 
@@ -76,7 +77,10 @@ class UnresolvedWrite:
 
 @dataclass(slots=True)
 class Client:
-    """An API client with its own random generator, which records operations in a shared history."""
+    """A test client for the managers' API, which records its operations in a shared history.
+
+    Each client has its own random number generator.
+    """
 
     name: str
     history: History
@@ -86,12 +90,15 @@ class Client:
     endpoints: Callable[[], Sequence[str]]
     began: float
     gives_up: float = 0.1
-    """The probability that the client leaves an outcome unknown instead of resending."""
+    """The probability that the client abandons a write after a failed attempt.
+
+    The write's outcome then remains unknown.
+    """
     unresolved: list[UnresolvedWrite] = field(default_factory=list)
     """The writes with unknown outcomes; all clients share this list."""
 
     def now(self) -> float:
-        """Return seconds since the run began."""
+        """Return the number of seconds since the test run began."""
         return time.monotonic() - self.began
 
     def run(
@@ -102,7 +109,10 @@ class Client:
         body: bytes | Mapping[str, Any] | None = None,
         interpret: Callable[[ApiResponse], Operation] | None = None,
     ) -> ApiResponse | None:
-        """Carry an operation out and put it into the history."""
+        """Send the API request for `operation`, and record the outcome in the operation history.
+
+        A write with an unknown outcome is added to `unresolved` instead.
+        """
         content = body if isinstance(body, bytes) else json.dumps(body).encode() if body else b""
         writes = method != "GET" and operation.action != "issue"
         # Take the start time before the newest revision: a write that ends between is concurrent.
@@ -138,16 +148,20 @@ class Client:
         *,
         writes: bool = True,
     ) -> ApiResponse | None:
-        """Send a request without recording it in the history; return the response, or None."""
+        """Send an API request without recording it in the operation history.
+
+        Return the response, or None if the outcome is unknown.
+        """
         content = body if isinstance(body, bytes) else json.dumps(body).encode() if body else b""
         headers = {"strongroom-request-id": format_id(self.random.randbytes(16))} if writes else {}
         response, _, _ = self._send_until_definite(method, path, content, headers, writes=writes)
         return response
 
     def resolve(self, left: UnresolvedWrite) -> None:
-        """Resend a write under its request id, and record its outcome.
+        """Resend a write of unknown outcome with its original request id, and record the outcome.
 
-        No earlier attempt may still be in progress. Then a refusal is as definite as a success.
+        Call this only when no earlier attempt can still be in progress. Only then does an error
+        response prove that the write did not take effect.
         """
         response, _, manager = self._send_until_definite(
             left.method, left.path, left.body, dict(left.headers), writes=True
@@ -183,7 +197,7 @@ class Client:
     def _send(
         self, endpoint: str, method: str, path: str, body: bytes, headers: Mapping[str, str]
     ) -> tuple[ApiResponse | None, bool]:
-        """Return the response, if any, and whether the request may have arrived."""
+        """Send a request; return the response or None, and whether the request may have arrived."""
         try:
             reply = request(
                 [endpoint], method, path, body=body, headers=headers, context=self.context(),

@@ -1,8 +1,8 @@
-"""The cluster under test, made of real managers and agents.
+"""The cluster for fault-injection tests, made of real manager and agent processes.
 
-Each has its own network namespace (its *host*) and an adjustable clock. Each manager also has its
-own disk. The cluster plays the part of systemd and an operator: it restarts a manager that exited,
-and its *keeper* thread unlocks a locked manager.
+Each process has an adjustable clock and its own network namespace, which the code calls its host.
+Each manager also has its own disk. `FaultCluster` restarts managers that exit, as systemd would.
+Its background thread unlocks locked managers, as an operator would.
 """
 
 import contextlib
@@ -35,7 +35,7 @@ PREFIX: Final = "srf-"
 ROOT: Final = Path(tempfile.gettempdir())
 LOOK_S: Final = 0.25
 SERVING_S: Final = 300.0
-"""How long managers may take to serve once all faults are healed."""
+"""How long the managers may take to serve requests again after all injected faults have ended."""
 RESTART_S: Final = 1.0
 """The minimum time between restarts of a manager that exits, as under systemd."""
 PORTS: Final = (7443, 7444, 7445)
@@ -46,7 +46,7 @@ def _kill_with_parent(argv: Sequence[str]) -> list[str]:
 
 
 class FaultManager(ManagerProcess):
-    """A manager on a host and a disk of its own."""
+    """A manager process with its own network namespace and its own virtual disk."""
 
     def __init__(
         self, name: str, base: Path, env: Mapping[str, str], etcd: Path | None, network: Network
@@ -75,22 +75,22 @@ class FaultManager(ManagerProcess):
 
     @property
     def api(self) -> str:
-        """host:port of the listener that requires a certificate."""
+        """The `host:port` of the manager's API, which requires a client certificate."""
         return f"{self.address}:{self.api_port}"
 
     @property
     def join(self) -> str:
-        """host:port of the join listener."""
+        """The `host:port` at which the manager accepts join requests."""
         return f"{self.address}:{self.join_port}"
 
     @property
     def engine_socket(self) -> Path:
-        """The engine's client socket, which root of the machine may use."""
+        """The Unix socket through which root can access this manager's etcd directly."""
         return self.base / "run" / "engine" / f"{self.name}.sock:0"
 
     @property
     def seal_file(self) -> Path:
-        """The file with its root key."""
+        """The path of the manager's seal file, which contains the encrypted root key."""
         return self.base / "disk" / "data" / "seal"
 
     def children(self) -> list[int]:
@@ -102,7 +102,7 @@ class FaultManager(ManagerProcess):
 
 
 class FaultAgent(AgentProcess):
-    """An agent on a host of its own."""
+    """An agent process with its own network namespace."""
 
     def __init__(self, name: str, base: Path, env: Mapping[str, str], network: Network) -> None:
         super().__init__(name, base, env)
@@ -118,7 +118,7 @@ class FaultCluster(RunningCluster):
 
     network: Network = field(default_factory=Network)
     evicted: list[FaultAgent] = field(default_factory=list)
-    """Agents whose nodes were evicted; they run on."""
+    """The agents whose nodes were evicted. Their processes keep running."""
     restarts: list[str] = field(default_factory=list)
     """A message for each time that a manager exited without being killed."""
     _not_before: dict[str, float] = field(default_factory=dict)
@@ -127,7 +127,10 @@ class FaultCluster(RunningCluster):
 
     @classmethod
     def empty(cls, managers: int, agents: int, others: Sequence[str] = ()) -> Self:
-        """Return a cluster with hosts for managers, agents and `others`; nothing runs yet."""
+        """Return a cluster whose virtual network exists, but whose processes are not started.
+
+        There is a network namespace for each manager, each agent, and each name in `others`.
+        """
         clean_up()
         base = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-"))
         base.chmod(0o711)
@@ -135,7 +138,7 @@ class FaultCluster(RunningCluster):
         return cls(base, "etcd", dict(os.environ), network=Network.of([*names, *others]))
 
     def add_manager(self) -> ManagerProcess:
-        """Start one more manager, empty, on a host of its own."""
+        """Start a new, uninitialised manager in its own network namespace."""
         from tests.harness.servers.etcd_cluster import need_etcd
 
         name = f"m{len(self.managers) + 1}"
@@ -146,7 +149,7 @@ class FaultCluster(RunningCluster):
         return manager
 
     def add_agent(self, labels: Mapping[str, str] | None = None) -> AgentProcess:
-        """Join and start one more agent on a host of its own."""
+        """Join a new node to the cluster, and start its agent in its own network namespace."""
         name = f"n{len(self.agents) + 1}"
         agent = FaultAgent(name, self.base / name, self.env, self.network)
         token = self.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
@@ -177,7 +180,7 @@ class FaultCluster(RunningCluster):
         self._keeper.start()
 
     def set_clocks_right(self) -> None:
-        """Give every manager and agent the machine's time."""
+        """Reset the simulated clock of every manager and agent to the real time."""
         for manager in self.fault_managers():
             manager.clock.write_text("+0")
         for agent in self.fault_agents():
@@ -216,7 +219,7 @@ class FaultCluster(RunningCluster):
                 manager.admin_steps("/admin/unlock", {"unlock_key": self.unlock_key})
 
     def all_serve(self) -> None:
-        """Wait until every manager serves."""
+        """Wait until every manager is serving requests."""
         deadline = time.monotonic() + SERVING_S
         for manager in self.fault_managers():
             while not self._serves(manager):
@@ -239,7 +242,7 @@ class FaultCluster(RunningCluster):
             self._keeper.join(5)
 
     def close(self) -> None:
-        """End everything and take every mount, device and file away."""
+        """Kill the cluster's processes, and remove its mounts, devices and files."""
         self.stop_keeping()
         for process in (*self.agents, *self.evicted, *self.managers):
             process.kill()
@@ -280,6 +283,6 @@ def _remove(base: Path) -> None:
 
 
 def tails(cluster: FaultCluster, size: int = 2500) -> dict[str, Any]:
-    """Return the end of every log."""
+    """Return the last `size` characters of each manager's and agent's log, by process name."""
     processes = (*cluster.managers, *cluster.agents, *cluster.evicted)
     return {process.name: process.text()[-size:] for process in processes}

@@ -1,4 +1,8 @@
-"""Compares the agents' files and the probe's messages with the records. No I/O."""
+"""Checks that the secrets which nodes received agree with the store's records.
+
+The inputs are the files observed on real agents, and the messages received by the probe, a
+simulated agent. This module does no I/O.
+"""
 
 import math
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -9,12 +13,15 @@ from tests.search.faults.history import Operation
 from tests.search.faults.observer import BROKEN, Place, Sight
 
 Values = Mapping[str, tuple[str, int | None]]
-"""Maps each value's mark (its unique first line) to its secret's name and version, if known."""
+"""Maps the unique first line of each test value to (secret name, version number).
+
+The version number is None if it is unknown.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """A receipt as the store has it."""
+    """A stored record that a node may have received a secret version for a service."""
 
     secret: str
     version: int
@@ -23,7 +30,10 @@ class Receipt:
 
 
 def receipts_of(store: Mapping[str, Any]) -> list[Receipt]:
-    """Return the receipts in the output of `store_reader`, with ids replaced by known names."""
+    """Return the receipts in `store`, a dump of the store made by `store_reader`.
+
+    Secret ids and node ids are replaced by names where the names are known.
+    """
     return [
         Receipt(
             store["secret_names"].get(secret_id, secret_id),
@@ -43,13 +53,14 @@ def file_faults(
     lasting: Iterable[tuple[str, str, str]],
     wanted: Callable[[str, str, str], Sequence[tuple[str, int]]] | None,
 ) -> Iterator[str]:
-    """Yield a message for each wrong file that was observed on an agent.
+    """Yield a message for each incorrect secret file in `sights`, the observed file changes.
 
-    A file is wrong if it is torn, holds another secret, went back to an earlier value, has no
-    receipt, or disappeared although it is listed in `lasting`.
+    A file is incorrect if it is partly written, holds another secret's value, has its versions out
+    of order, or has no receipt. A file listed in `lasting` must also never disappear.
 
-    `wanted` returns the sequence of versions that a file should have held. A file may skip
-    versions, but never go back. If `wanted` is None, the order is not checked.
+    `wanted(node, service, target)` returns the sequence of versions that a file should have held. A
+    file may skip versions in that sequence, but never move backwards. If `wanted` is None, the
+    order is not checked.
     """
     issued = {
         (receipt.secret, receipt.version, receipt.node, service_names.get(receipt.service_id, "?"))
@@ -82,18 +93,21 @@ def file_faults(
 
 @dataclass(slots=True)
 class _Order:
-    """A file's position in the sequence of versions that it should hold."""
+    """Tracks how far a secret file has advanced through its expected sequence of versions."""
 
     wanted: Sequence[tuple[str, int]]
     position: int = 0
 
     @property
     def last(self) -> int | None:
-        """The version at the current position."""
+        """The version that the secret file last reached in its expected sequence, if any."""
         return self.wanted[self.position][1] if self.position < len(self.wanted) else None
 
     def advance_to(self, file: tuple[str, int]) -> bool:
-        """Advance to the next occurrence of `file` in the sequence; return whether there is one."""
+        """Move forward in the expected sequence to `file`, a (secret name, version) pair.
+
+        Return False if the pair does not occur at or after the current position.
+        """
         for index in range(self.position, len(self.wanted)):
             if self.wanted[index] == file:
                 self.position = index
@@ -104,10 +118,11 @@ class _Order:
 def held_file_faults(
     sights: Iterable[Sight], admitted_at: Mapping[str, float], lacking: Container[Place]
 ) -> Iterator[str]:
-    """Yield the files that changed after a restore and before the operator's decision.
+    """Yield a message for each secret file that changed too early after a backup was restored.
 
-    Nothing changes on a node before its admission, and a value that the backup lacks stays
-    (`lacking`). `sights`: the changes since the managers were lost.
+    No file may change before its node is admitted. The files in `lacking` have values that the
+    backup lacks, and must not change even then, because the operator has not yet discarded those
+    values. `sights` lists the file changes observed since the original managers were destroyed.
     """
     for sight in sights:
         what = f"{sight.agent} {sight.service}/{sight.target} became {sight.mark or 'no file'}"
@@ -122,9 +137,10 @@ def lost_list_faults(
     lacking: Mapping[Place, tuple[str, int | None]],
     is_in_backup: Callable[[str, int], bool],
 ) -> Iterator[str]:
-    """Yield the differences between `backup lost` and the files that the backup really lacks.
+    """Yield a message for each missing or wrong entry in `rows`, the output of `backup lost`.
 
-    The command may also list files whose values are in the backup but not assigned.
+    The output must list every file in `lacking`: the files on nodes whose values are not in the
+    backup. It may also list files whose values are in the backup, but are not assigned to the node.
     """
     expected = {(node, service, *version) for (node, service, _), version in lacking.items()}
     watched = {service for _, service, _ in lacking}
@@ -148,10 +164,11 @@ def probe_faults(
     receipts: Mapping[tuple[str, int, str], Sequence[str]],
     first_written: Mapping[str, int],
 ) -> Iterator[str]:
-    """Yield what is wrong with the messages of a probe.
+    """Yield a description of each protocol violation in the messages that the probe received.
 
-    `receipts`: (secret id, version, service id) -> engine keys of the records that have the receipt
-    of this node; `first_written`: engine key -> the revision that created it.
+    The probe is a simulated agent. `receipts` maps (secret id, version, service id) to the etcd
+    keys of the records that contain the probe's receipt. `first_written` maps each etcd key to the
+    revision that created the key.
     """
     seen = sorted(
         (began + operation.end, int(operation.revision))
@@ -205,7 +222,7 @@ def _receipt_faults(
 
 
 def desired_files(store: Mapping[str, Any]) -> dict[tuple[str, str, str], tuple[str, int]]:
-    """Return the secret and version that the records require for each (node, service, target)."""
+    """Map each (node, service, file name) to the secret version that `store` assigns to it."""
     return {
         (node, service, target): (store["secret_names"][secret_id], version)
         for service, node, target, secret_id, version in store["files"]
@@ -235,10 +252,10 @@ def differences(
 
 
 def waiting_faults(store: Mapping[str, Any]) -> list[str]:
-    """Return a message for each receipt to which its node never responded.
+    """Return a message for each delivered secret version that its node never reported on.
 
-    Once the cluster is idle, every remaining node must have acknowledged, dropped or reported an
-    error for each version that it was issued.
+    Once the cluster is idle, each node must have reported every version sent to it as applied,
+    removed or failed. Nodes that were evicted or removed are exempt.
     """
     gone = set(store["evicted"])
     return [
@@ -250,7 +267,10 @@ def waiting_faults(store: Mapping[str, Any]) -> list[str]:
 
 
 def replica_faults(replicas: Mapping[str, Mapping[str, str]]) -> list[str]:
-    """Return where the members of the engine differ at one revision."""
+    """Return a message for each etcd member whose data differs from the first member's data.
+
+    `replicas` holds each member's data, all read at the same revision.
+    """
     (first, whole), *others = replicas.items()
     wrong = []
     for name, replica in others:

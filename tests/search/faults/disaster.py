@@ -1,7 +1,8 @@
-"""The second part of a fault run: all managers are lost, and a backup is restored.
+"""The second phase of a fault-injection test: destroys all managers, and restores a backup.
 
-The agents keep running. Their admission, the decisions about lost values and a new workload all run
-under faults. The restored cluster gets a new history, which begins with the backup's contents.
+The agents keep running. Faults are injected while the nodes are admitted, while lost versions are
+discarded or replaced, and while clients send new requests. The restored cluster is checked with a
+new operation history, whose initial state is the backup's contents.
 """
 
 import json
@@ -40,15 +41,18 @@ FAULTS_AFTER: Final = (
     "partition", "partition-one-way", "leader-alone", "agent-cut-off",
 )  # fmt: skip
 WORKLOAD_SHARE: Final = 0.25
-"""The length of the restored cluster's workload, as a fraction of the run's length."""
+"""How long clients use the restored cluster, as a fraction of the configured test duration."""
 WATCHED: Final = tuple(file for file in FILES if file[0] != LEASED)
-"""The files to observe. Leased files are left out, because they expire without a manager."""
+"""The (service, file name) pairs of the secret files that are polled during a restore.
+
+Files with a lease are excluded, because they expire while no manager is running.
+"""
 
 
 def lose_and_restore(
     options: Options, nemesis: Nemesis, maintenance: Maintenance, lost: Workload, verdict: Verdict
 ) -> None:
-    """Destroy all managers, restore a random backup, and add any violations to the verdict."""
+    """Destroy all managers, restore a random backup, and record violations in `verdict`."""
     backup = nemesis.random.choice(maintenance.backups)
     admin = AdminShell(nemesis.cluster, nemesis.cluster.base / "restored-home")
     admin.log = maintenance.admin.log
@@ -77,22 +81,23 @@ class Disaster:
     admin: AdminShell
     backup: Backup
     lost_values: Values
-    """Every value that was written before the managers were lost."""
+    """Every secret value that was written before the test destroyed all managers."""
     workload: Workload
     attempts: list[str] = field(default_factory=list)
     commands: Counter[str] = field(default_factory=Counter)
     faults: Counter[str] = field(default_factory=Counter)
     held: Mapping[Place, str] = field(default_factory=dict)
-    """The mark in each file when the managers were lost."""
+    """The identifying first line of each secret file, as of the destruction of all managers."""
 
     def __post_init__(self) -> None:
         self.cluster = self.nemesis.cluster
         self.observer = Observer(list(self.cluster.agents), WATCHED)
 
     def restore_and_admit(self) -> Iterator[str]:
-        """Restore the backup, admit the nodes, and yield the violations.
+        """Destroy the managers, restore the backup, admit the nodes, and yield any violations.
 
-        These are files that changed before the operator's decision, and errors in `backup lost`.
+        It is a violation if a secret file changes before its node is admitted, or if a file with a
+        lost version changes at all. Incorrect output of `backup lost` is also a violation.
         """
         lose_managers(self.cluster, self.options.managers)
         self.observer.look_at_all()
@@ -125,9 +130,11 @@ class Disaster:
                 admit(self.admin, agent, self.commands)
 
     def _remove_other_nodes(self) -> None:
-        """Stop the agents that the backup lacks, and evict the restored nodes that have no agent.
+        """Make the set of running agents match the set of nodes in the restored cluster.
 
-        The latter are the probe and the nodes that were evicted after the backup.
+        Agents whose nodes are not in the backup are stopped. Restored nodes without a running agent
+        are evicted: these are the probe (a simulated agent), and nodes that were evicted after the
+        backup was made.
         """
         cluster = self.cluster
         for agent in list(cluster.agents):
@@ -142,7 +149,11 @@ class Disaster:
                 cluster.ok("POST", f"/v1/nodes/{node['name']}/evict", {})
 
     def work(self) -> None:
-        """Discard some lost values, let the clients replace the others, and discard the rest."""
+        """Run the test clients against the restored cluster while injecting faults.
+
+        First, the lost versions of one secret are discarded. The clients' writes then replace other
+        lost versions. Finally, all remaining lost versions are discarded.
+        """
         cluster, workload = self.cluster, self.workload
         cluster.call("DELETE", f"/v1/secrets/{HOOKED}/schedule")
         workload.first_version = read_store(cluster, cluster.fault_managers()[0])["first_version"]
@@ -193,9 +204,9 @@ class Disaster:
         return rows
 
     def judge(self, verdict: Verdict) -> None:
-        """Check the restored cluster, and add any violations to the verdict.
+        """Check the restored cluster, and record violated guarantees in `verdict`.
 
-        A file that still has a lost value is reported as holding a value that nobody wrote.
+        A secret file that still contains a lost version is reported as containing an unknown value.
         """
         self.workload.learn()
         after = Verdict(await_rotations(self.admin, self.nemesis.rest))

@@ -1,8 +1,8 @@
-"""A manager's disk: ext4 on a loop device, so that its power can be cut, and it can fill up or turn
-read-only.
+"""Virtual disks for managers, which can simulate a power cut, a full disk or a read-only disk.
 
-`cut_power` is FS_IOC_SHUTDOWN without a flush of the log: whatever was not made durable is gone
-after the next mount, and until then every access fails with EIO, as on a disk that broke.
+Each disk is an ext4 file system on a loop device. A power cut is simulated with the ioctl
+FS_IOC_SHUTDOWN, without flushing the journal. Every access then fails with EIO, as on a broken
+disk. After the next mount, all data that had not been synced is gone.
 """
 
 import contextlib
@@ -24,14 +24,16 @@ NO_LOG_FLUSH: Final = 2
 PATIENCE_S: Final = 90.0
 """The timeout for unmounting a disk.
 
-It exceeds the timeout of any service's command, because such a command has a copy of every mount.
+It must exceed the timeout of the commands that agents run for services, such as health checks. Such
+a command's mount namespace has a copy of every mount, which keeps the disk in use.
 """
 
 
 def enter_own_mounts() -> None:
-    """Move this process into a private mount namespace; call it before any thread starts.
+    """Move this process into a private mount namespace. Call this before starting any thread.
 
-    Otherwise an unrelated process that copies the machine's mounts could block a disk's remount.
+    Otherwise, an unrelated process that creates a mount namespace would inherit the test's disks,
+    and so prevent them from being remounted.
     """
     assert threading.active_count() == 1, "threads would stay behind among the machine's mounts"
     linux.unshare(linux.CLONE_NEWNS)
@@ -59,7 +61,7 @@ class LoopDisk:
         _run("mount", "-o", "loop", str(self.image), str(self.mount_point))
 
     def unmount(self) -> None:
-        """Unmount it, as soon as the processes that used it are gone."""
+        """Unmount the file system, and wait until no process uses it any more."""
         deadline = time.monotonic() + PATIENCE_S
         while os.path.ismount(self.mount_point):
             done = subprocess.run(["umount", self.mount_point], capture_output=True, check=False)
@@ -79,14 +81,17 @@ class LoopDisk:
         return bool(done.stdout.strip())
 
     def _holders(self) -> Iterator[str]:
-        """Yield the processes that have a copy of the mount."""
+        """Yield the pid and name of each process whose mount namespace has this disk mounted."""
         for table in Path("/proc").glob("[0-9]*/mountinfo"):
             with contextlib.suppress(OSError):
                 if str(self.mount_point) in table.read_text():
                     yield f"{table.parent.name} ({(table.parent / 'comm').read_text().strip()})"
 
     def cut_power(self) -> None:
-        """Lose what was not flushed; every access fails until it is mounted again."""
+        """Simulate a power cut, which discards all data that was not synced to this disk.
+
+        Every access to the disk then fails until the disk is remounted.
+        """
         directory = os.open(self.mount_point, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.ioctl(directory, FS_IOC_SHUTDOWN, struct.pack("I", NO_LOG_FLUSH))
@@ -102,7 +107,7 @@ class LoopDisk:
                         filler.write(bytes(size))
 
     def free(self) -> None:
-        """Give back what `fill` took."""
+        """Free the disk space that `fill` used up."""
         (self.mount_point / "filler").unlink(missing_ok=True)
 
     def set_read_only(self) -> bool:

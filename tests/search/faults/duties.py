@@ -1,7 +1,8 @@
-"""Checks that only the manager that holds the duty performs the duty's actions.
+"""Checks that the duties, such as placing tasks, are performed only by the elected manager.
 
-The election's key is in the same engine as the records, so revisions order both and timing does not
-matter. If a manager wrote after it lost the duty, the audit record of that write shows it.
+The election's result is stored in the same etcd as all other records. Revision numbers therefore
+order elections and writes exactly, and the check needs no clock. Each write's audit record
+identifies the manager that wrote, so a write by a manager that is no longer elected is detected.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -12,9 +13,12 @@ from strongroom.cluster.manager.duties import DUTY as DUTY_NAME
 from tests.search.faults.entitlements import KINDS, Event
 
 DUTY: Final = "duty"
-"""The kind of event that names the duty's holder; its body is None while there is no holder."""
+"""The event type for a change of the manager that is elected to run the duties.
+
+The event's body names that manager, or is None if no manager is elected.
+"""
 AUDIT_RECORD: Final = "link"
-"""The kind of event that lists a manager's audited actions that require the duty."""
+"""The event type for an audit record that contains any of the `DUTY_ACTIONS`."""
 DUTY_KEY: Final = DUTY_NAME.encode()
 DUTY_ACTIONS: Final = frozenset(
     {
@@ -28,11 +32,11 @@ DUTY_ACTIONS: Final = frozenset(
         Action.SECRET_WARN,
     }
 )
-"""The actions that only the holder of the duty may perform."""
+"""The audited actions that only the manager elected to run the duties may perform."""
 
 
 def of_records(events: Iterable[Event]) -> list[Event]:
-    """Return the events with only their record changes, without the duty events."""
+    """Return `events` without the entries for duty elections and audit records."""
     return [
         (revision, moment, [change for change in changes if change[0] in KINDS])
         for revision, moment, changes in events
@@ -40,9 +44,9 @@ def of_records(events: Iterable[Event]) -> list[Event]:
 
 
 def duty_faults(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[str]:
-    """Yield a message for each duty action performed by a manager that did not hold the duty.
+    """Yield a message whenever a manager performed a duty without being elected for it.
 
-    `names`: manager id -> name.
+    `names` maps manager ids to manager names.
     """
     holder = ""
     for revision, _, changes in events:
@@ -61,7 +65,7 @@ def duty_faults(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[s
 
 
 def terms(events: Iterable[Event]) -> int:
-    """Return how many times a manager acquired the duty."""
+    """Return how many times any manager won the election for the duties."""
     return sum(
         kind == DUTY and body is not None for _, _, changes in events for kind, _, body in changes
     )

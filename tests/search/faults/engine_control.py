@@ -1,11 +1,11 @@
-"""Forces etcd into states that would take long to occur naturally.
+"""Forces etcd into states that would take a long time to occur naturally.
 
-It runs as a separate process: `python -m tests.search.faults.engine_control SOCKET ACTION`.
+Run it as a separate process: `python -m tests.search.faults.engine_control SOCKET ACTION`.
 
-- `fill` raises the alarm for an exhausted quota.
-- `compact` prints a line, and compacts the history that the watchers have had time to see.
+- `fill` activates etcd's NOSPACE alarm, as if the storage quota were exhausted.
+- `compact` waits for watches to catch up, prints `compacting`, and compacts etcd's history.
 - `holder` prints the id of the manager that holds the duties.
-- `revoke` prints that id too, and revokes the manager's lease.
+- `revoke` prints the same id, and revokes that manager's etcd lease.
 """
 
 import asyncio
@@ -28,11 +28,11 @@ from tests.search.faults.duties import DUTY_KEY
 
 PATIENCE_S = 5.0
 SEEN_S: Final = 4.0
-"""The delay before a compaction, so that the watches see each revision before it is gone."""
+"""The delay before etcd is compacted, so that watches receive the old revisions first."""
 
 
 async def fill(socket: Path) -> None:
-    """Raise the member's alarm for a database that is full."""
+    """Activate the NOSPACE alarm of the etcd member at `socket`, as if its database were full."""
     channel = EtcdChannel(socket)
     status = await channel.ask(STATUS, pb.StatusRequest(), timeout_s=PATIENCE_S)
     request = pb.AlarmRequest(
@@ -43,7 +43,10 @@ async def fill(socket: Path) -> None:
 
 
 async def compact(socket: Path) -> None:
-    """Compact up to the current revision after a delay, and print a line just before starting."""
+    """Compact etcd's history up to the revision that is current when this function is called.
+
+    The compaction starts after a delay of `SEEN_S`. Just before it starts, `compacting` is printed.
+    """
     engine = await EtcdEngine.connect(socket, Clock(), Entropy())
     revision = await engine.barrier()
     await asyncio.sleep(SEEN_S)
@@ -54,12 +57,12 @@ async def compact(socket: Path) -> None:
 
 
 async def holder(socket: Path) -> None:
-    """Print who holds the duties; nothing while nobody does."""
+    """Print the id of the manager that holds the duties, or nothing if no manager does."""
     await _print_holder(socket, ends=False)
 
 
 async def revoke(socket: Path) -> None:
-    """Print the id of the manager that holds the duties, and revoke its lease."""
+    """Print the id of the manager that holds the duties, and revoke that manager's etcd lease."""
     await _print_holder(socket, ends=True)
 
 

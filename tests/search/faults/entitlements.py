@@ -1,7 +1,10 @@
-"""Computes which files each task must have at a revision, independently of the product's code.
+"""A reference model that computes which secret files each task must have at each revision.
 
-Records are plain dictionaries. A task keeps its earlier version until an open rollout releases the
-change to it. Otherwise it gets the primary version, or the version that it pins. No I/O.
+The model is independent of Strongroom's own code. It represents store records as plain
+dictionaries, and does no I/O.
+
+Normally a task gets the version that its service pins, or else the primary version. During a staged
+rollout, a task keeps its earlier version until the rollout reaches that task.
 """
 
 from bisect import bisect_right
@@ -11,11 +14,14 @@ from typing import Any, Final
 
 Body = dict[str, Any]
 Place = tuple[str, str]
-"""Service id and node id."""
+"""Identifies a task as (service id, node id)."""
 Files = Mapping[str, tuple[str, int]]
-"""Target -> secret id and version."""
+"""A task's secret files: maps each file name to (secret id, version number)."""
 Event = tuple[int, float, Sequence[tuple[str, str, Body | None]]]
-"""A revision, the time it was seen, and its changes as (kind, id, record or None if deleted)."""
+"""The changes of one store revision, as (revision, time when observed, changes).
+
+Each change is (record type, record id, record). The record is None if it was deleted.
+"""
 
 KINDS: Final = ("secret", "service", "task", "node", "receipt", "rollout", "rotation")
 _DECIDING: Final = frozenset({"secret", "service", "task", "rollout"})
@@ -25,7 +31,7 @@ _ISSUED: Final = frozenset({"primary", "active"})
 
 @dataclass(slots=True)
 class Records:
-    """The records of one revision, by kind and id."""
+    """All store records as of one revision, indexed by record type and id."""
 
     tables: dict[str, dict[str, Body]] = field(default_factory=lambda: {kind: {} for kind in KINDS})
 
@@ -37,7 +43,7 @@ class Records:
             self.tables[kind][record_id] = body
 
     def all_files(self) -> dict[Place, Files]:
-        """Return the files of every task that has any."""
+        """Return the secret files that each task must have, omitting tasks without files."""
         rollouts = list(map(_index_targets, filter(is_holding, self.tables["rollout"].values())))
         found = {}
         for task in self.tables["task"].values():
@@ -88,13 +94,16 @@ class Records:
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    """An open rollout with its targets."""
+    """An unfinished rollout, with its per-task progress indexed by (service id, node id)."""
 
     rollout: Body
     targets: Mapping[Place, Body]
 
     def number(self, place: Place) -> int | None:
-        """Return the earlier version or spec number that a task keeps; None once released."""
+        """Return the old version or spec number that the task at `place` must still use.
+
+        Return None if the rollout has already reached the task.
+        """
         good: int | None = self.rollout["before_version"] or self.rollout["before_spec_number"]
         target = self.targets.get(place)
         if target is None:
@@ -123,9 +132,10 @@ def primary_of(secret: Body) -> int | None:
 
 
 def _find_previous_version(secret: Body, version: Body) -> Body | None:
-    """Return the version that was primary before `version`.
+    """Return the version of `secret` that was primary before `version`, or None.
 
-    Versions with higher numbers, which a rollback has replaced, are skipped.
+    Versions with a higher number than `version` are ignored, because they were undone by a
+    rollback.
     """
     turn = version["left_turn"] or float("inf")
     earlier = [
@@ -141,20 +151,27 @@ class Timeline:
     """The history of each task's expected files and receipts during a run."""
 
     changes: dict[Place, list[tuple[int, Files]]] = field(default_factory=dict)
-    """Each task's expected files as (revision, files) pairs; empty files mean that it has none."""
+    """For each task, the changes of its expected secret files, as (revision, files) pairs.
+
+    If `files` is empty, the task must have no secret files from that revision on.
+    """
     first: dict[tuple[str, str, str, int], int] = field(default_factory=dict)
-    """The first revision at which each (service, node, secret, version) was assigned."""
+    """Maps (service, node, secret, version) to the first revision that assigned this file."""
     receipts: dict[tuple[str, str, str, int], list[tuple[int, str, bool]]] = field(
         default_factory=dict
     )
-    """The changes of each receipt as (revision, record id, is open), keyed like `first`."""
+    """Maps (service, node, secret, version) to the history of that delivery's receipts.
+
+    Each entry is (revision, record id, is_open). A receipt is open until it is deleted, or records
+    that the node has dropped the version.
+    """
     service_names: dict[str, str] = field(default_factory=dict)
     node_names: dict[str, str] = field(default_factory=dict)
     secret_names: dict[str, str] = field(default_factory=dict)
 
     @classmethod
     def of(cls, events: Iterable[Event]) -> "Timeline":
-        """Return the timeline of a run."""
+        """Build the timeline of each task's expected files by replaying the store's `events`."""
         timeline, records = cls(), Records()
         now: dict[Place, Files] = {}
         for revision, _, changes in events:
@@ -216,7 +233,10 @@ class Timeline:
         return found
 
     def has_receipt(self, node_id: str, file: tuple[str, str, int], revision: int) -> bool:
-        """Return whether a file of `of_node` had an open receipt at a revision."""
+        """Return whether, at `revision`, a receipt showed that the node may still have `file`.
+
+        `file` is a (service id, secret id, version) tuple.
+        """
         service_id, secret_id, version = file
         changes = self.receipts.get((service_id, node_id, secret_id, version), ())
         return any({record: is_open for at, record, is_open in changes if at <= revision}.values())

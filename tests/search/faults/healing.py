@@ -1,4 +1,4 @@
-"""Heals the cluster after the faults, and resolves every write whose outcome is unknown."""
+"""Lets the cluster recover from injected faults, and resends writes whose outcome is unknown."""
 
 from typing import Final
 
@@ -7,20 +7,26 @@ from tests.search.faults.nemesis import Nemesis
 from tests.search.faults.workload import Workload
 
 UNDER_WAY_S: Final = 32.0
-"""The time after which a write cannot still be in progress; managers abandon it after 30 s."""
+"""The time after which a write request is certain to be no longer in progress.
+
+Managers abandon a write after 30 seconds.
+"""
 QUIET_S: Final = 10.0
-"""The pause after the clients have stopped and all managers serve again."""
+"""How long the recovered cluster is left idle before writes of unknown outcome are resent."""
 
 
 def heal(nemesis: Nemesis) -> None:
-    """Wait until every manager serves and every node is ready."""
+    """Reset all clocks, and wait until every manager serves requests and every node is ready."""
     nemesis.cluster.set_clocks_right()
     nemesis.cluster.all_serve()
     wait_ready(nemesis.cluster)
 
 
 def resolve_writes(nemesis: Nemesis, workload: Workload) -> None:
-    """Heal the cluster, and resend writes with unknown outcomes. The clients must have stopped."""
+    """Wait for the cluster to recover, and resend each write whose outcome is unknown.
+
+    The test clients must already have stopped.
+    """
     heal(nemesis)
     nemesis.rest(QUIET_S)
     while workload.quiet_s() < UNDER_WAY_S:

@@ -1,7 +1,8 @@
-"""The history of the clients' operations, each with its time interval, outcome and result.
+"""Records the test clients' operations, each with its start time, end time, outcome and result.
 
-An operation with an unknown outcome may take effect at any time after its start, or never, so its
-end is infinite. The history is saved as JSON lines, so that it can be checked again without a run.
+An operation with an unknown outcome may take effect at any time after its start, or never. Its end
+time is therefore infinity. The history is saved as JSON lines, so that it can be checked again
+without running a cluster.
 """
 
 import json
@@ -18,7 +19,7 @@ FOREVER: Final = math.inf
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One operation on one key: a secret, a service, a node."""
+    """One read or write by a test client on the secret, service or node named by `key`."""
 
     number: int
     client: str
@@ -26,21 +27,24 @@ class Operation:
     action: str
     argument: str = ""
     expected: int | None = None
-    """The spec number that a compare-and-set expects."""
+    """For a conditional update, the spec number that the service must have; otherwise None."""
     start: float = 0.0
     end: float = FOREVER
     outcome: Outcome = "unknown"
     error: str = ""
-    """The code of a definite refusal."""
+    """The API's error code if the operation is known to have failed; otherwise empty."""
     result: int | None = None
     """The version or spec number in the response; None for a read that found nothing."""
     value: str = ""
-    """What a read found."""
+    """The value that a read operation returned."""
     revision: str = ""
     manager: str = ""
     sends: int = 1
     least: int = 1
-    """The lowest number that the write may be given: a restored cluster skips version numbers."""
+    """The lowest version number that this write can create.
+
+    It is greater than 1 after a restore, because a restored cluster skips version numbers.
+    """
 
     def __str__(self) -> str:
         condition = "" if self.expected is None else f" if {self.expected}"
@@ -59,14 +63,14 @@ class Operation:
 
 @dataclass(slots=True)
 class History:
-    """Every operation of a run; filled by several threads."""
+    """All client operations of one test run. Several threads may add operations at once."""
 
     operations: list[Operation] = field(default_factory=list)
     _lock: threading.Lock = field(default_factory=threading.Lock)
     _count: int = 0
 
     def next_number(self) -> int:
-        """Return a number for an operation about to start."""
+        """Return a unique sequence number for a new operation."""
         with self._lock:
             self._count += 1
             return self._count
@@ -77,7 +81,7 @@ class History:
             self.operations.append(operation)
 
     def by_key(self) -> dict[str, list[Operation]]:
-        """Return each key's operations, sorted by start time."""
+        """Group the operations by the object that they access, and sort them by start time."""
         with self._lock:
             found: dict[str, list[Operation]] = {}
             for operation in sorted(self.operations, key=lambda operation: operation.start):
@@ -85,7 +89,7 @@ class History:
         return found
 
     def save(self, path: Path) -> None:
-        """Write the operations, one a line."""
+        """Write the operations to `path`, as one JSON object per line."""
         path.write_text(
             "".join(json.dumps(asdict(operation)) + "\n" for operation in self.operations)
         )
@@ -97,7 +101,11 @@ class History:
 
 
 def until(operations: Iterable[Operation], moment: float) -> Iterator[Operation]:
-    """Yield the history as it stood at `moment`: what had not ended by then is unknown."""
+    """Yield the operations as they appeared at the time `moment`.
+
+    A write that was still in progress gets the outcome `unknown`. Unfinished reads, and operations
+    that started later, are omitted.
+    """
     for operation in operations:
         if operation.start > moment:
             continue

@@ -1,4 +1,4 @@
-"""Faults in the middle of a join: of an agent, and of a manager."""
+"""Injected faults that kill a manager while a node or manager joins, or while a node is evicted."""
 
 import contextlib
 import os
@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 PATIENCE_S: Final = 300.0
 FILES_S: Final = 20.0
-"""How long a node may wait for its first files before it is evicted without any."""
+"""How long the test waits for a new node's secret files before it evicts the node anyway."""
 
 
 @contextlib.contextmanager
 def join_agent(nemesis: "Nemesis") -> Iterator[str]:
-    """A node joins while a manager is killed; its join is repeated until it succeeds."""
+    """Kill a manager while a new node is joining, and retry the join until it succeeds."""
     cluster = nemesis.cluster
     name = nemesis.spare("n")
     if name is None:
@@ -63,7 +63,10 @@ def join_agent(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def join_manager(nemesis: "Nemesis") -> Iterator[str]:
-    """A manager joins; it or another one is killed on the way, and the join is repeated."""
+    """Kill a random manager while a new manager is joining, and retry the join until it succeeds.
+
+    The killed manager may be the new manager itself.
+    """
     cluster = nemesis.cluster
     name = nemesis.spare("m")
     if name is None:
@@ -103,7 +106,7 @@ def join_manager(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
-    """Join a node, wait for its files, and evict it while a manager is killed."""
+    """Add a node, wait until it has its secrets, and kill a manager during the node's eviction."""
     cluster = nemesis.cluster
     name = nemesis.spare("n")
     if name is None:
@@ -126,10 +129,10 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
 
 
 def _create_own_service(nemesis: "Nemesis", node: str) -> str:
-    """Give a node a service with a secret that is never rotated; return their common name.
+    """Create a secret and a service that uses it only on `node`; return the name that both have.
 
-    Exposure marks are checked at the end of a run, when all other secrets' versions have long
-    retired.
+    This secret is never rotated, so the end of the test can check that the node's eviction marked
+    it as exposed. By then, the versions of other secrets that the node had are already retired.
     """
     name = f"only-{node}"
     draft = {"name": name, "constraints": [f"node.name=={node}"], "references": [{"source": name}]}
@@ -145,7 +148,10 @@ def _create_token(nemesis: "Nemesis", role: str) -> str:
 
 
 def _repeat(nemesis: "Nemesis", attempt: Callable[[], T]) -> T:
-    """Repeat a step until it works: the managers may still be starting after the previous fault."""
+    """Call `attempt` until it raises no AssertionError, for up to `PATIENCE_S` seconds.
+
+    Retries are needed because the managers may still be restarting after the previous fault.
+    """
     deadline = time.monotonic() + PATIENCE_S
     while time.monotonic() < deadline:
         with contextlib.suppress(AssertionError):

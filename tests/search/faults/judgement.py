@@ -1,4 +1,4 @@
-"""Runs all checks on the observations of a fault run, once the cluster is idle."""
+"""Checks the data collected during a fault-injection test, once the cluster is idle."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -42,12 +42,12 @@ FILES: Final = (
     *((service, target) for service in SERVICES for target in targets_of(service)),
     (GATED_SERVICE, GATED),
 )
-"""The (service, target) pairs of the files that observers poll."""
+"""The (service, file name) pairs of the secret files that the test polls on every agent."""
 
 
 @dataclass(slots=True)
 class Verdict:
-    """What a run found."""
+    """The result of a fault-injection test: the violated guarantees, and statistics."""
 
     violations: list[str] = field(default_factory=list)
     counts: dict[str, Any] = field(default_factory=dict)
@@ -55,7 +55,7 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """The clients and observers that collected data during a run."""
+    """The test clients and monitors whose recorded data is checked after a fault-injection test."""
 
     workload: Workload
     rotations: Rotations
@@ -65,7 +65,7 @@ class Seen:
 
 
 def client_violations(history: History) -> Iterator[str]:
-    """Yield a message for each key whose history is not linearizable, and for each lost write."""
+    """Yield a message for each object with a non-linearizable history, and for each lost write."""
     for key, operations in history.by_key().items():
         initial: State = (0, "", "") if key.startswith(("node:", "availability:")) else None
         try:
@@ -84,7 +84,11 @@ def client_violations(history: History) -> Iterator[str]:
 
 
 def judge_the_rest(seen: Seen, verdict: Verdict) -> None:
-    """Judge files, records, watches and deliveries, once everything is at rest."""
+    """Check the secret files, store records, etcd watches and deliveries of an idle cluster.
+
+    Violations are added to `verdict`. The clients' operations are checked separately, by
+    `client_violations`.
+    """
     workload, sidecars = seen.workload, seen.sidecars
     cluster = workload.cluster
     workload.learn()
@@ -136,7 +140,7 @@ def _wanted(
 
 
 def judge_stores(workload: Workload, report: dict[str, Any], verdict: Verdict) -> None:
-    """Check every manager's store, and compare their engines."""
+    """Check that every manager's store is intact, and that all etcd members hold the same data."""
     cluster = workload.cluster
     stores = {cluster.managers[0].name: report}
     for manager in cluster.fault_managers()[1:]:
@@ -171,7 +175,7 @@ def _judge_records(
 
 
 def _list_hooked_versions(events: Sequence[Event]) -> Iterator[tuple[int, float]]:
-    """Yield each version that the hook's secret was rotated to, and when it was seen first."""
+    """Yield (version, time first seen) for each new primary version of the secret `HOOKED`."""
     known = {1}
     for _, moment, changes in events:
         for kind, _, body in changes:
@@ -183,7 +187,7 @@ def _list_hooked_versions(events: Sequence[Event]) -> Iterator[tuple[int, float]
 
 
 def _where_faults(workload: Workload, sights: Sequence[Sight]) -> Iterator[str]:
-    """Yield a message for each observed file that `secret where` does not list."""
+    """Yield a message for each version seen on an agent that `strongroom secret where` omits."""
     rows: dict[str, set[tuple[int, str, str]] | None] = {}
     for sight in sights:
         secret, version = workload.values.get(sight.mark, ("", None))
@@ -207,9 +211,10 @@ def _fetch_where_rows(workload: Workload, secret: str) -> set[tuple[int, str, st
 
 
 def certificates_at_rest(cluster: FaultCluster, report: dict[str, Any]) -> Iterator[str]:
-    """Wait for valid service certificates, and yield a message for each invalid or rejected one.
+    """Check that the test service's certificates are valid, and trusted on all of its nodes.
 
-    The wait allows the renewal of certificates that were issued under a wrong clock.
+    Yield a message for each failure. This function first waits for renewals, because a certificate
+    may have been issued while a manager's clock was wrong.
     """
     places = {node for service, node, *_ in report["files"] if service == HOOKED_SERVICE}
     until = time.monotonic() + CONVERGENCE_S
@@ -269,9 +274,10 @@ def _judge_probe(
 
 
 def await_convergence(workload: Workload) -> tuple[dict[str, Any], list[str]]:
-    """Wait until the agents' files match the records, and all receipts are acknowledged.
+    """Wait until the agents have the files that the store assigns, and have reported on them.
 
-    Returns the output of `store_reader`, and the differences that remain at the timeout.
+    Return a dump of the store from `store_reader`, and messages about the differences that remain.
+    There are no messages unless the wait timed out.
     """
     cluster = workload.cluster
     deadline = time.monotonic() + CONVERGENCE_S
