@@ -210,10 +210,10 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     account: str = ""
     """The account on the node that the service runs as, instead of `uid` and `gid`."""
     own_ids: bool = False
-    """Whether the uid and gid were assigned to this service alone.
+    """Whether `uid` and `gid` come from the cluster's range of ids for services.
 
-    If true, the agent refuses to create the service's mount if a local account has the same ids.
-    The field is false for ids from older releases, where such a conflict is tolerated.
+    If true, the agent refuses to create the service's mount if a local account has the same ids. If
+    false, as for ids from older releases, the agent tolerates such a conflict.
     """
     fault: str = ""
     """Why the service's files cannot be updated on the node; normally empty.

@@ -1,19 +1,20 @@
 """The ciphers and hashes of the store: AES-256-GCM, HKDF-SHA256, HMAC-SHA256 and HPKE.
 
-AES-GCM loses its guarantees if one key is used twice with the same nonce. A stored counter cannot
-prevent that here, because several managers seal with the same keys, and a machine may be restored
-or cloned. So no stored key is given to the cipher. A `Sealer` derives a key of its own from a
-random salt, and writes the salt before each message, from which an `Opener` derives the same key.
+AES-GCM is insecure if one key is used twice with the same nonce. A stored counter cannot prevent
+nonce reuse here, because several managers share the same keys, and a machine may be restored or
+cloned. So stored keys are never used directly for encryption. Each `Sealer` derives its own key
+from a stored key and a random salt, and puts the salt at the start of each message. An `Opener`
+uses that salt to derive the same key.
 
     key, salt, info  --HKDF-->  derived key  --AES-GCM-->  salt | nonce | ciphertext | tag
 
-`info` names the purpose, so that one key gives unrelated keys for different purposes. `associated`
-is data that is not stored in the message, but has to be the same when it is opened. HPKE seals for
-somebody of whom only a public key is known.
+`info` names the purpose, so that one stored key gives unrelated keys for different purposes.
+`associated` is the associated data: it is not stored in the message, but must be the same for
+encryption and decryption. HPKE is used to encrypt to a recipient's public key.
 
-Only this module and `cluster.pki` call these primitives. Each function states sizes, associated
-data and why a nonce cannot repeat. Sources: NIST SP 800-38D, RFC 5869, RFC 2104, RFC 9180 (base
-mode; DHKEM(X25519, HKDF-SHA256), HKDF-SHA256, AES-256-GCM).
+Only this module and `cluster.pki` call these primitives. The functions' docstrings give the sizes
+and associated data, and explain why a nonce cannot repeat. Sources: NIST SP 800-38D, RFC 5869, RFC
+2104, RFC 9180 (base mode; DHKEM(X25519, HKDF-SHA256), HKDF-SHA256, AES-256-GCM).
 """
 
 import hashlib
@@ -41,7 +42,7 @@ _END = b"\x80"
 
 
 def padded_size(size: int) -> int:
-    """Return the padded size of `size` bytes, including the end mark."""
+    """Return the length that a plaintext of `size` bytes has after `pad`."""
     marked = size + len(_END)
     if marked <= MINIMUM_SIZE:
         return MINIMUM_SIZE
@@ -53,12 +54,12 @@ def padded_size(size: int) -> int:
 
 
 def pad(content: bytes) -> bytes:
-    """Return the content with end mark and zeros."""
+    """Pad `content` with a 0x80 byte followed by zeros, to hide its exact length."""
     return (content + _END).ljust(padded_size(len(content)), b"\0")
 
 
 def unpad(padded: bytes) -> bytes:
-    """Return the content. Raises OpenFailed for anything that `pad` does not return."""
+    """Remove the padding that `pad` added. Raises OpenFailed if the padding is invalid."""
     marked = padded.rstrip(b"\0")
     content = marked.removesuffix(_END)
     if len(content) == len(marked) or padded_size(len(content)) != len(padded):
@@ -72,9 +73,12 @@ TAG_SIZE = 16
 SALT_SIZE = 32
 _HEAD = SALT_SIZE + NONCE_SIZE
 SALTED_OVERHEAD = SALT_SIZE + NONCE_SIZE + TAG_SIZE
-"""Bytes that `seal_salted` adds to a plaintext."""
+"""The number of bytes by which the result of `seal_salted` is longer than the plaintext."""
 SEALS_PER_SALT = 1_024
-"""Messages that a `Sealer` seals at most: far below the limit of AES-256-GCM for one key."""
+"""The maximum number of messages that one `Sealer` encrypts with its derived key.
+
+This is far below the safe limit for one AES-256-GCM key.
+"""
 _COUNT_SIZE = 4
 
 DIGEST_SIZE = 32
@@ -91,23 +95,29 @@ class HpkeKeyPair:
 
 
 def frame(*parts: bytes) -> bytes:
-    """Return the parts, each after its length (u32, big endian), so the encoding is unambiguous."""
+    """Concatenate `parts` unambiguously, prefixing each with its length as a big-endian u32."""
     return b"".join(len(part).to_bytes(4) + part for part in parts)
 
 
 def derive(key: SecretBytes, salt: bytes, info: bytes, size: int = KEY_SIZE) -> SecretBytes:
-    """Return `size` bytes of HKDF-SHA256 (RFC 5869) over a key of full entropy."""
+    """Derive a key of `size` bytes from `key` with HKDF-SHA256 (RFC 5869).
+
+    `key` must be uniformly random, not a password.
+    """
     kdf = HKDF(algorithm=_SHA256, length=size, salt=salt, info=info)
     return SecretBytes(kdf.derive(key.reveal()))
 
 
 def blind(index_key: SecretBytes, label: bytes) -> bytes:
-    """Return HMAC-SHA256 of a label, 32 bytes, which hides the label without the key."""
+    """Return the 32-byte HMAC-SHA256 of `label`, keyed with `index_key`.
+
+    The result reveals nothing about `label` to anyone who lacks `index_key`.
+    """
     return Blinder(index_key).blind(label)
 
 
 class Blinder:
-    """Computes `blind` for many labels with one key, in half the time of separate calls."""
+    """Computes many HMAC-SHA256 values with one key, twice as fast as separate `blind` calls."""
 
     __slots__ = ("_keyed",)
 
@@ -115,48 +125,50 @@ class Blinder:
         self._keyed = HMAC(index_key.reveal(), _SHA256)
 
     def blind(self, label: bytes) -> bytes:
-        """Return HMAC-SHA256 of a label, 32 bytes."""
+        """Return the 32-byte HMAC-SHA256 of `label`, using the key given to the constructor."""
         mac = self._keyed.copy()
         mac.update(label)
         return mac.finalize()
 
 
 def digest(content: bytes) -> bytes:
-    """Return SHA-256, 32 bytes. It detects accidental damage, not forgery."""
+    """Return the 32-byte SHA-256 hash of `content`. It detects corruption, but not forgery."""
     return hashlib.sha256(content).digest()
 
 
 def seal_salted(
     key: SecretBytes, info: bytes, plaintext: bytes, associated: bytes, entropy: Entropy
 ) -> bytes:
-    """Return salt (32) | nonce (12) | ciphertext | tag (16), under a key used for this one call.
+    """Encrypt `plaintext` with AES-GCM, using a single-use key derived from `key`.
 
-    The key is HKDF(key, salt, info) with a fresh salt, so a nonce repeats under one key only if 32
-    random bytes do.
+    The result is salt (32 bytes) | nonce (12) | ciphertext | tag (16). The derived key is HKDF(key,
+    salt, info) with a new random salt. So a key and nonce can repeat only if two 32-byte salts
+    collide.
     """
     return Sealer(key, info, entropy).seal(plaintext, associated, entropy)
 
 
 def open_salted(key: SecretBytes, info: bytes, sealed: bytes, associated: bytes) -> bytes:
-    """Return the plaintext of `seal_salted` or `Sealer.seal`. Raises OpenFailed."""
+    """Decrypt a message from `seal_salted` or `Sealer.seal`. Raises OpenFailed."""
     return Opener(key, sealed[:SALT_SIZE], info).open(sealed, associated)
 
 
 def is_counted(sealed: bytes) -> bool:
-    """Return whether the nonce may start with a `Sealer`'s counter, so that its salt may recur.
+    """Return whether the nonce in `sealed` looks as if it starts with a `Sealer`'s counter.
 
-    Release 0.1.0 used a new salt and a random nonce for each record. Caching the key of such a salt
-    has no use.
+    If so, other messages may have the same salt, and the derived key is worth caching. Release
+    0.1.0 used a random nonce and a new salt for each record, so caching its derived keys is
+    useless.
     """
     return int.from_bytes(sealed[SALT_SIZE : SALT_SIZE + _COUNT_SIZE]) < SEALS_PER_SALT
 
 
 class Sealer:
-    """Seals like `seal_salted`, up to `SEALS_PER_SALT` times with one random salt.
+    """Encrypts up to `SEALS_PER_SALT` messages with one AES-GCM key derived from a random salt.
 
-    Nonces start with a counter, so none repeats under the key; another `Sealer` has the same key
-    only if 32 random bytes repeat. The rest of a nonce is random, in case the machine is cloned
-    while it runs.
+    Each nonce starts with a counter, so a `Sealer` never repeats a nonce. Two `Sealer` objects have
+    the same key only if their 32-byte salts collide. The rest of each nonce is random, in case a
+    running machine is cloned together with the counter.
     """
 
     __slots__ = ("_cipher", "_count", "_salt")
@@ -168,11 +180,11 @@ class Sealer:
 
     @property
     def spent(self) -> bool:
-        """Whether the limit for this salt is reached."""
+        """Whether this `Sealer` has encrypted `SEALS_PER_SALT` messages and must be replaced."""
         return self._count >= SEALS_PER_SALT
 
     def seal(self, plaintext: bytes, associated: bytes, entropy: Entropy) -> bytes:
-        """Return salt | nonce | ciphertext | tag."""
+        """Encrypt `plaintext`, and return the salt, nonce, ciphertext and tag concatenated."""
         if self._count >= SEALS_PER_SALT:
             raise InvariantViolation("the limit of messages for this salt is reached")
         nonce = self._count.to_bytes(_COUNT_SIZE) + entropy.token(NONCE_SIZE - _COUNT_SIZE)
@@ -181,7 +193,7 @@ class Sealer:
 
 
 class Opener:
-    """Opens messages that were sealed with one salt."""
+    """Decrypts messages that share one salt, deriving their AES-GCM key only once."""
 
     __slots__ = ("_cipher",)
 
@@ -189,10 +201,10 @@ class Opener:
         self._cipher = AESGCM(derive(key, salt, info).reveal())
 
     def open(self, sealed: bytes, associated: bytes) -> bytes:
-        """Return the plaintext of salt | nonce | ciphertext | tag. Raises OpenFailed.
+        """Decrypt `sealed`, which consists of salt, nonce, ciphertext and tag.
 
-        The caller chooses the opener by the salt. With another salt the key is wrong, and the tag
-        does not match, just as after any change to the message or to `associated`.
+        The caller must use the `Opener` that was created for the message's salt. Raises OpenFailed
+        if the message was encrypted with another salt or other `associated` data, or was altered.
         """
         if len(sealed) < SALTED_OVERHEAD:
             raise OpenFailed
@@ -203,7 +215,7 @@ class Opener:
 
 
 def hpke_keypair(private: SecretBytes | None = None) -> HpkeKeyPair:
-    """Return a new key pair for receiving HPKE messages, or that of a private key (32 bytes)."""
+    """Return the HPKE key pair for the 32-byte key `private`, or a new pair if it is None."""
     if private is None:
         private_key = X25519PrivateKey.generate()
     else:
@@ -215,11 +227,14 @@ def hpke_keypair(private: SecretBytes | None = None) -> HpkeKeyPair:
 
 
 def hpke_seal(public_key: bytes, purpose: str, context: bytes, plaintext: SecretBytes) -> bytes:
-    """Return enc (32) | ciphertext | tag (16) for the holder of `public_key` (32 raw bytes).
+    """Encrypt `plaintext` with HPKE to the raw 32-byte `public_key`.
 
-    HPKE uses an ephemeral key for each call, so key and nonce are used once. `purpose` and
-    `context` (the recipient and the exchange) are bound: opening requires the same two. The sender
-    is not authenticated: the channel must do that. Raises InvalidRequest for an invalid public key.
+    The result is encapsulated key (32 bytes) | ciphertext | tag (16). HPKE uses an ephemeral key
+    for each call, so no key and nonce are reused. Decryption requires the same `purpose` and
+    `context`. `context` should identify the recipient and the message exchange.
+
+    The sender is not authenticated, so the result must be sent over an authenticated channel.
+    Raises InvalidRequest for an invalid public key.
     """
     try:
         recipient = X25519PublicKey.from_public_bytes(public_key)
@@ -230,7 +245,7 @@ def hpke_seal(public_key: bytes, purpose: str, context: bytes, plaintext: Secret
 
 
 def hpke_open(private_key: SecretBytes, purpose: str, context: bytes, sealed: bytes) -> SecretBytes:
-    """Return the plaintext of `hpke_seal`. Raises OpenFailed."""
+    """Decrypt a message that `hpke_seal` encrypted. Raises OpenFailed."""
     recipient = X25519PrivateKey.from_private_bytes(private_key.reveal())
     try:
         return SecretBytes(HPKE_SUITE.decrypt(sealed, recipient, _hpke_info(purpose, context)))

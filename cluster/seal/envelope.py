@@ -1,22 +1,24 @@
-"""Seals one record for the storage engine, and opens it again.
+"""Encrypts and decrypts the individual records that are stored in the storage engine.
 
-Whoever can write to the storage engine cannot read a record, but could change it, move it to the
-place of another, or put an older copy back. The cipher's tag notices a change. Against a move, the
-tag also covers the record's kind and its *engine key*, the name under which it is stored. Against
-an older copy it covers the *generation*, which grows with each write of the record.
+An attacker who can write to the storage engine cannot read a record. But the attacker could alter
+the record, move it to another record's place, or put an older copy back. The authentication tag
+detects an altered record. To detect a moved record, the tag also covers the record's kind and its
+*engine key*, the name under which the record is stored. To help detect an older copy, the tag
+covers the *generation*, a counter that grows with each write of the record.
 
-An older copy still opens here: the caller has to compare the generation with the last one seen
-(`store.history`), and the id inside the record with the requested one. The *epoch* is the number of
-the keyring's key that sealed the record. Source: ADR 0004.
+An older copy still decrypts successfully. So the caller must compare the generation with the last
+generation seen (`store.history`), and the id inside the record with the requested id. The *epoch*
+is the number of the key in the keyring that encrypted the record. Source: ADR 0004.
 
     format u8 = 1 | epoch u32 | generation u64 | salt 32 | nonce 12 | ciphertext | tag 16
     integers     big endian
     key          HKDF-SHA256(epoch key, salt, "strongroom record 1|" kind)
-    associated   format, kind, engine key, epoch, generation, each after its length
+    associated   format, kind, engine key, epoch, generation, each prefixed with its length
 
-The key depends on a random salt, not on id and generation: two managers may seal the same pair, and
-a transaction whose compare failed remains in the engine's log. One salt serves many records of a
-kind (`RecordKeys`), with a different nonce for each.
+The encryption key is derived from a random salt, because the record's id and generation are not
+unique enough. Two managers may encrypt records with the same id and generation, and even the
+rejected transaction remains in the engine's log. Many records of one kind share a salt
+(`RecordKeys`), but each record has a different nonce.
 """
 
 import struct
@@ -34,11 +36,17 @@ MAX_GENERATION = 2**64 - 1
 
 _HEADER = struct.Struct(">BIQ")
 _FRAMED_STATE = struct.Struct(">IIIQ")
-"""Epoch and generation, each after its length, as `aead.frame` encodes them."""
+"""The layout of a record's key epoch and generation in the AES-GCM associated data.
+
+Each number is prefixed with its length, as in `aead.frame`.
+"""
 
 
 class Header(msgspec.Struct, frozen=True, gc=False):
-    """The unencrypted header of a sealed record, not authenticated until the record is opened."""
+    """The unencrypted header of an encrypted record.
+
+    The header cannot be trusted until the record has been decrypted successfully.
+    """
 
     format: int
     epoch: int
@@ -65,9 +73,10 @@ def seal_record(
     plaintext: bytes,
     entropy: Entropy,
 ) -> bytes:
-    """Return `plaintext`, padded and sealed under the keyring's current epoch.
+    """Pad the record `plaintext`, and encrypt it with the current key of `keyring`.
 
-    Opening requires the same kind, engine key, epoch and generation.
+    `kind`, `engine_key`, `generation` and the key's epoch number are authenticated, so decryption
+    fails if any of them differs.
     """
     if not 0 <= generation <= MAX_GENERATION:
         raise InvariantViolation("a record's generation takes 64 bits")
@@ -83,24 +92,30 @@ def reseal_record(
     sealed: bytes,
     entropy: Entropy,
 ) -> bytes:
-    """Return a record of `keyring`, sealed under `successor`. Raises OpenFailed."""
+    """Decrypt the record `sealed` with `keyring`, and encrypt it again with `successor`.
+
+    Raises OpenFailed if decryption fails.
+    """
     header, padded = _open(keyring, kind, engine_key, sealed)
     return _seal(successor, kind, engine_key, header.generation, padded, entropy)
 
 
 def sealed_size(size: int) -> int:
-    """Return the sealed size of a plaintext of `size` bytes."""
+    """Return the length of `seal_record`'s result for a plaintext of `size` bytes."""
     return _HEADER.size + aead.SALTED_OVERHEAD + aead.padded_size(size)
 
 
 def open_record(keyring: Keyring, *, kind: str, engine_key: bytes, sealed: bytes) -> Opened:
-    """Return the record stored under `engine_key`. Raises OpenFailed, whatever the reason."""
+    """Decrypt and authenticate the record `sealed`, which was stored under `engine_key`.
+
+    Raises OpenFailed for every kind of failure.
+    """
     header, padded = _open(keyring, kind, engine_key, sealed)
     return Opened(header.generation, header.epoch, aead.unpad(padded))
 
 
 def peek(sealed: bytes) -> Header:
-    """Return the header of a record without opening it. Raises OpenFailed."""
+    """Return a record's header without decrypting the record; raise OpenFailed if malformed."""
     if len(sealed) < _HEADER.size:
         raise OpenFailed
     header = Header(*_HEADER.unpack_from(sealed))
@@ -129,7 +144,7 @@ def _seal(
 
 
 def _open(keyring: Keyring, kind: str, engine_key: bytes, sealed: bytes) -> tuple[Header, bytes]:
-    """Return a record's header, which is then authentic, and its padded content."""
+    """Decrypt the record `sealed`; return its authenticated header and its padded plaintext."""
     header = peek(sealed)
     epoch, generation = header.epoch, header.generation
     info, framed_kind = _encode_kind(kind)
@@ -145,7 +160,7 @@ def _open(keyring: Keyring, kind: str, engine_key: bytes, sealed: bytes) -> tupl
 
 @cache
 def _encode_kind(kind: str) -> tuple[bytes, bytes]:
-    """Return the HKDF info, and the framed start of the associated data."""
+    """Return the HKDF `info` and the associated data prefix for records of type `kind`."""
     return b"strongroom record 1|" + kind.encode(), aead.frame(FORMAT.to_bytes(1), kind.encode())
 
 

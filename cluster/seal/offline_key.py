@@ -1,21 +1,22 @@
-"""Offline keys, which a person has and the cluster does not: their text form, and encryption.
+"""Text encoding and encryption for *offline keys*, which a person keeps outside the cluster.
 
-A manager has to write seal files and backups that such a key opens, at times when nobody is there
-to type it. And whoever reads the store must not learn the key. So the cluster has only a half of
-it, with which it can seal but not open. A manager does see the key that unlocks or restores it, and
-a copy of that key can stay in its memory.
+Unlock keys and recovery keys are offline keys. A manager must encrypt seal files and backups for an
+offline key when nobody is there to type the key. Yet someone who reads the store must not learn the
+key. So the cluster stores only derived keys, which can encrypt but not decrypt. A manager does see
+the offline key during an unlock or a restore, and a copy can stay in the manager's memory.
 
-The key's text has letters that can be copied from paper. The digest in it tells a typing error from
-a wrong key.
+An offline key is written in base32, so that it is easy to copy from paper. The text includes a
+checksum, which distinguishes a typing error from a wrong key.
 
     text     PREFIX, then 8 groups of 7 base32 characters: 32 bytes of key, 3 bytes of their digest
     sealed   HPKE(public key, salted seal(proof key, secret))
 
-The owner derives an X25519 key pair and a proof key from the offline key. The cluster has the
-public key and the proof key. With the public key alone, others could seal their own data that the
-offline key opens; the proof key prevents that, and protects what was sealed if X25519 is broken.
+The key's owner derives an X25519 key pair and a symmetric *proof key* from the offline key. The
+cluster stores the public key and the proof key, and encrypts with both. Without the proof key,
+anyone who knows the public key could forge data that the offline key decrypts. The proof key also
+keeps the data secret if X25519 is ever broken.
 
-For unlock keys and the recovery keys of backups. Source: ADR 0018, ADR 0019.
+Source: ADR 0018, ADR 0019.
 """
 
 import base64
@@ -32,26 +33,29 @@ from strongroom.cluster.seal import aead
 
 ID_SIZE: Final = 5
 OVERHEAD: Final = aead.KEY_SIZE + aead.TAG_SIZE + aead.SALTED_OVERHEAD
-"""Bytes that `seal` adds to a secret."""
+"""The number of bytes by which the result of `seal` is longer than the plaintext."""
 _CHECK_SIZE: Final = 3
 _GROUP_SIZE: Final = 7
 _TEXT_SIZE: Final = 56
-"""Base32 characters of key and check bytes, without padding."""
+"""The number of base32 characters that encode a 32-byte key and its 3-byte checksum."""
 _WHITE_SPACE: Final = string.whitespace.encode()
 
 
 def id_bytes(public_key: bytes) -> bytes:
-    """Return the 5-byte id of an offline key. It reveals nothing about a random key."""
+    """Return the 5-byte id of an unlock key or recovery key, which is a hash of `public_key`.
+
+    The id reveals nothing about the secret key, provided that the key is random.
+    """
     return aead.digest(public_key)[:ID_SIZE]
 
 
 def id_text(key_id: bytes) -> str:
-    """Return an id as people see it: 8 characters of base32."""
+    """Format the 5-byte `key_id` for display, as 8 lower-case base32 characters."""
     return b32encode(key_id).decode().lower()
 
 
 def key_id(public_key: bytes) -> str:
-    """Return the id of an offline key as text."""
+    """Return the 8-character id of the unlock key or recovery key that has `public_key`."""
     return id_text(id_bytes(public_key))
 
 
@@ -64,7 +68,11 @@ def seal(
     bound: bytes,
     entropy: Entropy,
 ) -> bytes:
-    """Seal a secret for an offline key. Opening requires the same `purpose`, `info` and `bound`."""
+    """Encrypt `secret` so that only the holder of an unlock key or recovery key can read it.
+
+    `public_key` and `proof_key` are derived from the holder's key. `open_sealed` needs the same
+    `purpose`, `info` and `bound` (the associated data).
+    """
     inner = aead.seal_salted(proof_key, info, secret.reveal(), bound, entropy)
     return aead.hpke_seal(public_key, purpose, bound, SecretBytes(inner))
 
@@ -77,35 +85,34 @@ def open_sealed(
     sealed: bytes,
     bound: bytes,
 ) -> SecretBytes:
-    """Return the secret of `seal`. Raises OpenFailed."""
+    """Decrypt the secret that `seal` encrypted into `sealed`. Raises OpenFailed."""
     inner = aead.hpke_open(private_key, purpose, bound, sealed)
     return SecretBytes(aead.open_salted(proof_key, info, inner.reveal(), bound))
 
 
 @dataclass(frozen=True, slots=True)
 class KeyText:
-    """The text form of one type of key."""
+    """Converts one type of key, such as unlock keys, to and from text that people can type."""
 
     prefix: bytes
     label: bytes
-    """Hashed with the key, so that a key of another type has another digest."""
+    """A constant that is hashed into the checksum, so that another type of key fails the check."""
     article: str
     name: str
-    """The key's name in error messages, such as "unlock key"; `article` comes before it."""
+    """The name of this type of key in error messages, such as "unlock key"."""
 
     def write(self, key: SecretBytes) -> SecretBytes:
-        """Return a key (32 bytes) as ASCII text."""
+        """Encode the 32-byte `key` as ASCII text: a prefix, then base32 with a checksum."""
         content = key.reveal()
         letters = base64.b32encode(content + self._compute_check_bytes(content))
         groups = [letters[at : at + _GROUP_SIZE] for at in range(0, _TEXT_SIZE, _GROUP_SIZE)]
         return SecretBytes(self.prefix + b"-".join(groups))
 
     def read(self, text: SecretBytes) -> SecretBytes:
-        """Return the key in `text`; case, white space and grouping do not matter.
+        """Decode the 32-byte key from `text`, ignoring case, white space and grouping hyphens.
 
-        A 0 is read as the letter O: base32 has no 0.
-
-        Raises InvalidRequest for a text that is not a key, or has a typing error.
+        The digit 0 is read as the letter O, because base32 has no 0. Raises InvalidRequest if
+        `text` has the wrong prefix or a typing error.
         """
         letters = text.reveal().translate(None, _WHITE_SPACE).upper()
         if not letters.startswith(self.prefix):

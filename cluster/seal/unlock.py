@@ -1,25 +1,27 @@
 """The unlock key and the seal file, which a manager needs before it can read anything else.
 
-A manager has to keep the root key and its TLS key across a restart, but a thief of its disk must
-not get them. So they are in the *seal file*, which only an *unlock key* opens. A person keeps that
-key, and gives it to the manager after each start; the manager does not store it.
+A manager must keep the root key and its TLS key across a restart, but a thief of its disk must not
+get these keys. So they are stored in the *seal file*, which only an *unlock key* decrypts. A person
+keeps the unlock key, and gives it to the manager after each start. The manager never stores the
+unlock key.
 
-A running manager has to rewrite the file, for example when it renews its TLS key. So the unlock key
-does not seal the file's body itself. It seals a *seal key*, in a *slot* at the start of the file,
-and an unlocked manager keeps that key in memory. The unlock key is 32 random bytes, so HKDF
-suffices: slow password hashing would add nothing. Source: ADR 0005.
+A running manager must be able to rewrite the seal file, for example when it renews its TLS key. So
+the file's body is encrypted with a separate *seal key*, which an unlocked manager keeps in memory.
+A *slot* at the start of the file contains the seal key, encrypted with the unlock key. The unlock
+key is 32 random bytes, so HKDF suffices: slow password hashing would add nothing. Source: ADR 0005.
 
-    file   magic "SRSEAL" | format u16 = 1 | slot | body | SHA-256 of all before
+    file   magic "SRSEAL" | format u16 = 1 | slot | body | SHA-256 of all preceding bytes
     slot   salt 32 | nonce 12 | seal key 32 | tag 16, under the unlock key
-    body   salt 32 | nonce 12 | padded msgpack | tag 16, under the seal key, bound to all before it
-    text   SRUNLK-1- and 8 groups of 7 base32 characters: the key and 3 bytes of its digest
+    body   salt 32 | nonce 12 | padded msgpack | tag 16, under the seal key, bound to earlier bytes
+    text   SRUNLK-1- and 8 groups of 7 base32 characters: the unlock key and a 3-byte checksum
 
-The digest at the end detects accidental damage and tells it from a wrong key. The two tags detect
-forgery.
+The SHA-256 hash at the end distinguishes a corrupted file from a wrong unlock key. The
+authentication tags of the slot and the body detect forgery.
 
-Format 1 has the one unlock key that the file was created with. Once a cluster's unlock keys change,
-its managers write format 2, with a slot for each key. They have only the keys' public halves, so
-they can seal to a key and not open with it. Source: ADR 0019.
+A file in format 1 supports only the unlock key that the file was created with. Once a cluster's
+unlock keys change, its managers write format 2, which has a slot for each unlock key. Managers
+store only an `UnlockKeyHalf` for each unlock key, so they can write a slot but cannot decrypt it.
+Source: ADR 0019.
 
     file   magic "SRSEAL" | format u16 = 2 | number of slots u8 | slots | body | SHA-256 as above
     slot   id of the unlock key 5 | the seal key, sealed by `cluster.seal.offline_key`, 140
@@ -54,7 +56,7 @@ _VERIFIER_INFO = b"strongroom unlock verifier 1"
 _PRIVATE_INFO = b"strongroom unlock x25519 1"
 
 MOST_KEYS: Final = 32
-"""The most unlock keys that a cluster can have."""
+"""The maximum number of unlock keys that a cluster can have."""
 _HEADER_2 = _MAGIC + (2).to_bytes(2)
 _HEADERS = (_HEADER, _HEADER_2)
 _SLOT_PURPOSE = "strongroom seal file slot 2"
@@ -65,23 +67,27 @@ _TEXT = KeyText(b"SRUNLK-1-", b"strongroom unlock key 1", "an", "unlock key")
 
 @dataclass(frozen=True, slots=True)
 class UnlockKeyHalf:
-    """The stored part of an unlock key, enough to encrypt for the key and to recognise it."""
+    """The values that the cluster stores in place of an unlock key, derived from that key.
+
+    With them, a manager can verify the unlock key and encrypt data for its holder, but cannot
+    decrypt that data.
+    """
 
     public_key: bytes
     """The X25519 public key (32 bytes) that is derived from the unlock key."""
     verifier: SecretBytes
-    """32 bytes derived from the unlock key, by which the cluster recognises that key.
+    """32 bytes derived from the unlock key, with which the cluster verifies that key.
 
-    They are also the proof key of `offline_key`.
+    They also serve as the `proof_key` argument of `offline_key.seal`.
     """
 
     @property
     def id(self) -> str:
-        """The key's id, which people can compare: 8 characters of base32."""
+        """The unlock key's id as shown to users: 8 base32 characters."""
         return offline_key.key_id(self.public_key)
 
     def check(self) -> None:
-        """Raise InvalidRequest if the public key or the verifier is not valid."""
+        """Raise InvalidRequest if the field `public_key` or `verifier` is malformed."""
         size = len(self.verifier)
         if size != aead.KEY_SIZE:
             raise errors.InvalidRequest("the verifier of an unlock key has 32 bytes")
@@ -91,7 +97,10 @@ class UnlockKeyHalf:
     def seal(
         self, purpose: str, info: bytes, secret: SecretBytes, bound: bytes, entropy: Entropy
     ) -> bytes:
-        """Seal a secret for the unlock key; `UnlockKey.open` requires the same arguments."""
+        """Encrypt `secret` so that only the holder of the unlock key can decrypt it.
+
+        `UnlockKey.open` needs the same `purpose`, `info` and `bound` (the associated data).
+        """
         return offline_key.seal(
             self.public_key, self.verifier, purpose, info, secret, bound, entropy
         )
@@ -99,7 +108,7 @@ class UnlockKeyHalf:
 
 @dataclass(frozen=True, slots=True)
 class UnlockKey:
-    """A key that people keep; it opens the seal file of every manager."""
+    """An unlock key, which a person keeps and which decrypts every manager's seal file."""
 
     key: SecretBytes
 
@@ -109,30 +118,30 @@ class UnlockKey:
 
     @classmethod
     def generate(cls, entropy: Entropy) -> "UnlockKey":
-        """Return a new key."""
+        """Generate a new random unlock key."""
         return cls(SecretBytes(entropy.token(aead.KEY_SIZE)))
 
     @classmethod
     def parse(cls, text: SecretBytes) -> "UnlockKey":
-        """Return the key in `text`. Raises InvalidRequest, as `KeyText.read`."""
+        """Parse an unlock key from its text form. Raises InvalidRequest if `text` is malformed."""
         return cls(_TEXT.read(text))
 
     def text(self) -> SecretBytes:
-        """Return the text form, which is shown once, in ASCII."""
+        """Return the unlock key as the ASCII text that is shown to the user once, at creation."""
         return _TEXT.write(self.key)
 
     @property
     def half(self) -> UnlockKeyHalf:
-        """The public key and the verifier, which the cluster stores."""
+        """The public key and verifier that the cluster stores instead of this unlock key."""
         public_key = aead.hpke_keypair(self._private_key).public_key
         return UnlockKeyHalf(public_key, SecretBytes(unlock_verifier(self)))
 
     def for_cluster(self) -> UnlockKeyDraft:
-        """Return the public key and the verifier as the body of `POST /v1/unlock-keys`."""
+        """Return the API request body that registers this unlock key without revealing it."""
         return UnlockKeyDraft(public_key=self.half.public_key, verifier=unlock_verifier(self))
 
     def open(self, purpose: str, info: bytes, sealed: bytes, bound: bytes) -> SecretBytes:
-        """Return the secret of `UnlockKeyHalf.seal`. Raises OpenFailed."""
+        """Decrypt a secret that `UnlockKeyHalf.seal` encrypted. Raises OpenFailed."""
         proof = SecretBytes(unlock_verifier(self))
         return offline_key.open_sealed(self._private_key, proof, purpose, info, sealed, bound)
 
@@ -143,7 +152,10 @@ class UnlockKey:
 
 @dataclass(frozen=True, slots=True)
 class SealFileContents:
-    """A manager's local keys and identity. The root key is empty while a join is pending."""
+    """The decrypted contents of a seal file: a manager's keys, certificates and identity.
+
+    `root_key` is empty while the manager's request to join the cluster is pending.
+    """
 
     root_key: SecretBytes
     engine_ca_certificate: bytes
@@ -154,13 +166,18 @@ class SealFileContents:
     trust_domain: str
     cluster_id: str
     pending: SecretBytes = field(default_factory=lambda: SecretBytes(b""))
-    """State of an unfinished join, encoded by the joining manager; may contain a private key."""
+    """The serialised state of this manager's unfinished join, which may include a private key."""
     next_root_key: SecretBytes = field(default_factory=lambda: SecretBytes(b""))
-    """The new root key while it is rotated, else empty. Every manager saves it before it is
-    used."""
+    """The new root key during a root key rotation; otherwise empty.
+
+    Every manager saves the new key here before the cluster starts to use it.
+    """
 
     def with_root_key(self, root_key: SecretBytes) -> "SealFileContents":
-        """Return the contents with `root_key` as the present one; a new one ends the rotation."""
+        """Return these seal file contents with `root_key` as the current root key.
+
+        If this changes the root key, `next_root_key` is cleared, because the rotation is complete.
+        """
         if root_key == self.root_key:
             return self
         return replace(self, root_key=root_key, next_root_key=SecretBytes(b""))
@@ -168,17 +185,21 @@ class SealFileContents:
 
 @dataclass(frozen=True, slots=True)
 class SealKey:
-    """The seal key and the slots that wrap it; rewrites the file without an unlock key."""
+    """The key that encrypts a seal file's body, with an encrypted copy for each unlock key.
+
+    An unlocked manager keeps this object so that it can rewrite the seal file without an unlock
+    key.
+    """
 
     key: SecretBytes
     start: bytes = field(repr=False)
-    """The file up to its body: format and slots."""
+    """The seal file's header: the format, and `key` encrypted for each unlock key."""
     opener: UnlockKeyHalf
-    """The public key and verifier of the unlock key that created or opened the file."""
+    """The public key and verifier of the unlock key that created or decrypted the seal file."""
 
     @property
     def key_ids(self) -> frozenset[str]:
-        """The ids of the unlock keys that open the file."""
+        """The ids of the unlock keys that can decrypt the seal file."""
         if self.start.startswith(_HEADER):
             return frozenset({self.opener.id})
         return frozenset(
@@ -186,9 +207,10 @@ class SealKey:
         )
 
     def for_keys(self, halves: Iterable[UnlockKeyHalf], entropy: Entropy) -> "SealKey":
-        """Return a new seal key that only these unlock keys open.
+        """Return a new `SealKey` for a seal file that only the unlock keys in `halves` can decrypt.
 
-        The seal key is new, because the holder of a removed key may know the present one.
+        A new file encryption key is generated, because the holder of a removed unlock key may know
+        the current file encryption key.
         """
         key = SecretBytes(entropy.token(aead.KEY_SIZE))
         slots = [
@@ -202,7 +224,7 @@ class SealKey:
 
 
 class _Body(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The contents as msgpack."""
+    """The msgpack structure in which `SealFileContents` is serialised before it is encrypted."""
 
     root_key: bytes
     engine_ca_certificate: bytes
@@ -214,21 +236,27 @@ class _Body(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     cluster_id: str
     pending: bytes
     next_root_key: bytes = b""
-    """Written only during a rotation of the root key, so that release 0.1.0 reads other files."""
+    """The new root key during a root key rotation.
+
+    At other times the field is omitted, so that release 0.1.0 can still read the seal file.
+    """
 
     def __repr__(self) -> str:
         return "_Body(<redacted>)"
 
 
 def unlock_verifier(unlock_key: UnlockKey) -> bytes:
-    """Return 32 bytes to store, which check an unlock key without revealing it."""
+    """Derive 32 bytes that can be stored to verify `unlock_key` later without revealing it."""
     return aead.derive(unlock_key.key, b"", _VERIFIER_INFO).reveal()
 
 
 def create_seal_file(
     path: Path, unlock_key: UnlockKey, contents: SealFileContents, entropy: Entropy
 ) -> SealKey:
-    """Write a new seal file with a new seal key. Raises AlreadyExists, OSError."""
+    """Create a seal file that `unlock_key` decrypts, and return the key for rewriting the file.
+
+    Raises AlreadyExists if `path` exists, and OSError if writing fails.
+    """
     key = SecretBytes(entropy.token(aead.KEY_SIZE))
     slot = aead.seal_salted(unlock_key.key, _SLOT_INFO, key.reveal(), _HEADER, entropy)
     seal_key = SealKey(key, _HEADER + slot, unlock_key.half)
@@ -239,15 +267,18 @@ def create_seal_file(
 def rewrite_seal_file(
     path: Path, seal_key: SealKey, contents: SealFileContents, entropy: Entropy
 ) -> None:
-    """Replace the file atomically and durably; the keys of `seal_key` open it. Raises OSError."""
+    """Replace the seal file at `path` atomically and durably with the encrypted `contents`.
+
+    The unlock keys in `seal_key.key_ids` can decrypt the new file. Raises OSError.
+    """
     durable.replace(path, _pack(seal_key, contents, entropy))
 
 
 def open_seal_file(path: Path, unlock_key: UnlockKey) -> tuple[SealFileContents, SealKey]:
-    """Return the file's contents, and the key to rewrite it with.
+    """Decrypt the seal file at `path`; return its contents and the key for rewriting the file.
 
-    Raises PermissionDenied for another cluster's key, IntegrityError for a damaged file or a newer
-    format, NotFound.
+    Raises PermissionDenied if `unlock_key` is wrong, IntegrityError if the file is damaged or has a
+    newer format, and NotFound if the file does not exist.
     """
     # The digest comes first, so that a damaged file is not reported as a wrong key.
     content = _check_and_strip_digest(_read(path))
@@ -270,10 +301,11 @@ def open_seal_file(path: Path, unlock_key: UnlockKey) -> tuple[SealFileContents,
 def seal_beside(
     seal_key: SealKey, info: bytes, secret: SecretBytes, bound: bytes, entropy: Entropy
 ) -> bytes:
-    """Seal a secret for the one unlock key of a seal file of format 1: slot | sealed secret.
+    """Encrypt `secret` so that the single unlock key of a format 1 seal file can decrypt it.
 
-    For backups of a cluster that has no list of unlock keys yet. `info`: the purpose; opening
-    requires it and `bound` too.
+    This is used for backups of a cluster that has no stored list of unlock keys yet. The result is
+    the seal file's encrypted copy of `seal_key`, followed by `secret` encrypted with `seal_key`.
+    `open_beside` needs the same `info` (the purpose) and `bound` (the associated data).
     """
     if not seal_key.start.startswith(_HEADER):
         raise errors.InvariantViolation("a cluster without a list of unlock keys has only one")
@@ -283,19 +315,25 @@ def seal_beside(
 
 
 def open_beside(unlock_key: UnlockKey, info: bytes, sealed: bytes, bound: bytes) -> SecretBytes:
-    """Return the secret of `seal_beside`. Raises OpenFailed."""
+    """Decrypt the secret that `seal_beside` encrypted into `sealed`. Raises OpenFailed."""
     slot, secret = sealed[:_SLOT_SIZE], sealed[_SLOT_SIZE:]
     key = _open_slot(unlock_key, slot)
     return SecretBytes(aead.open_salted(key, info, secret, slot + bound))
 
 
 def _open_slot(unlock_key: UnlockKey, slot: bytes) -> SecretBytes:
-    """Return the seal key in a slot. Raises OpenFailed."""
+    """Decrypt a format 1 key slot, and return the key for the seal file's body.
+
+    Raises OpenFailed if `unlock_key` is wrong.
+    """
     return SecretBytes(aead.open_salted(unlock_key.key, _SLOT_INFO, slot, _HEADER))
 
 
 def _open_start(unlock_key: UnlockKey, start: bytes) -> SecretBytes:
-    """Return the seal key in the first part of a file. Raises OpenFailed."""
+    """Decrypt and return the key for a seal file's body, given the file's header `start`.
+
+    Raises OpenFailed if `unlock_key` decrypts none of the header's key slots.
+    """
     if start.startswith(_HEADER):
         return _open_slot(unlock_key, start.removeprefix(_HEADER))
     own = offline_key.id_bytes(unlock_key.half.public_key)
@@ -307,7 +345,10 @@ def _open_start(unlock_key: UnlockKey, start: bytes) -> SecretBytes:
 
 
 def _measure_start(content: bytes) -> int:
-    """Return the size of the part before the body. Raises IntegrityError."""
+    """Return the offset of the encrypted body in the seal file `content`.
+
+    Raises IntegrityError if the file is too short for its number of key slots.
+    """
     if content.startswith(_HEADER):
         return len(_HEADER) + _SLOT_SIZE
     size = len(_HEADER_2) + 1 + content[len(_HEADER_2)] * _SLOT_SIZE_2
@@ -317,7 +358,7 @@ def _measure_start(content: bytes) -> int:
 
 
 def _split_slots(start: bytes) -> list[bytes]:
-    """Return the slots in the first part of a file of format 2."""
+    """Split the header `start` of a format 2 seal file into key slots, one per unlock key."""
     slots = start[len(_HEADER_2) + 1 :]
     return [slots[at : at + _SLOT_SIZE_2] for at in range(0, len(slots), _SLOT_SIZE_2)]
 
@@ -346,7 +387,7 @@ def _pack(seal_key: SealKey, contents: SealFileContents, entropy: Entropy) -> by
 
 
 def _check_and_strip_digest(file: bytes) -> bytes:
-    """Return the file without its digest, after checking format and digest."""
+    """Verify a seal file's format and trailing SHA-256 hash; return the file without the hash."""
     if file.startswith(_MAGIC) and not file.startswith(_HEADERS):
         raise errors.IntegrityError(
             "this version cannot read the format of the seal file; run the version that wrote it"

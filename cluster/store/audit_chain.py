@@ -1,19 +1,19 @@
-"""The audit log: chains of entries from which nothing can be removed or changed unnoticed.
+"""Creates, verifies and reads the hash chains that make the audit log tamper-evident.
 
-A log file beside the store could miss a write, and could be edited. So the entries are part of the
-store. Each transaction appends one *audit record*, with its entries and with the engine key and
-generation of each record that it writes. An audit record and its writes are committed together, so
-neither exists without the other. Each audit record contains the digest of the previous one.
-Messages and JSON call an audit record a "link".
+A separate log file could miss a write, and could be edited. So the audit log is part of the store.
+Each transaction appends one *audit record*. The audit record has the transaction's log entries, and
+the storage key and generation (write counter) of each record written. An audit record and the
+writes that it describes are committed atomically. Each audit record contains the hash of the
+previous audit record. Error messages and JSON call an audit record a "link".
 
-With one chain for the cluster, every write would have to wait for the one before it. So there is a
-chain for each manager, each start of that manager (*boot*), and each of its two senders (*lanes*,
-see `batcher`). A chain is stored as a *stream*: keys with a common prefix, followed by the number
-of the audit record. Its first transaction also registers it (`AuditStreamRecord`), so that readers
-find it.
+With a single chain for the cluster, every write would have to wait for the previous write. So each
+time a manager starts (a *boot*), it begins a new chain for each of its two concurrent transaction
+senders (*lanes*, see `batcher`). A chain is stored as a *stream*: each storage key is the chain's
+prefix followed by the audit record's number. A chain's first transaction also writes an
+`AuditStreamRecord`, so that readers can find the chain.
 
-A chain cannot show that its newest audit records were removed together with the writes that they
-record. This module creates, verifies and reads audit records. Source: ADR 0011.
+One kind of tampering goes undetected: removing a chain's newest audit records together with the
+writes that they describe. Source: ADR 0011.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
@@ -32,16 +32,22 @@ from strongroom.cluster.store.records import audit
 from strongroom.cluster.store.records.codec import decode_audit, encode
 
 AUDIT_KIND: Final = "audit"
-"""The kind under which audit records are sealed, with their sequence number as generation."""
+"""The `kind` argument for encrypting an audit record with `seal_record`.
+
+The `generation` argument is then the audit record's sequence number.
+"""
 NO_DIGEST: Final = bytes(32)
-"""The placeholder for the previous record's digest in the first record of a chain."""
+"""The "previous hash" of the first record in an audit chain, which has no predecessor."""
 RECORDS_PER_PAGE: Final = 100
-"""How many audit records of each chain are in memory when several chains are read together."""
+"""How many records are fetched at a time from each audit chain when chains are merged."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChainHead:
-    """The end of an audit chain: the number and digest of its last record (0 if it is empty)."""
+    """The current end of an audit chain: the sequence number and hash of its last record.
+
+    `sequence` is 0 if the chain is empty.
+    """
 
     manager_id: ManagerId
     boot: str
@@ -57,7 +63,10 @@ class ChainHead:
     def build_next_record(
         self, entries: tuple[audit.AuditEntry, ...], writes: tuple[tuple[bytes, int], ...]
     ) -> audit.AuditRecord:
-        """Return the next audit record; call `after` once it is committed."""
+        """Build the audit record that would come next in this chain.
+
+        Once the record is committed, pass it to `after` to get the new head of the chain.
+        """
         return audit.AuditRecord(
             manager_id=self.manager_id,
             boot=self.boot,
@@ -82,7 +91,7 @@ class ChainHead:
         )
 
     def registration(self, started_at: float) -> audit.AuditStreamRecord:
-        """Return the record that registers the chain."""
+        """Return the record to store so that readers of the audit log can find this chain."""
         return audit.AuditStreamRecord(
             id=self.stream,
             manager_id=self.manager_id,
@@ -93,12 +102,18 @@ class ChainHead:
 
 
 def trimmed_head(head: audit.TrimmedHead) -> ChainHead:
-    """Return the head from which a chain continues after it was trimmed (see `audit_trim`)."""
+    """Return the `ChainHead` from which an audit chain continues after old records were trimmed.
+
+    `head` describes the last record that `audit_trim` removed from the chain.
+    """
     return ChainHead(head.manager_id, head.boot, head.lane, head.sequence, head.digest)
 
 
 def writes_of(record: audit.AuditRecord) -> Iterator[tuple[bytes, int]]:
-    """Yield (engine key, generation) of each write in an audit record; 0 means a removal."""
+    """Yield the storage key and generation of each write that the audit `record` describes.
+
+    The generation is the written record's write counter, or 0 if that record was deleted.
+    """
     yield from record.writes
     for entry in record.entries:
         yield from entry.writes
@@ -107,10 +122,10 @@ def writes_of(record: audit.AuditRecord) -> Iterator[tuple[bytes, int]]:
 async def read_chain(
     engine: Engine, keyring: Keyring, stream: str, up_to: int | None = None, behind: int = 0
 ) -> AsyncIterator[audit.AuditRecord]:
-    """Yield the audit records of a stream in order, up to the revision `up_to`.
+    """Yield the decrypted records of the audit chain `stream`, up to store revision `up_to`.
 
-    Begins after the audit record with the number `behind`; earlier audit records are not opened.
-    Raises AuditChainBroken for an audit record that cannot be opened or is stored under a wrong
+    Records with sequence numbers up to and including `behind` are skipped without being decrypted.
+    Raises AuditChainBroken if a record cannot be decrypted or is stored under the wrong storage
     key.
     """
     prefix = keyring.stream_prefix(stream)
@@ -135,11 +150,11 @@ async def read_in_commit_order(
     *,
     linearizable: bool = True,
 ) -> AsyncIterator[Entry]:
-    """Yield the sealed audit records of several chains by revision, up to revision `up_to`.
+    """Yield the encrypted records of several audit chains in commit order, up to `up_to`.
 
-    `behind` maps each chain's stream to the number of the last record to skip. Only one page of
-    each chain is in memory. Without `linearizable`, only this manager's member is read, which needs
-    no majority.
+    `up_to` is a store revision. `behind` maps the name of each chain to the sequence number of the
+    last record to skip. Only one page of each chain is in memory at a time. If `linearizable` is
+    false, only the local etcd member is read, which works without a majority of managers.
     """
     list_page = partial(engine.list_page, limit=RECORDS_PER_PAGE, linearizable=linearizable)
     streams = [_fetch_sealed_records(list_page, keyring, *start, up_to) for start in behind.items()]
@@ -176,7 +191,10 @@ async def _fetch_sealed_records(
 
 
 def open_audit_record(keyring: Keyring, stream: str, entry: Entry) -> audit.AuditRecord:
-    """Return the audit record in an engine entry. Raises AuditChainBroken."""
+    """Decrypt the storage engine's `entry` as a record of the audit chain `stream`.
+
+    Raises AuditChainBroken if decryption fails or the record is stored in the wrong place.
+    """
     try:
         opened = open_record(keyring, kind=AUDIT_KIND, engine_key=entry.key, sealed=entry.value)
         record = decode_audit(opened.plaintext)

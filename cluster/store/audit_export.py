@@ -1,18 +1,21 @@
-"""The export file: audit records that were trimmed from the store, on one manager's disk.
+"""Writes and verifies audit export files, which archive records trimmed from the audit log.
 
-Defines the format, makes files durable and verifies them. A file is written under a name that ends
-in `.part` and renamed once it is flushed, so a file with its final name is complete. Audit records
-are sealed again with a key that only this file contains, wrapped under the root key. So the file
-stays readable when the store's key epochs are destroyed, and without the root key it shows only
-sizes.
+Each export file is on one manager's disk. The file is written with the suffix `.part` and renamed
+after it is flushed, so a file with its final name is complete. The audit records are re-encrypted
+with a keyring made for this file alone. That keyring is stored in the file, encrypted with the root
+key. So the file stays readable after the store's old record keys are destroyed. Without the root
+key, the file reveals only the sizes of its records.
+
+A file has a head, one frame for each audit record, and a last frame. `place` is the frame's number:
 
     head         magic "SRAUDT" | format u16 = 1 | size u32 | wrapped keyring
-    frame        size u32 | sealed audit record, as (kind "audit-export", place u64 from 1), many
+    frame        size u32 | sealed audit record, as (kind "audit-export", place u64 from 1)
     last frame   size u32 | sealed checkpoint record, as (kind "audit-export-end", place)
 
-`verify_archive` also compares the files in a manager's data directory with each other and with the
-checkpoint in the store. Other managers have files of their own, so if a file's predecessor is not
-here, the start of its chains cannot be verified. Source: ADR 0011.
+`verify_archive` also checks the export files in a manager's data directory against each other and
+against the audit checkpoint in the store. The preceding export file may be on another manager. In
+that case, the first record of each chain in a file cannot be checked against its predecessor.
+Source: ADR 0011.
 """
 
 import struct
@@ -44,7 +47,10 @@ _SIZE: Final = struct.Struct(">I")
 
 
 class AuditExport:
-    """An export file being written: `open`, `add`, then `finish` or `discard`."""
+    """Writes an audit export file, which archives records trimmed from the audit log.
+
+    Call `open`, then `add` for each record, and finally `finish` or `discard`.
+    """
 
     def __init__(self, file: NewFile, keyring: Keyring, entropy: Entropy) -> None:
         self.path = file.path
@@ -55,11 +61,11 @@ class AuditExport:
 
     @classmethod
     def open(cls, path: Path, keyring: Keyring, wrapped: bytes, entropy: Entropy) -> Self:
-        """Create an export file and write its header.
+        """Create an audit export file at `path`, and write its header.
 
-        `keyring` was created for this file alone, and `wrapped` is that keyring encrypted with the
-        root key. Creates the directory with mode 0700, and removes unfinished exports from it.
-        Raises OSError.
+        `keyring` must be used for this file alone, and `wrapped` is that keyring encrypted with the
+        root key. The parent directory is created with mode 0700 if necessary, and unfinished export
+        files in it are deleted. Raises OSError.
         """
         path.parent.mkdir(mode=0o700, exist_ok=True)
         for left in path.parent.glob(f"*{PART}"):
@@ -69,18 +75,24 @@ class AuditExport:
         return cls(file, keyring, entropy)
 
     def add(self, record: AuditRecord) -> None:
-        """Append an audit record. Records of one chain must come in order. Raises OSError."""
+        """Append `record` to the export file. Raises OSError.
+
+        The records of each audit chain must be added in sequence order.
+        """
         self._write(RECORD_KIND, encode(record))
 
     def finish(self, checkpoint: AuditCheckpointRecord) -> None:
-        """Close the file; on return it is durable and has its final name. Raises OSError."""
+        """Append `checkpoint`, flush the export file to disk, and give it its final name.
+
+        Raises OSError.
+        """
         self._write(END_KIND, encode(checkpoint))
         self._file.finish()
         self._file.close()
         flush_directory(self.path.parent.parent)
 
     def discard(self) -> None:
-        """Remove an unfinished file."""
+        """Close and delete the export file if it has not been finished."""
         self._file.close()
 
     def _write(self, kind: str, plaintext: bytes) -> None:
@@ -97,7 +109,10 @@ class AuditExport:
 
 
 class ExportReader:
-    """Reads and verifies one export file; `checkpoint` is set once all audit records were read."""
+    """Reads and verifies one audit export file.
+
+    The attribute `checkpoint` is None until `read_records` has reached the end of the file.
+    """
 
     def __init__(
         self,
@@ -106,11 +121,11 @@ class ExportReader:
         behind: AuditCheckpointRecord | None = None,
         former: Sequence[SecretBytes] = (),
     ) -> None:
-        """Prepare to read the export file at `path`.
+        """Prepare to read the audit export file at `path`.
 
-        `behind` is the checkpoint of the previous file, whose chains this file must continue.
-        `former` has the earlier root keys, which open the files that were written while they were
-        in use.
+        `behind` is the checkpoint at the end of the previous export file. If it is given, this
+        file's audit chains must continue from there. `former` lists earlier root keys, which are
+        needed if the file was written before a root key rotation.
         """
         self._path = path
         self._root_keys = root_key, *former
@@ -118,12 +133,13 @@ class ExportReader:
         heads = () if behind is None else behind.heads
         self._heads = {head.stream: trimmed_head(head) for head in heads}
         self._seen_streams: set[str] = set()
-        """Streams with an audit record in this file."""
+        """The names of the audit chains from which a record has been read in this export file."""
 
     def read_records(self) -> Iterator[AuditRecord]:
-        """Yield every audit record, chain by chain.
+        """Yield every audit record in the export file, one audit chain after another.
 
-        Raises AuditChainBroken for a file that was truncated or changed, OSError.
+        Raises AuditChainBroken if the file was truncated or altered, and OSError if it cannot be
+        read.
         """
         with self._path.open("rb") as file:
             if file.read(len(MAGIC)) != MAGIC:
@@ -196,24 +212,27 @@ def _read_frame(file: BinaryIO) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Archived:
-    """The result of verifying one file."""
+    """The result of verifying one audit export file. `wrong` is the error, or empty."""
 
     name: str
     audit_record_count: int = 0
     checkpoint: AuditCheckpointRecord | None = None
-    """The checkpoint at the end of the file; None if the file is broken."""
+    """The audit checkpoint at the end of the export file; None if verification failed."""
     behind: str = ""
-    """The name of the previous export file, if this file was verified to continue it."""
+    """The name of the export file whose audit chains this file continues; empty if not found."""
     wrong: str = ""
 
 
 def archive_paths(directory: Path) -> list[Path]:
-    """Return the files, oldest first: names start with the checkpoint's number."""
+    """Return the paths of the audit export files in `directory`, oldest first.
+
+    Each file name starts with a checkpoint number, so sorting by name gives this order.
+    """
     return sorted(directory.glob(f"*{SUFFIX}"))
 
 
 def archive_path(directory: Path, name: str) -> Path:
-    """Return the path of an existing file. Raises InvalidRequest."""
+    """Return the path of the audit export file `name`; raise InvalidRequest if it is missing."""
     for path in archive_paths(directory):
         if path.name == name:
             return path
@@ -227,10 +246,11 @@ def verify_archive(
     owner: str,
     former: Sequence[SecretBytes] = (),
 ) -> list[Archived]:
-    """Verify every export file, and that the file named by the store's checkpoint exists.
+    """Verify every audit export file in `directory`, and return a result for each file.
 
-    `newest` is that checkpoint, `owner` is the id of the manager that the directory belongs to, and
-    `former` has the earlier root keys.
+    `newest` is the store's latest audit checkpoint, and `owner` is the id of the manager that
+    `directory` belongs to. If that manager wrote the checkpoint's export file and the file is
+    missing, an extra result reports this. `former` lists earlier root keys, for older files.
     """
     root_keys = root_key, *former
     results: list[Archived] = []
@@ -253,10 +273,11 @@ def _verify_file(
     before: list[Archived],
     newest: AuditCheckpointRecord | None,
 ) -> Archived:
-    """Verify a file as the successor of an earlier one, or else by itself.
+    """Verify the audit export file at `path`, and find out which earlier file it continues.
 
-    A trim that crashed before its checkpoint was committed leaves a file without a successor, so a
-    file that follows none of the others is not an error.
+    `before` has the results for the earlier files. It is not an error if the file continues none of
+    them, because a crash while trimming the audit log can leave a file that is never continued. If
+    the store's checkpoint `newest` names this file, the file must end with that checkpoint.
     """
     alone = _read(path, root_keys, None)
     end = alone.checkpoint

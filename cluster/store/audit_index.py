@@ -1,9 +1,9 @@
-"""An index of all audit records in commit order, which turns the chains into one list.
+"""An in-memory index that merges the records of all audit chains into commit order.
 
-Each audit record is written by one engine transaction, so revisions order the records of all
-chains, independent of clocks. The index is in memory, with 20 bytes for each record after the
-checkpoint. This module decrypts audit records, but does not check who may see them, and
-`start_check` verifies whole chains. Source: ADR 0011.
+Each audit record is written by one storage engine transaction. So the transactions' revisions order
+the records of all chains, without relying on clocks. The index takes 20 bytes for each record that
+has not been trimmed. This module decrypts audit records, but does not check who may see them.
+Verifying whole chains is left to `start_check`. Source: ADR 0011.
 """
 
 import asyncio
@@ -25,14 +25,17 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import checkpoint_of
 
 MAX_OPENED: Final = 10_000
-"""The most audit records and entries in the cache; each takes a few hundred bytes."""
+"""The size limit of the cache of decrypted audit records.
+
+Each record and each log entry in a record counts as one item, and takes a few hundred bytes.
+"""
 MAX_RUN: Final = 500
-"""The most audit records that are decrypted without yielding to other tasks."""
+"""The maximum number of audit records to decrypt without yielding to the event loop."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The position of an audit record in the store."""
+    """The location of an audit record: its store revision, chain name and sequence number."""
 
     position: int
     """The engine revision of the transaction that wrote the audit record."""
@@ -42,14 +45,17 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Placed:
-    """An audit record and its position."""
+    """An audit record, with the store revision (`position`) at which it was committed."""
 
     position: int
     record: AuditRecord
 
 
 class AuditIndex:
-    """Lists the audit records of one store in commit order, and drops those that are trimmed."""
+    """An in-memory index of a store's audit records, in commit order.
+
+    Records that are trimmed from the audit log are removed from the index too.
+    """
 
     def __init__(self, store: SealedStore) -> None:
         self._store = store
@@ -60,15 +66,18 @@ class AuditIndex:
         self._of_stream = array("I")
         self._sequences = array("q")
         self._last: dict[str, bytes] = {}
-        """Stream -> key of its last indexed audit record."""
+        """Maps each audit chain's name to the storage key of the chain's last indexed record."""
         self._opened: dict[int, Placed] = {}
-        """Decrypted audit records by position, cached because every search reads the newest."""
+        """A cache of decrypted audit records, keyed by the store revision that wrote each record.
+
+        Caching helps because every search of the audit log reads the newest records.
+        """
         self._opened_size = 0
         self._behind = 0
-        """Revision of the checkpoint up to which audit records were dropped."""
+        """The store revision up to which trimmed audit records were removed from this index."""
 
     async def refresh(self) -> int:
-        """Add every audit record that was committed before the call to the index.
+        """Update the index so that it has every audit record committed before this call.
 
         Returns the revision up to which the index is complete. Raises Unavailable if the engine
         cannot be read.
@@ -90,22 +99,26 @@ class AuditIndex:
             return revision
 
     def oldest_first(self, after: int, limit: int) -> Sequence[Place]:
-        """Return up to `limit` places with positions greater than `after`, oldest first."""
+        """Return the locations of the first `limit` audit records after store revision `after`."""
         start = bisect_right(self._positions, after)
         return [
             self._get_place(at) for at in range(start, min(start + limit, len(self._positions)))
         ]
 
     def newest_first(self, before: int, limit: int) -> Sequence[Place]:
-        """Return up to `limit` places with positions less than `before`, newest first."""
+        """Return the locations of the last `limit` audit records before store revision `before`.
+
+        The newest record comes first.
+        """
         end = bisect_left(self._positions, before)
         return [self._get_place(at) for at in range(end - 1, max(end - limit, 0) - 1, -1)]
 
     async def read(self, places: Sequence[Place]) -> list[Placed]:
-        """Return the audit records at `places` (at most `MAX_RUN`), oldest first.
+        """Fetch and decrypt the audit records at `places`, and return them oldest first.
 
-        Raises Unavailable if they were trimmed meanwhile, AuditChainBroken if one is missing or
-        stored under a wrong key.
+        Pass at most `MAX_RUN` places. Raises Unavailable if a record has been trimmed since it was
+        indexed. Raises AuditChainBroken if a record is otherwise missing or is stored in the wrong
+        place.
         """
         opened = self._opened
         found = [opened[place.position] for place in places if place.position in opened]
@@ -169,7 +182,10 @@ class AuditIndex:
         return Place(self._positions[at], self._streams[self._of_stream[at]], self._sequences[at])
 
     async def _read_run(self, stream: str, run: Sequence[tuple[int, int]]) -> list[Placed]:
-        """Return audit records of one chain with consecutive sequence numbers."""
+        """Fetch and decrypt consecutive records of the audit chain `stream`.
+
+        `run` has a (sequence number, store revision) pair for each record.
+        """
         keyring = self._store.keyring
         first, last = run[0][0], run[-1][0]
         prefix, after = keyring.stream_prefix(stream), keyring.stream_key(stream, first - 1)
@@ -194,14 +210,17 @@ class AuditIndex:
 
 
 def _without_writes(placed: Placed) -> Placed:
-    """Return an audit record without its large lists of writes; only `start_check` needs them."""
+    """Return a copy of `placed` whose audit record has empty `writes` lists, to save memory.
+
+    Only the integrity check in `start_check` needs these lists.
+    """
     replace = msgspec.structs.replace
     entries = tuple(replace(entry, writes=()) for entry in placed.record.entries)
     return Placed(placed.position, replace(placed.record, entries=entries, writes=()))
 
 
 def _split_into_runs(places: Sequence[tuple[int, int]]) -> Iterator[Sequence[tuple[int, int]]]:
-    """Yield runs of (sequence, position) with consecutive sequence numbers."""
+    """Split sorted (sequence number, revision) pairs into runs of consecutive sequence numbers."""
     start = 0
     for at in range(1, len(places) + 1):
         if at == len(places) or places[at][0] != places[at - 1][0] + 1:
