@@ -1,22 +1,22 @@
 """Stores the progress of a large rollout as small steps, instead of rewriting its whole record.
 
-A rollout brings a change to a service's tasks, and its record lists them all (its *targets*). If
-each group of tasks rewrote that record, the cost would grow with the square of their number. So a
-step of a large rollout is a record of its own, with only the targets that it changed:
+A rollout's record lists all tasks that must get the change (its *targets*). If that record were
+rewritten after each group of tasks, the total cost would be quadratic in the number of tasks. So
+each step of a large rollout is stored as a separate record, with only the changed targets:
 
     rollout r      all targets; steps = 2    includes the first two steps
     step r/3       targets 40 to 59
     step r/4       targets 60 to 79
 
-The view applies the later steps, so readers see one `RolloutRecord`, here with steps = 4. Whoever
-replaces that record writes it with all steps included.
+The view merges the step records into the rollout, so readers see a single `RolloutRecord`, in this
+example with steps = 4. A write that replaces the `RolloutRecord` stores this merged state.
 
-A step does not change the stored record, so the usual check that a record is unchanged would miss
-it. Therefore every write that depends on such a rollout also requires that its next step does not
-exist (`batch`). A step and another write that were decided from the same state, such as a pause,
-never both succeed.
+A new step leaves the stored `RolloutRecord` unchanged, so the usual conflict check would miss the
+step. Therefore every write that depends on a large rollout also requires that the next step record
+does not exist yet (see `batch`). If a step and another write, such as pausing the rollout, are
+based on the same state, at most one of them succeeds.
 
-Pure. Source: ADR 0029.
+This module does no I/O. Source: ADR 0029.
 """
 
 from collections.abc import Iterator, Sequence
@@ -32,26 +32,32 @@ from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.tables import Stored, Table
 
 FEW_TARGETS: Final = 100
-"""The most targets for which a rollout's whole record is rewritten at every step.
+"""A rollout with at most this many tasks rewrites its whole record whenever it advances.
 
-That is cheaper than a separate step record, which must also be removed later.
+For a small rollout, this is cheaper than adding a `RolloutStepRecord` and removing it later.
 """
 MAX_STEPS: Final = 1_000
-"""The number of step records after which the whole rollout is written, so they can be removed."""
+"""How many `RolloutStepRecord`s may accumulate before their `RolloutRecord` is rewritten.
+
+After the rewrite, the step records can be removed.
+"""
 
 
 def has_journal(rollout: deliveries.RolloutRecord) -> bool:
-    """Return whether the next step of a rollout may be a record of its own."""
+    """Return whether `rollout` is unfinished and large enough to use `RolloutStepRecord`s."""
     return rollout.finished_at is None and len(rollout.targets) > FEW_TARGETS
 
 
 def step_id(rollout_id: str, number: int) -> str:
-    """Return the id of a step's record; the first has the number 1."""
+    """Return the id of a rollout's `RolloutStepRecord`. `number` counts from 1."""
     return f"{rollout_id}/{number}"
 
 
 def next_step_id(record: Record) -> str | None:
-    """Return the id of the step that would make a record outdated; None if there can be none."""
+    """Return the id that the next `RolloutStepRecord` of the rollout `record` will have.
+
+    Returns None unless `record` is a large, unfinished rollout.
+    """
     if isinstance(record, deliveries.RolloutRecord) and has_journal(record):
         return step_id(record.id, record.steps + 1)
     return None
@@ -60,9 +66,10 @@ def next_step_id(record: Record) -> str | None:
 def changed_places(
     before: Sequence[deliveries.RolloutTarget], after: Sequence[deliveries.RolloutTarget]
 ) -> list[int]:
-    """Return the indexes of the targets that `after` replaces or appends.
+    """Return the indexes at which `after` differs from `before`, including appended items.
 
-    Compares by identity: targets keep their index, and a step reuses the unchanged objects.
+    Items are compared with `is`, because an unchanged target remains the same object at the same
+    index.
     """
     return [*compress(count(), map(is_not, before, after)), *range(len(before), len(after))]
 
@@ -70,7 +77,7 @@ def changed_places(
 def with_step(
     rollout: deliveries.RolloutRecord, step: deliveries.RolloutStepRecord
 ) -> deliveries.RolloutRecord:
-    """Return a rollout after its next step."""
+    """Return a copy of `rollout` with the changes in `step` applied."""
     targets = list(rollout.targets)
     for place, target in step.targets:
         # A slice, because a step may also append a target.
@@ -85,20 +92,20 @@ def with_step(
 
 
 class RolloutJournal(Table[deliveries.RolloutStepRecord]):
-    """The table of the steps, which also applies them to the table of rollouts."""
+    """The table of `RolloutStepRecord`s, which also merges them into the view's rollouts."""
 
     def __init__(self, rollouts: Table[deliveries.RolloutRecord]) -> None:
         super().__init__(deliveries.RolloutStepRecord)
         self._rollouts = rollouts
         self._included: dict[str, int] = {}
-        """For each rollout, how many steps its stored record includes."""
+        """How many step records are merged into each stored `RolloutRecord`, by rollout id."""
         self._behind: set[str] = set()
-        """Rollouts that may have steps to apply."""
+        """The ids of the rollouts that may have step records that are not yet applied."""
 
     def note(self, record: deliveries.RolloutRecord | deliveries.RolloutStepRecord) -> None:
-        """Note a rollout or a step that has entered the view.
+        """Note that a rollout or one of its step records was added to the view.
 
-        It is applied only later, by `apply`, because a listing has these records in any order.
+        Steps are merged only later, by `apply`, because these records may be loaded in any order.
         """
         if isinstance(record, deliveries.RolloutRecord):
             self._included[record.id] = record.steps
@@ -111,7 +118,7 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
         self._included.pop(rollout.id, None)
 
     def apply(self) -> Iterator[tuple[deliveries.RolloutRecord, deliveries.RolloutRecord]]:
-        """Apply the new steps in the table of rollouts; yield each rollout before and after."""
+        """Merge new step records into their rollouts, and yield each change as `(old, new)`."""
         while self._behind:
             stored = self._rollouts.rows.get(self._behind.pop())
             if stored is None:
@@ -127,10 +134,10 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
     def write(
         self, stored: Stored[deliveries.RolloutRecord], after: deliveries.RolloutRecord
     ) -> list[Step]:
-        """Return the steps of a write that turns a rollout into `after`.
+        """Return the store operations that change the rollout `stored` into `after`.
 
-        They create a step's record if that can express the whole change, and otherwise replace the
-        rollout's record.
+        The operations create a `RolloutStepRecord` where possible, and otherwise replace the whole
+        `RolloutRecord`.
         """
         before = stored.record
         if not has_journal(before) or before.steps - self._included.get(before.id, 0) >= MAX_STEPS:
@@ -153,14 +160,22 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
         return [Require(stored), Create(step)]
 
     def places_since(self, rollout: deliveries.RolloutRecord, steps: int) -> list[int] | None:
-        """Return the indexes of the targets that changed after step number `steps`, if known."""
+        """Return the indexes in `rollout.targets` that changed after step number `steps`.
+
+        Returns None if the step records cannot tell, for example after the rollout's record was
+        rewritten.
+        """
         if not self._included[rollout.id] <= steps <= rollout.steps:
             return None
         later = (self[step_id(rollout.id, n + 1)].record for n in range(steps, rollout.steps))
         return sorted({place for step in later for place, _ in step.targets})
 
     def unneeded(self) -> Iterator[Stored[deliveries.RolloutStepRecord]]:
-        """Yield the step records that are merged into their rollout, or whose rollout is gone."""
+        """Yield the `RolloutStepRecord`s that can be deleted.
+
+        A step can be deleted if the stored rollout already includes it, or if the rollout was
+        removed.
+        """
         self._rollouts.check()
         for stored in self.values():
             included = self._included.get(stored.record.rollout_id)

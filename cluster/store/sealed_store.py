@@ -1,4 +1,4 @@
-"""The store, as the rest of a manager uses it: typed records that the engine sees only encrypted.
+"""A manager's interface to the store: reads and writes typed records, and stores them encrypted.
 
 A storage engine copies whatever it is given to logs, snapshots and other machines. So each record
 is encrypted and authenticated (*sealed*) before the engine gets it, and is stored under a keyed
@@ -12,9 +12,9 @@ stream of changes, in the same order on every manager:
     Write -> batch -> batcher -> engine -> ingest -> view
              seals    sends      commits   opens
 
-Several managers decide at the same time, each from its own view, and without locks. So a write
-names the records that it was decided from (`steps`), and fails if one has changed meanwhile.
-`update` then decides again:
+Several managers build writes concurrently, each from its own view and without locks. So a write
+lists the records that it depends on (see `steps`), and fails if any of them has changed meanwhile.
+After such a conflict, `update` calls a function to build the write again:
 
     def decide(view: View) -> Write:
         stored = view.nodes[node_id]
@@ -55,18 +55,22 @@ from strongroom.cluster.store.tables import SealedRow
 from strongroom.cluster.store.view import KEYRING, View
 
 APPLY_S: Final = 10.0
-"""How long a commit waits until this manager's view shows it."""
+"""The timeout for a committed write to appear in this manager's view."""
 UPDATE_ATTEMPTS: Final = 64
-"""The most attempts of an update. Each failed attempt means that another write succeeded, so this
-many concurrent writers of one record all succeed, on any number of managers."""
+"""The maximum number of times that `SealedStore.update` tries a conflicting write.
+
+Each conflict means that another write succeeded. So up to this many concurrent writers of one
+record all succeed, even on different managers.
+"""
 FREE_ATTEMPTS: Final = 2
-"""The number of conflicts after which this manager's competing updates run one at a time."""
+"""After this many conflicts, `SealedStore.update` takes a lock to retry one write at a time."""
 
 
 class SealedStore:
     """A manager's encrypted store of records.
 
-    `open` starts it and `close` stops it. `failure` raises the error if it stops by itself.
+    Start the store with `open`, and stop it with `close`. Await `failure` to get the error if a
+    background task of the store crashes.
     """
 
     def __init__(
@@ -117,14 +121,14 @@ class SealedStore:
         clock: Clock,
         entropy: Entropy,
     ) -> Self:
-        """Read all records from the engine, and return a store that follows its changes.
+        """Load all records from `engine`, and return a store that keeps its view up to date.
 
-        `keyring` has the keys of the records. Other managers may later store a new keyring, which
-        `root_key` decrypts, or during a rotation of the root key `next_root_key`. `boot` is a
-        unique id of this start of the manager, and part of the names of its audit chains.
+        `keyring` has the keys that encrypt the records. `root_key` decrypts any new keyring that
+        another manager stores later. During a root key rotation, `next_root_key` is tried as well.
+        `boot` is a unique id of this manager process, used in the names of its audit chains.
 
-        Raises Unavailable if the engine cannot be read. A damaged record raises nothing here: it is
-        reported in `view.faults`.
+        Raises Unavailable if the engine cannot be read. A damaged record causes no exception, but
+        is reported in `view.faults`.
         """
         store = cls(
             engine,
@@ -148,7 +152,7 @@ class SealedStore:
         self._ingest.end()
 
     async def failure(self) -> None:
-        """Wait until the store stops by itself, and raise the error. For the owner of the store."""
+        """Wait until a background task of the store crashes, and raise that task's error."""
         if self._running is not None:
             await asyncio.shield(self._running)
 
@@ -179,16 +183,16 @@ class SealedStore:
 
     @property
     def key_epoch(self) -> int:
-        """The number of the key that seals new records, for callers without the keyring."""
+        """The epoch (sequence number) of the encryption key that seals new records."""
         return self._cell.keyring.current
 
     @property
     def old_key_epochs(self) -> frozenset[int]:
-        """The numbers of the keys that only open older records."""
+        """The epochs of the old encryption keys, which are used only to decrypt older records."""
         return frozenset(self._cell.keyring.epochs) - {self.key_epoch}
 
     def engine_key(self, kind: str, record_id: str) -> bytes:
-        """Return the keyed hash under which a record is stored, for callers without the keyring."""
+        """Return the key under which the engine stores a record: a keyed hash of kind and id."""
         return self._cell.keyring.engine_key(kind, record_id)
 
     def stream_key(self, stream: str, sequence: int) -> bytes:
@@ -197,40 +201,46 @@ class SealedStore:
 
     @property
     def keyring_revision(self) -> int:
-        """The revision at which the current keyring was stored. It opens all records since."""
+        """The revision at which the current keyring was stored.
+
+        That keyring can decrypt all records at this revision or later.
+        """
         return self._cell.revision
 
     @property
     def root_key(self) -> SecretBytes:
-        """The root key that opens the current keyring. Raises Locked without one."""
+        """The root key that decrypts the current keyring. Raises Locked if the key is missing."""
         return self._cell.root_key
 
     def expect_root_key(self, root_key: SecretBytes) -> None:
-        """Accept a keyring that is stored under this new root key, when one arrives."""
+        """Prepare to decrypt a future keyring that is encrypted with the new `root_key`."""
         self._cell.expect_root_key(root_key)
 
     def revision(self, number: int) -> ids.Revision:
-        """Return an engine revision with the current incarnation, as sent to clients."""
+        """Combine the engine revision `number` with the store's incarnation, for use by clients."""
         return ids.Revision(self.incarnation, number)
 
     def generations(self) -> dict[bytes, tuple[Kind, int]]:
-        """Return kind and generation of every record and value in the view, by engine key."""
+        """Return the kind and generation (write counter) of every record, by engine key.
+
+        Secret values are included.
+        """
         return self._ingest.generations()
 
     def kind_of(self, key: bytes) -> Kind | None:
-        """Return the kind that an engine key belongs to."""
+        """Return the kind of record that the engine key `key` belongs to, or None."""
         return self._ingest.kind_of(key)
 
     def moment(self) -> int:
-        """Return a marker of the current moment, for `barrier`."""
+        """Return a marker of the current moment, to be passed to `barrier` as `since`."""
         return self._commits.sent
 
     async def barrier(self, since: int | None = None) -> int:
         """Wait until the view has every write that any manager has acknowledged so far.
 
-        Returns a revision that includes those writes. A caller that needs only the writes from
-        before its own start passes the result of `moment()` from that time as `since`. If this
-        manager has committed a write since then, no request to the engine is needed.
+        Returns a revision that includes those writes. To wait only for the writes acknowledged
+        before an earlier call of `moment()`, pass that call's result as `since`. This saves a
+        request to the engine if this manager has committed a write in between.
         """
         self.majority.check()
         return await self._barrier.wait(since)
@@ -238,8 +248,9 @@ class SealedStore:
     async def catch_up(self, seen: ids.Revision) -> None:
         """Wait until the view includes the revision `seen`, which a client got from some manager.
 
-        So a client that changes managers never sees an older state. Raises Unavailable for a later
-        incarnation, or a revision that the store has not reached.
+        This ensures that a client that switches managers never sees an older state. Raises
+        Unavailable if `seen` is from a newer incarnation than this store's, or if the store has not
+        reached that revision.
         """
 
         def is_behind() -> bool:
@@ -258,11 +269,11 @@ class SealedStore:
             raise errors.Unavailable(f"this manager's store {what}; {errors.OLDER_STORE_ADVICE}")
 
     async def mark(self) -> int:
-        """Commit a write that changes no record, and return its revision once the view shows it.
+        """Commit a dummy write, wait until the view includes it, and return its revision.
 
-        It comes after all writes that were acknowledged before, so the view then has those too.
-        Unlike the revision of a `barrier`, it is one that every watch delivers. Raises NoQuorum, or
-        Unavailable if the view lags.
+        The view then also includes all writes that were acknowledged before the call. Every watcher
+        of the engine is notified of the returned revision, which `barrier` does not guarantee.
+        Raises NoQuorum without a majority, and Unavailable if the view does not catch up in time.
         """
         revision = await self._barrier.tick()
         await self.view.wait_for(revision, APPLY_S)
@@ -271,9 +282,9 @@ class SealedStore:
     def open_value(self, secret_id: ids.SecretId, version: ids.VersionNumber) -> SecretBytes:
         """Decrypt one version of a secret, and return its value.
 
-        The view has values only sealed, so that a value is in clear only while it is needed. This
-        function checks no rights: the caller has decided who may get the value. Raises
-        VersionNotFound, or IntegrityError for a value that was tampered with.
+        The view keeps values encrypted, so that plaintext exists only while it is needed. The
+        caller must check access rights, because this method does not. Raises VersionNotFound if the
+        value is not stored, and IntegrityError if it was tampered with.
         """
         record_id = value_id(secret_id, version)
         row = self.view.secret_values.row(record_id)
@@ -289,10 +300,10 @@ class SealedStore:
         return record.value
 
     def open_row(self, key: bytes, row: SealedRow) -> SecretValueRecord:
-        """Decrypt the sealed value `row`, which is stored under the engine key `key`.
+        """Decrypt the secret value `row`, which is stored under the engine key `key`.
 
-        Only to send a value to a node, to seal it under a new key, or to check it. Raises
-        IntegrityError.
+        Use this method only to deliver, re-encrypt or verify a value. Raises IntegrityError if
+        decryption fails.
         """
         try:
             opened = open_record(
@@ -306,7 +317,7 @@ class SealedStore:
         return record
 
     def _report_damaged_value(self, what: str, key: bytes) -> errors.IntegrityError:
-        """Mark a value as damaged, and return the error to raise."""
+        """Mark the secret value at the engine key `key` as damaged, and return the error."""
         self.view.report_fault(Kind.SECRET_VALUE, what, key)
         return errors.IntegrityError(f"{what}; see docs/how-to/audit.md#integrity")
 
@@ -316,17 +327,20 @@ class SealedStore:
     # --- writing --------------------------------------------------------------------------------
 
     async def commit(self, write: steps.Write) -> int:
-        """Apply all steps of a write or none, and return the revision once the view shows it.
+        """Commit `write` atomically, wait until the view includes it, and return its revision.
 
-        After these errors nothing was written:
+        Raises OutcomeUnknown if the write may have been applied. The following errors mean that
+        nothing was written:
 
-        - AlreadyExists: a record to create exists. StaleVersion: a record has changed since it was
-          read. Both carry a `revision`, from which on the view shows the reason.
-        - Conflict: this manager has lost a duty that one of the write's guards requires.
-        - IntegrityError for a record that is marked as damaged, StorageFull, TransactionTooLarge.
+        - AlreadyExists: a record that the write creates exists already.
+        - StaleVersion: a record has changed since it was read.
+        - Conflict: this manager has lost a duty that `write.guards` requires.
+        - IntegrityError: the write involves a record that is marked as damaged.
+        - StorageFull or TransactionTooLarge: the write exceeds a limit of the engine.
+        - NoQuorum: this manager cannot reach a majority.
 
-        OutcomeUnknown means that the write may have been applied. NoQuorum means that it was not:
-        this manager cannot reach a majority.
+        AlreadyExists and StaleVersion carry the `revision` that the view must reach to show the
+        conflicting change.
         """
         if not (write.steps or write.audit or write.shares):
             return self.view.revision
@@ -344,11 +358,13 @@ class SealedStore:
     async def update(
         self, decide: Callable[[View], steps.Write | None], attempts: int = UPDATE_ATTEMPTS
     ) -> int:
-        """Let `decide` make a write from the view, commit it, and return the revision.
+        """Commit the write that `decide(view)` returns, retrying on conflicts.
 
-        If a record changed between the decision and the commit, `decide` runs again on the newer
-        view, so it must have no side effects. It returns None if there is nothing to do. Raises the
-        errors of `decide` and `commit`, but such a conflict only after `attempts` of them.
+        If a record changed before the commit, `decide` is called again with the newer view, so it
+        must have no side effects. `decide` returns None if there is nothing to write.
+
+        Returns the resulting revision. Errors of `decide` and `commit` propagate, but a conflict
+        over a changed record is raised only after `attempts` tries.
         """
         for attempt in range(attempts):
             # After conflicts, updates run one at a time: with many writers of one record each
@@ -374,12 +390,15 @@ class SealedStore:
         write: steps.Write | None = None,
         root_key: SecretBytes | None = None,
     ) -> int:
-        """Store a keyring derived from the current one, and wait until this manager uses it.
+        """Replace the stored keyring with `keyring`, and wait until this manager uses it.
 
-        The same transaction commits `write`, or without one the entries `audit`. `root_key` is a
-        new root key to encrypt the keyring with; every manager must expect it already
-        (`expect_root_key`). Raises StaleVersion if another manager replaced the keyring first,
-        Locked without a root key, and the errors of `commit`.
+        `keyring` must be derived from the current keyring. The same transaction also commits
+        `write`, or the entries in `audit` if `write` is None. If `root_key` is given, the keyring
+        is encrypted with this new root key, which every manager must already have passed to
+        `expect_root_key`.
+
+        Raises StaleVersion if another manager replaced the keyring first, and Locked if there is no
+        root key. The errors of `commit` can occur too.
         """
         if not self._cell.stored:
             raise errors.Locked("the keyring in use was not read from this store")
@@ -396,14 +415,14 @@ class SealedStore:
         return await self._submit(pending)
 
     def wrap(self, keyring: Keyring) -> bytes:
-        """Return a separate keyring wrapped under the root key, for a file outside the store.
+        """Encrypt `keyring` with the root key, for use in a file such as an audit export.
 
         Raises Locked without a root key.
         """
         return keyring.wrap(self.root_key, self._entropy)
 
     async def _submit(self, pending: Pending) -> int:
-        """Commit a prepared write, unless it is clear beforehand that it cannot succeed."""
+        """Commit `pending`, but fail at once if the majority is lost or the keyring is damaged."""
         # Without a majority, the write would wait until its time is up, and might take effect long
         # after. Refused here, it certainly has none.
         self.majority.check()
@@ -421,7 +440,7 @@ class SealedStore:
             self._own.forget(pending)
 
     async def _commit_and_wait(self, pending: Pending) -> int:
-        """Commit, and return the revision once the view shows it."""
+        """Commit `pending`, wait until the view includes it, and return its revision."""
         try:
             revision = await self._batcher.submit(pending)
         except (errors.StaleVersion, errors.AlreadyExists) as conflict:

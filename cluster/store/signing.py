@@ -1,8 +1,8 @@
-"""Reads from the view which teams must sign for a service, and what they have signed. Pure.
+"""Looks up which teams must sign a service's images, and which images each team has signed.
 
-The policies of a service and of its secrets add up. A damaged policy raises IntegrityError for the
-names that it may have had; a damaged signature does not count. Source:
-docs/how-to/signed-images.md.
+A service must satisfy both its own signing policy and the policies of all its secrets. Looking up a
+policy whose record may be damaged raises IntegrityError. A signature with a damaged record is
+ignored. This module only reads the view. Source: docs/how-to/signed-images.md.
 """
 
 from collections.abc import Iterable, Iterator
@@ -18,28 +18,34 @@ from strongroom.cluster.store.records.signing import ImageSignatureRecord, Signi
 from strongroom.cluster.store.view import View
 
 MAX_WITHDRAWN_DIGESTS: Final = 256
-"""How many of a team's withdrawn digests nodes get, the newest first."""
+"""The maximum number of image digests with withdrawn signatures that nodes get per team.
+
+Nodes get the most recently withdrawn digests.
+"""
 
 
 def has_policies(view: View) -> bool:
-    """Return whether any policy exists, or may exist."""
+    """Return whether any signing policy exists, counting damaged policy records too."""
     return bool(view.signing_policies.rows) or view.signing_policies.has_damage
 
 
 def policies_for(view: View, service: str, secrets: Iterable[str]) -> list[SigningPolicyRecord]:
-    """Return the policies on the name of a service and on the names of its secrets."""
+    """Return the signing policies for the service named `service` and the named `secrets`."""
     ids = {name_id(Kind.SERVICE, service), *(name_id(Kind.SECRET, name) for name in secrets)}
     found = map(view.signing_policies.get, sorted(ids))
     return [stored.record for stored in found if stored is not None]
 
 
 def secrets_referred_to(service: ServiceRecord) -> Iterator[str]:
-    """Yield the names of the secrets in a service's spec; templates can insert no others."""
+    """Yield the names of the secrets in a service's spec.
+
+    This covers the service's templates too, since they can insert only secrets from the spec.
+    """
     return (reference.source for reference in service.spec.references if not reference.config)
 
 
 def secrets_held(view: View, service_id: str, node_id: NodeId) -> Iterator[str]:
-    """Yield the names of the secrets that a node may still have for a service, by its receipts."""
+    """Yield the names of a service's secrets that, according to receipts, a node may still have."""
     for stored in view.receipts_of_task(ServiceId(service_id), node_id):
         receipt = stored.record
         if not receipt.config:
@@ -48,7 +54,7 @@ def secrets_held(view: View, service_id: str, node_id: NodeId) -> Iterator[str]:
 
 
 def required_teams(view: View, service: ServiceRecord) -> list[str]:
-    """Return the teams that must sign the images of a service with its present spec, sorted."""
+    """Return the sorted teams that must sign a service's images, given its current spec."""
     if not has_policies(view):
         return []
     policies = policies_for(view, service.name, secrets_referred_to(service))
@@ -56,7 +62,10 @@ def required_teams(view: View, service: ServiceRecord) -> list[str]:
 
 
 def services_under(view: View, policy: SigningPolicyRecord) -> list[ServiceRecord]:
-    """Return the intact services that a policy may apply to, also by an earlier spec."""
+    """Return the services that a signing policy may apply to, skipping damaged records.
+
+    For a secret's policy, this includes services that use the secret only in an older spec.
+    """
     name_entry = view.names.get_intact(policy.id)
     if name_entry is None:
         return []
@@ -66,15 +75,16 @@ def services_under(view: View, policy: SigningPolicyRecord) -> list[ServiceRecor
 
 
 def teams_designated_since_restore(view: View, policy: SigningPolicyRecord) -> set[str]:
-    """Return the teams that were added to a policy, or confirmed, since the last restore."""
+    """Return a signing policy's teams that were added or reconfirmed after the last restore."""
     present = view.cluster[CLUSTER_ID].record.first_version
     return {team for team, first_version in policy.teams.items() if first_version == present}
 
 
 def team_signatures(team: str, signatures: Iterable[ImageSignatureRecord]) -> TeamSignatures:
-    """Return the digests in the signatures that were accepted for a team.
+    """Return the image digests that `team` has signed, and the digests that it has withdrawn.
 
-    Those that wait for admission are in neither list: running containers then retain their files.
+    A signature that awaits admission after a restore counts as neither signed nor withdrawn, so
+    running containers with that image keep their files.
     """
     decided = (
         signature

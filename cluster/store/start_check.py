@@ -1,13 +1,14 @@
-"""The check at a manager's start: do the stored records match the audit chains?
+"""Checks at a manager's startup that the stored records match the audit chains.
 
-A running manager detects a rollback itself (`history`). After a restart it has no such memory, but
-the chains are sealed and hashed: if an attacker puts old records into a stopped engine, the chains
-still record newer ones. If the chains are cut at the same point, the check finds nothing: see the
-threat model.
+A running manager notices when a record is replaced by an older copy, because it remembers the
+records it has seen (see `history`). A restart loses that memory, so the manager relies on the
+tamper-evident audit chains instead. If an attacker puts old records into a stopped engine, the
+chains still list the newer writes. The check finds nothing if the attacker also truncates the
+chains to the same point in time (see the threat model).
 
-If older audit records were trimmed, the chains start after a checkpoint, whose summary lists the
-records that existed then. Chains and summary together cover every record, so a record that they do
-not contain is forged or replayed. Source: ADR 0011.
+If old audit records were trimmed, the chains start at a checkpoint, whose *summary* lists the
+records that existed at that time. The chains and the summary together cover every record, so a
+record that is in neither was forged or replayed. Source: ADR 0011.
 """
 
 import asyncio
@@ -33,11 +34,11 @@ log = structlog.get_logger(__name__)
 
 RETRY_S: Final = 1.0
 YIELD_RECORDS: Final = 50
-"""How many audit records are decrypted before the check yields to other tasks."""
+"""How many audit records are verified before yielding to the event loop."""
 
 
 class KeyHistory(msgspec.Struct, frozen=True, gc=False):
-    """What the audit chains record about one key."""
+    """The highest generation that the audit log lists for a record, and whether it was removed."""
 
     highest: int = 0
     removed: bool = False
@@ -49,24 +50,24 @@ _share_history: Final = lru_cache(maxsize=1_024)(KeyHistory)
 
 @dataclass(slots=True)
 class ChainSummary:
-    """The view's records at one revision, and the writes that the audit chains list up to then."""
+    """The inputs and results of comparing the stored records with the audit log at one revision."""
 
     revision: int
     checkpoint: audit.AuditCheckpointRecord | None
-    """The checkpoint after which the chains were read."""
+    """The audit checkpoint from which the audit chains were read; None if there is none."""
     present: dict[bytes, tuple[Kind, int]]
     heads: dict[str, ChainHead] = field(default_factory=dict)
-    """The head of each chain at the revision, by stream."""
+    """The end of each audit chain at `revision`, by chain id."""
     histories: dict[bytes, KeyHistory | None] = field(default_factory=dict)
-    """The audited writes by engine key; None for a record that no audit record has listed yet."""
+    """What the audit log says about each record, by engine key; None if it says nothing so far."""
     audit_record_count: int = 0
     wrong: list[tuple[str, str]] = field(default_factory=list)
-    """Kind and description of every contradiction."""
+    """The mismatches between the store and the audit log, as `(record kind, description)`."""
     _wrong_keys: dict[int, bytes] = field(default_factory=dict)
-    """The engine key of each contradiction about one record, by its index in `wrong`."""
+    """Maps an index in `wrong` to the engine key of the affected record, if there is one."""
 
     def take(self, writes: Iterable[tuple[bytes, int]]) -> None:
-        """Add audited writes, as (engine key, generation), to `histories`."""
+        """Add writes from the audit log, as `(engine key, generation)` pairs, to `histories`."""
         if not self.histories:
             # The keys of present records are in memory already; those from audit records would be
             # copies.
@@ -80,7 +81,7 @@ class ChainSummary:
     def add_audit_record(
         self, keyring: Keyring, stream: str, audit_record: audit.AuditRecord
     ) -> None:
-        """Add the writes of a verified audit record."""
+        """Add the writes that a verified audit record lists to `histories`."""
         self.take(writes_of(audit_record))
         if audit_record.sequence == 1:
             # The registration is written with the first audit record, which does not list it.
@@ -88,9 +89,9 @@ class ChainSummary:
         self.audit_record_count += 1
 
     def compare(self, kind_of: Callable[[bytes], Kind | None]) -> None:
-        """Add every contradiction between the records and their histories to `wrong`.
+        """Compare the stored records with the audit log, and add each mismatch to `wrong`.
 
-        `kind_of`: returns the kind that an engine key belongs to.
+        `kind_of` returns the kind of record that an engine key belongs to.
         """
         whole = self.checkpoint is not None
         for key, present in self.present.items():
@@ -108,10 +109,10 @@ class ChainSummary:
                 self.wrong.append((kind, what))
 
     def report_faults(self, view: View) -> None:
-        """Report every contradiction as a fault of its record.
+        """Mark each record that contradicts the audit log as damaged in `view`.
 
-        If a chain is broken, as a fault of its whole kind: the unreadable audit records may have
-        recorded a revocation that was rolled back.
+        If an audit chain is broken, all other records of the same kinds are marked too. The
+        unreadable part of the chain may have listed a revocation that an attacker has undone.
         """
         is_broken = any(kind == AUDIT for kind, _ in self.wrong)
         for index, (kind, what) in enumerate(self.wrong):
@@ -119,12 +120,11 @@ class ChainSummary:
 
 
 async def check_against_chains(store: SealedStore) -> int:
-    """Compare the view with the audit chains, and report every contradiction as a fault.
+    """Compare the view with the audit chains, and report each mismatch as an integrity fault.
 
-    Returns the number of audit records read.
-
-    May run during writes and trimming: it checks the state of the view at its start, and starts
-    again if audit records were trimmed meanwhile. Retries while the engine cannot be read.
+    Returns the number of audit records read. Concurrent writes are harmless, because the check uses
+    the revision that the view had when the check began. The check restarts if the audit log was
+    trimmed meanwhile, or if the engine is unavailable.
     """
     while True:
         try:
@@ -149,10 +149,10 @@ async def check_against_chains(store: SealedStore) -> int:
 
 
 async def check_values(store: SealedStore) -> None:
-    """Report every secret value that does not open; the plaintext is dropped at once.
+    """Try to decrypt every secret value, and report each failure as an integrity fault.
 
-    Otherwise the damage would be found only when a node needs the value, perhaps after the last
-    intact backup was deleted.
+    The plaintexts are discarded at once. Without this check, damage would be found only when a node
+    needs the value, perhaps after the last good backup was deleted.
     """
     rows = store.view.secret_values.rows
     for key in tuple(rows):
@@ -165,7 +165,7 @@ async def check_values(store: SealedStore) -> None:
 async def summarize_chains(
     store: SealedStore, on_audit_record: Callable[[audit.AuditRecord], None] | None = None
 ) -> ChainSummary:
-    """Verify every chain up to the current revision of the view, and compare the view with them.
+    """Verify the audit chains up to the view's revision, and compare them with the view.
 
     `on_audit_record` is called with each verified audit record. Raises Unavailable if the engine
     cannot be read.
@@ -187,7 +187,7 @@ async def summarize_chains(
 
 
 def checkpoint_of(store: SealedStore) -> audit.AuditCheckpointRecord | None:
-    """Return the checkpoint in the view, None if nothing was trimmed yet."""
+    """Return the store's audit checkpoint, or None if the audit log was never trimmed."""
     stored = store.view.audit_checkpoints.get(audit.CHECKPOINT_ID)
     return None if stored is None else stored.record
 
@@ -195,10 +195,11 @@ def checkpoint_of(store: SealedStore) -> audit.AuditCheckpointRecord | None:
 def contradiction(
     kind: Kind, present: tuple[Kind, int] | None, history: KeyHistory | None, *, whole: bool
 ) -> str | None:
-    """Return a description of the contradiction for a key, or None.
+    """Describe how a record contradicts the audit log, or return None if the two agree.
 
-    `whole`: the chains and the summary cover every record. Without a summary, records written by
-    `init` are not covered.
+    `present` is the stored record's kind and generation, or None if the record is absent. `history`
+    is what the audit log says about the record. `whole` is true if the audit log covers every
+    record. Until the first checkpoint, the log lacks the records that `strongroom init` wrote.
     """
     if history is None:
         return "a record exists that the audit chain does not contain" if whole else None
@@ -235,7 +236,7 @@ async def _read(
     chains: ChainSummary,
     on_audit_record: Callable[[audit.AuditRecord], None] | None,
 ) -> None:
-    """Verify one chain and add its writes to the summary."""
+    """Verify the audit chain that continues from `head`, and add its writes to `chains`."""
     audit_records = read_chain(
         store.engine, store.keyring, head.stream, up_to=chains.revision, behind=head.sequence
     )

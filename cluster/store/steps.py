@@ -1,8 +1,7 @@
-"""How a write is described: as steps on records, which succeed or fail together.
+"""Defines a write to the store as a list of steps that succeed or fail together.
 
-Between reading a record and writing it, another request or manager may change it. So each step
-carries the condition under which it was decided, and the engine checks all conditions in the
-transaction that writes:
+After a record is read, another request or manager may change it. So each step has a precondition on
+its record, and the engine checks all preconditions atomically with the write:
 
     step            condition                              effect
     Create          there is no such record                writes it
@@ -11,11 +10,12 @@ transaction that writes:
     Require         it is unchanged since it was read      none
     RequireAbsent   there is no such record                none
 
-`stored` is the record as the view returned it, with the revision of its last write. For example, a
-join is `Write((Replace(stored_token, spent_token), Create(node)))`. Of two joins that both read the
-token's last use, only one can commit. The other gets StaleVersion.
+A step's `stored` argument is the record as the view returned it, with the revision of its last
+write. For example, a node joins with `Write((Replace(stored_token, spent_token), Create(node)))`.
+If two nodes compete for the last use of a join token, only one write commits. The other write fails
+with StaleVersion.
 
-These are plain values; `batch` turns them into a transaction.
+The classes here only hold data. The module `batch` turns them into an engine transaction.
 """
 
 from collections.abc import Iterator
@@ -38,20 +38,20 @@ class Create(msgspec.Struct, frozen=True):
 
 
 class Replace(msgspec.Struct, frozen=True):
-    """Writes a new state of a record that is unchanged since it was read."""
+    """A step that replaces a record, and fails if the record has changed since it was read."""
 
     stored: Stored[Record]
     record: Record
 
 
 class Remove(msgspec.Struct, frozen=True):
-    """Removes a record that is unchanged since it was read."""
+    """A step that removes a record, and fails if the record has changed since it was read."""
 
     stored: Stored[Record]
 
 
 class Require(msgspec.Struct, frozen=True):
-    """Requires that a record used in the decision is unchanged since it was read."""
+    """A step that writes nothing, but fails if a record has changed since it was read."""
 
     stored: Stored[Record]
 
@@ -68,7 +68,7 @@ Step = Create | Replace | Remove | Require | RequireAbsent
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """One caller's part of a write for several callers: its steps, and their audit entry."""
+    """A group of steps with its own audit entry, in a `Write` that combines several requests."""
 
     steps: tuple[Step, ...]
     audit: AuditEntry
@@ -80,16 +80,19 @@ class Write:
 
     steps: tuple[Step, ...] = ()
     audit: tuple[AuditEntry, ...] = ()
-    """Stored in the same transaction. The first entry also lists the records that `steps` write. A
-    write may have only entries, for example for a refused request."""
+    """The audit entries to store in the same transaction as the write.
+
+    The first entry will also list the records that `steps` change. A write may have audit entries
+    but no steps, for example to log a refused request.
+    """
     guards: tuple[Compare, ...] = ()
     """Conditions that fail if this manager has lost a required duty (`Leadership.guard`)."""
     shares: tuple[Share, ...] = ()
-    """Steps of several callers in one write, each with its own audit entry."""
+    """Further groups of steps, each with its own audit entry, to combine several requests."""
     keyring: Keyring | None = None
-    """A keyring to store in place of the current one, from which it is derived."""
+    """A new keyring to store with this write. It must be derived from the current keyring."""
 
     @property
     def all_steps(self) -> Iterator[Step]:
-        """All steps, including those of the shares."""
+        """The steps in `steps`, followed by the steps of each item in `shares`."""
         return chain(self.steps, *(share.steps for share in self.shares))

@@ -1,9 +1,10 @@
 """Keeps a manager running when its background work needs a damaged record.
 
-Reading a damaged record raises IntegrityError (see `tables`). If that ended the manager, as other
-unexpected errors do, all managers would end, because all read the same records. None would be left
-to report the damage. So the error ends only one pass of the work, which is then listed here as
-*suspended*. The pass is repeated, and succeeds once it no longer needs the record.
+Reading a damaged record raises IntegrityError (see `tables`). Other unexpected errors stop the
+manager. But all managers read the same records, so this error would stop them all, and no manager
+would be left to report the damage. So the error aborts only the current run of a background job,
+and the job is listed as *suspended*. The job is retried, and succeeds once it no longer needs the
+damaged record.
 
 Source: docs/how-to/audit.md#integrity.
 """
@@ -21,22 +22,28 @@ log = structlog.get_logger(__name__)
 
 DELIVERIES: Final = "deliveries"
 RETRY_S: Final = 15.0
-"""The pause before suspended work is tried again."""
+"""The delay before a background job that failed on a damaged record is retried."""
 
 
 class Suspensions:
-    """What this manager has suspended since its start, for the log and `strongroom status`."""
+    """Tracks the background jobs that failed on a damaged record since this manager started.
+
+    These jobs are reported in the log and by `strongroom status`.
+    """
 
     def __init__(self) -> None:
         self.reasons: dict[str, str] = {}
-        """The first error of each kind of work."""
+        """The first error message of each suspended background job, by job name."""
         self.has_intact_peer = False
-        """Whether another manager runs and reports no damage, so that it can do the work."""
+        """Whether another running manager has no damaged records and can take over the jobs."""
         self._undelivered: set[str] = set()
-        """The nodes whose last delivery needed a damaged record."""
+        """The ids of the nodes whose last delivery failed because of a damaged record."""
 
     def note(self, error: BaseException, work: str = "") -> None:
-        """Record that `work` met a damaged record; by default, the current asyncio task did."""
+        """Record that the background job named `work` failed because of a damaged record.
+
+        `work` defaults to the name of the current asyncio task.
+        """
         task = asyncio.current_task()
         work = work or (task.get_name() if task is not None else "unknown")
         if work not in self.reasons:
@@ -44,7 +51,7 @@ class Suspensions:
             log.error("store.work_suspended", work=work, reason=str(error))
 
     def suspend_deliveries(self, error: BaseException, node_id: str) -> None:
-        """Record that a delivery to a node met a damaged record."""
+        """Record that a delivery to a node failed because of a damaged record."""
         self._undelivered.add(node_id)
         self.note(error, DELIVERIES)
 
@@ -56,14 +63,14 @@ class Suspensions:
 
     @contextmanager
     def skip_if_damaged(self, work: str = "") -> Iterator[None]:
-        """Leave the block, and record it, if it needs a damaged record."""
+        """Suppress an IntegrityError in the `with` block, and list the job `work` as suspended."""
         try:
             yield
         except IntegrityError as error:
             self.note(error, work)
 
     async def repeat_if_damaged(self, run: Callable[[], Awaitable[object]]) -> None:
-        """Run a task's function, and again after a pause whenever a damaged record ends it."""
+        """Await `run()`, and retry after a delay whenever it raises IntegrityError."""
         while True:
             try:
                 await run()

@@ -1,17 +1,19 @@
-"""The view's tables: the records of one kind by id, and what a read does if one is damaged.
+"""The view's tables, which map ids to records and refuse to return damaged records.
 
 A record is *damaged* if it fails the checks of `ingest`, for example because it does not decrypt.
-The table may still have its earlier content. But the unreadable change may be a revocation, so
-using that content, or leaving the record out, would be as dangerous as believing a forged one.
-Therefore the record *poisons* every read that it might affect. If the secret "a" is damaged:
+The table may still have the record's earlier content. But the unreadable change may be a
+revocation, so using the earlier content or skipping the record would be as dangerous as trusting a
+forged record. Therefore every read that the record might affect fails (is *poisoned*). If the
+secret "a" is damaged:
 
     view.secrets["a"], .get("a")      raise IntegrityError
     view.secrets["b"], .get("b")      work as usual
     .values(), .by_name(), len()      raise IntegrityError, because "a" might belong to the result
     .intact()                         leaves "a" out, for the few callers for which that is safe
 
-Nothing removes the mark while the manager runs. `Poisonable` keeps the marks, and `Table` checks
-them. `SealedValues` is the table of the secrets' values, and `NameOrders` sorts records for lists.
+A record stays marked as damaged until the manager restarts. `Poisonable` stores these marks, and
+`Table` checks them. `SealedValues` is the table of secret values. `NameOrders` sorts records by
+name for listings.
 """
 
 from bisect import bisect_left, bisect_right
@@ -32,7 +34,10 @@ from strongroom.cluster.store.records.services import ServiceRecord
 
 
 class NameOrder:
-    """Ids of records, sorted by name. Two may share a name: an evicted node and a new one."""
+    """A list of record ids, sorted by the records' names.
+
+    Names need not be unique: a new node may have the same name as an evicted node.
+    """
 
     def __init__(self, records: Iterable[Record]) -> None:
         ordered = sorted(records, key=name_of)
@@ -40,7 +45,10 @@ class NameOrder:
         self._ids = [record.id for record in ordered]
 
     def move(self, before: Record | None, after: Record | None) -> None:
-        """Update the order after a change of one record; None: it does not exist."""
+        """Update the sorted ids for a record that changed from `before` to `after`.
+
+        `before` is None for a new record, and `after` is None for a removed record.
+        """
         if before is not None and after is not None and name_of(before) == name_of(after):
             return
         if before is not None:
@@ -65,24 +73,28 @@ class NameOrder:
 
 
 class NameOrders:
-    """The records of one kind sorted by name: all of them, and those of each requested scope.
+    """Indexes that sort a table's records by name, with one index for each requested scope.
 
-    A *scope* is a set of labels, and contains the records that have them all. An operator who sees
-    only some teams' records has a scope for each team, so their lists do not scan all records. An
-    order is created for the first list and updated with every change, so a page of a long list
-    costs no more than its length.
+    A *scope* is a set of labels, and selects the records that have all of these labels. The empty
+    scope selects every record. An operator who may see only some teams' records uses one scope per
+    team, so listing does not scan all records. Each index is built on first use and then updated
+    with every change, so the cost of a page of results depends only on the page's size.
     """
 
     def __init__(self) -> None:
         self._orders: dict[frozenset[tuple[str, str]], NameOrder] = {}
         self._by_label = defaultdict[tuple[str, str] | None, list[frozenset[tuple[str, str]]]](list)
-        """The scopes, each indexed by one of its labels, to find those that a change affects.
+        """Finds the indexed label sets (scopes) that a changed record may belong to.
 
-        The scope of all records is under None.
+        Each scope is listed under one of its labels. The empty scope is listed under None.
         """
 
     def of(self, scope: Mapping[str, str], records: Callable[[], Iterable[Record]]) -> NameOrder:
-        """Return the order of a scope. If it is new, `records` is called to get all records."""
+        """Return the name index of the records that have all labels in `scope`.
+
+        If the index does not exist yet, it is built from `records()`, which must return all
+        records.
+        """
         key = frozenset(scope.items())
         order = self._orders.get(key)
         if order is None:
@@ -92,7 +104,10 @@ class NameOrders:
         return order
 
     def move(self, before: Record | None, after: Record | None) -> None:
-        """Update the orders, like `NameOrder.move`."""
+        """Update all name indexes for a record that changed from `before` to `after`.
+
+        `before` is None for a new record, and `after` is None for a removed record.
+        """
         if not self._orders:
             return
         for label in {None, *_labels_of(before).items(), *_labels_of(after).items()}:
@@ -125,7 +140,7 @@ def name_of(record: Record) -> str:
 
 
 EVERYTHING: Final[Sequence[Mapping[str, str]]] = ({},)
-"""The scopes of operators who see all objects."""
+"""The value for the `scopes` of `Table.by_name` that matches all records, whatever their labels."""
 
 R = TypeVar("R", bound=Record)
 R_co = TypeVar("R_co", bound=Record, covariant=True)
@@ -134,21 +149,21 @@ R_co = TypeVar("R_co", bound=Record, covariant=True)
 class Stored(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
     """A record with the revision at which it was last written.
 
-    A write that depends on the record passes this object, and fails if the record has changed
-    since.
+    Pass this object to a step such as `Replace`, so that the write fails if the record has changed
+    since that revision.
     """
 
     record: R_co
     generation: int
-    """Rises with each write of the record, and is sealed with it; see `history`."""
+    """The record's write counter, which is sealed with it to detect replays (see `history`)."""
     mod_revision: int
     """The engine's revision at the record's last write."""
     epoch: int = 0
-    """The number of the key that it is sealed with; see `key_epochs`."""
+    """The number of the encryption key that sealed the record (see `key_epochs`)."""
 
 
 class SealedValue(Record, frozen=True, kw_only=True):
-    """A placeholder for a secret's value in a `Stored`, with only the id of the sealed value."""
+    """A placeholder with only the id of a secret value, so the value need not be decrypted."""
 
     kind = Kind.SECRET_VALUE
 
@@ -159,11 +174,11 @@ class Poisonable:
     def __init__(self, kind: Kind) -> None:
         self.kind = kind
         self._fault: str | None = None
-        """The first damage that was found, in words; None while there is none."""
+        """A description of the first damage found in this table; None if there is no damage."""
         self._damaged: set[bytes] | None = set()
         """The engine keys of the damaged records; None if any record may be damaged."""
         self._engine_key: Callable[[str], bytes] = str.encode
-        """Returns the engine key of an id. This one is a placeholder until the first damage."""
+        """The function that maps a record id to its engine key, once `poison_record` sets it."""
 
     def poison(self, what: str) -> None:
         """Mark all records as damaged; `what` is the reason, for error messages."""
@@ -173,8 +188,9 @@ class Poisonable:
     def poison_record(self, what: str, key: bytes, engine_key: Callable[[str], bytes]) -> None:
         """Mark the record under the engine key `key` as damaged; `what` is the reason.
 
-        The mark is on the key, because the id of a record that does not decrypt is unknown. A
-        lookup computes the key of the wanted id with `engine_key`, and compares.
+        The engine key identifies the record, because the id of a record that does not decrypt is
+        unknown. Later lookups call `engine_key(record_id)` to check whether the requested record is
+        marked.
         """
         self._fault = self._fault or what
         self._engine_key = engine_key
@@ -188,11 +204,11 @@ class Poisonable:
 
     @property
     def is_wholly_damaged(self) -> bool:
-        """Whether no record can be trusted."""
+        """Whether all records of this table are marked as damaged."""
         return self._damaged is None
 
     def is_damaged(self, record_id: str) -> bool:
-        """Return whether the record with this id, or its absence, cannot be trusted."""
+        """Return whether `record_id` is marked as damaged, even if the table has no such record."""
         return self._fault is not None and (
             self._damaged is None or self._engine_key(record_id) in self._damaged
         )
@@ -217,20 +233,20 @@ class Table(Poisonable, Generic[R]):
     def __init__(self, record_type: type[R]) -> None:
         super().__init__(record_type.kind)
         self.rows: dict[str, Stored[R]] = {}
-        """The records, without the check for damage. Only the view changes them."""
+        """The records by id. Direct access skips the damage check; only the view may write."""
         self.orders = NameOrders()
         """The records sorted by name; `View.put` and `View.drop` keep this current."""
         self.changes = 0
         """Counts the changes of `rows`, so that a cache can tell whether it is outdated."""
 
     def get(self, record_id: str) -> Stored[R] | None:
-        """Return the record with an id, or None. Raises IntegrityError if it is damaged."""
+        """Return the record with `record_id`, or None. Raises IntegrityError if it is damaged."""
         if self._fault is not None:
             self.check_record(record_id)
         return self.rows.get(record_id)
 
     def __getitem__(self, record_id: str) -> Stored[R]:
-        """Return the record with an id. Raises KeyError if there is none.
+        """Return the record with `record_id`. Raises KeyError if there is none.
 
         Raises IntegrityError if `View.report_fault` has marked it as damaged, even though `rows`
         may still have its earlier content.
@@ -239,14 +255,17 @@ class Table(Poisonable, Generic[R]):
         return self.rows[record_id]
 
     def get_intact(self, record_id: str) -> Stored[R] | None:
-        """Return the record with an id, or None if it is missing or damaged. See `intact`."""
+        """Return the record with `record_id`, or None if it is missing or damaged.
+
+        Use this method only where it is safe to ignore a damaged record (see `intact`).
+        """
         return None if self.is_damaged(record_id) else self.rows.get(record_id)
 
     def intact(self, record_ids: frozenset[str] | None = None) -> tuple[Stored[R], ...]:
-        """Return the records that are not damaged: all of them, or those with the given ids.
+        """Return the undamaged records, limited to `record_ids` if that is given.
 
-        Use it only where an omitted record means less work, and never grants a right or causes a
-        removal.
+        Damaged records are skipped silently. Use this method only where skipping a record merely
+        leaves work undone, and can neither grant a right nor cause a removal.
         """
         wanted = self.rows if record_ids is None else sorted(record_ids)
         return tuple(
@@ -268,9 +287,9 @@ class Table(Poisonable, Generic[R]):
     ) -> Iterator[Stored[R]]:
         """Return the records whose name comes after `after` and starts with `prefix`, sorted.
 
-        A record must have all labels of at least one of the `scopes`. Only for kinds with names,
-        and with several scopes only for kinds whose names are unique. Consume the iterator before
-        any record changes.
+        Each item of `scopes` is a set of labels, and a record is returned only if it has all labels
+        of some item. The table's records must have names. If there are several scopes, the names
+        must also be unique. Consume the iterator before any record changes.
         """
         self.check()
 
@@ -305,9 +324,10 @@ class Table(Poisonable, Generic[R]):
 
 
 class SealedRow(msgspec.Struct, frozen=True, gc=False):
-    """A secret's value as the engine stores it, encrypted.
+    """An encrypted secret value, as the storage engine stores it.
 
-    `generation` and `epoch` are from its header, and are not authenticated until it is opened.
+    `generation` and `epoch` come from the ciphertext's header, and are not authenticated until the
+    value is decrypted.
     """
 
     sealed: bytes
@@ -320,10 +340,10 @@ class SealedRow(msgspec.Struct, frozen=True, gc=False):
 
 
 class SealedValues(Poisonable):
-    """The values of secrets, still encrypted.
+    """The view's table of secret values, which stay encrypted in memory.
 
-    A value's id is inside the ciphertext, so the rows are stored by engine key, which `blind`
-    computes from an id.
+    A value's id is inside the ciphertext, so the table is keyed by engine key. The constructor's
+    `blind` function converts an id to its engine key.
     """
 
     def __init__(self, blind: Callable[[str], bytes]) -> None:
@@ -332,14 +352,17 @@ class SealedValues(Poisonable):
         self.rows: dict[bytes, SealedRow] = {}
 
     def get(self, record_id: str) -> Stored[SealedValue] | None:
-        """Return a value's placeholder for a `Remove` or `Require` step; None if it is absent."""
+        """Return a placeholder for a secret value, or None if the value is not stored.
+
+        The placeholder can be used in a `Remove` or `Require` step without decrypting the value.
+        """
         row = self.row(record_id)
         if row is None:
             return None
         return Stored(SealedValue(id=record_id), row.generation, row.mod_revision, row.epoch)
 
     def row(self, record_id: str) -> SealedRow | None:
-        """Return the sealed value with an id (see `value_id`)."""
+        """Return the encrypted value with `record_id` (see `value_id`), or None."""
         self.check_record(record_id)
         return self.rows.get(self._blind(record_id))
 
@@ -348,7 +371,7 @@ class SealedValues(Poisonable):
         return self.is_damaged(value_id(SecretId(secret_id), number))
 
     def version(self, secret_id: SecretId, number: VersionNumber) -> Stored[SealedValue] | None:
-        """Return the value of a version, like `get`."""
+        """Return a placeholder for a secret version's value, or None if the value is not stored."""
         return self.get(value_id(secret_id, number))
 
     def __len__(self) -> int:

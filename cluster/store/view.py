@@ -6,13 +6,13 @@ from there. A read needs no network and no await, so code that does not await se
 state.
 
 The view has a table for each kind of record (`view.secrets[secret_id]`), and indexes for lookups by
-other fields (`view.tasks_of_node(node_id)`). The values of secrets are the exception: they stay
-encrypted (`SealedValues`).
+other fields (`view.tasks_of_node(node_id)`). Only the values of secrets stay encrypted in
+memory (`SealedValues`).
 
-Only `ingest` changes the view. For each revision of the engine, it calls `put` or `drop` for each
-record, and then `publish`, which wakes whoever waits for that revision. For a record that fails its
-checks, it calls `report_fault`; reads that depend on that record then raise IntegrityError (see
-`tables`).
+Only the module `ingest` changes the view. For each revision of the engine, `ingest` calls `put` or
+`drop` for each changed record. It then calls `publish`, which wakes the tasks that wait for that
+revision. If a record fails an integrity check, `ingest` calls `report_fault`, and reads that depend
+on that record then raise IntegrityError (see `tables`).
 """
 
 import asyncio
@@ -99,8 +99,10 @@ log = structlog.get_logger(__name__)
 
 
 Term = tuple[str, str]
-"""The name of an index, and a value to look up in it, such as ("task.node", node_id). An index that
-is only a set of records has the single value ""."""
+"""A lookup key of the form `(index name, value)`, such as `("task.node", node_id)`.
+
+An index that is just a set of records, such as "rollout.open", uses the empty string as its value.
+"""
 
 _WITH_RECEIPTS: Final = (Kind.RECEIPT, Kind.DELIVERY)
 _WITH_VERSIONS: Final = (Kind.SECRET, Kind.CONFIG)
@@ -108,25 +110,28 @@ _INDEXED: Final = {
     Kind.TASK, Kind.TASK_HISTORY, Kind.RECEIPT, Kind.SERVICE, Kind.ROTATION, Kind.SECRET,
     Kind.NAME, Kind.TEAM, Kind.OPERATOR, Kind.EXPOSED_VALUE, Kind.IMAGE_SIGNATURE, Kind.ROLLOUT,
 }  # fmt: skip
-"""The kinds for which `terms_of` has a case."""
+"""The kinds of record that have secondary indexes, which `terms_of` defines."""
 
 
 class Indexes:
-    """Record ids by term, for lookups by other fields than the id."""
+    """Secondary indexes, which find record ids by other fields, such as a task's node."""
 
     def __init__(self) -> None:
         self._ids: defaultdict[Term, set[str]] = defaultdict(set)
 
     def get(self, index: str, term: str) -> frozenset[str]:
-        """Return the ids of the records with a term."""
+        """Return the ids of the records that `index` lists under the value `term`."""
         return frozenset(self._ids.get((index, term), ()))
 
     def has(self, index: str, term: str) -> bool:
-        """Return whether any record has a term."""
+        """Return whether `index` lists any record under the value `term`."""
         return (index, term) in self._ids
 
     def move(self, before: Record | None, after: Record | None) -> None:
-        """Update the indexes after a change of one record; None: it does not exist."""
+        """Update the indexes for a record that changed from `before` to `after`.
+
+        `before` is None for a new record, and `after` is None for a removed record.
+        """
         if before is not None:
             for term in terms_of(before):
                 self._ids[term].discard(before.id)
@@ -138,7 +143,7 @@ class Indexes:
 
 
 def terms_of(record: Record) -> Iterable[Term]:  # noqa: C901, PLR0911, PLR0912  # a case for each kind
-    """Return the terms under which a record is found. A method of `View` reads each index."""
+    """Return the `(index name, value)` pairs under which the view indexes `record`."""
     if record.kind not in _INDEXED:
         return ()
     match record:
@@ -204,7 +209,10 @@ def _receipt_terms(receipt: ReceiptRecord) -> Iterable[Term]:
 
 
 def _secret_terms(secret: SecretRecord) -> Iterable[Term]:
-    """Return the terms by which background work and `status` find a secret; most have none."""
+    """Yield the `(index name, value)` pairs under which the view indexes `secret`.
+
+    Background jobs and `strongroom status` use these indexes. Most secrets are in none of them.
+    """
     if secret.schedule is not None:
         yield "secret.scheduled", ""
     if secret.confined_to:
@@ -238,11 +246,11 @@ __all__ = [
 
 
 ALL_KINDS: Final = "store"
-"""Used as the kind in faults that affect all kinds."""
+"""The `IntegrityFault.kind` for damage that affects the whole store."""
 AUDIT: Final = "audit"
-"""Used as the kind in faults of audit chains."""
+"""The `IntegrityFault.kind` for damage to an audit chain."""
 KEYRING: Final = "keyring"
-"""Used as the kind in faults of the stored keyring."""
+"""The `IntegrityFault.kind` for damage to the stored keyring."""
 
 
 class IntegrityFault(NamedTuple):
@@ -253,7 +261,10 @@ class IntegrityFault(NamedTuple):
 
 
 class RecordChange(NamedTuple):
-    """A change of one record. `before` is None if it is new, and `after` if it was removed."""
+    """A change of one record.
+
+    `before` is None for a new record, and `after` is None for a removed record.
+    """
 
     kind: Kind
     id: str
@@ -263,9 +274,9 @@ class RecordChange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ViewChange:
-    """All changes of one revision.
+    """The record changes that one revision made to the view.
 
-    The values of secrets are not listed: the record of their secret changes with them.
+    Secret values are not listed, because a change to a value also changes the secret's own record.
     """
 
     revision: int
@@ -273,7 +284,10 @@ class ViewChange:
 
 
 class View:
-    """All records at `revision`; reads without an await between them see the same revision."""
+    """A manager's decrypted in-memory copy of all records, as of `revision`.
+
+    Reads without an `await` between them see the same revision.
+    """
 
     def __init__(  # noqa: PLR0915  # a table for each kind
         self,
@@ -282,8 +296,9 @@ class View:
     ) -> None:
         """Create an empty view.
 
-        `blind_value` returns the engine key of a secret's value, given its id. `engine_key` returns
-        that of any kind and id; without it, one damaged record poisons its whole table.
+        `blind_value(id)` returns the engine key of a secret value. `engine_key(kind, id)` returns
+        the engine key of any record. If `engine_key` is None, one damaged record makes its whole
+        table unreadable.
         """
         self._engine_key = engine_key
         self.cluster = Table(ClusterRecord)
@@ -300,10 +315,13 @@ class View:
         self.task_statuses = Table(TaskStatusRecord)
         self.task_histories = Table(TaskHistoryRecord)
         self.receipt_records = Table(ReceiptRecord)
-        """Only the receipts with a record of their own, as in format 1. Read `receipts` instead."""
+        """The receipts that are stored as separate records, as in store format 1.
+
+        To read all receipts, use `receipts` instead.
+        """
         self.deliveries = Table(DeliveryRecord)
         self.rollouts = Table(RolloutRecord)
-        """The rollouts, each with its later steps from `rollout_steps` already applied."""
+        """The rollouts, with the incremental updates from `rollout_steps` already applied."""
         self.rollout_steps = RolloutJournal(self.rollouts)
         self.rotations = Table(RotationRecord)
         self.requests = Table(RequestRecord)
@@ -333,7 +351,7 @@ class View:
         self._indexes = Indexes()
         self._holds = RolloutHolds()
         self.project_use = ProjectUse()
-        """What counts towards each project's quota. Changed only by `put` and `drop`."""
+        """How much of its quota each project uses. Only `put` and `drop` update the totals."""
         self.format = NEWEST_FORMAT
         """The store's format, which decides what fields may be written. `ingest` updates it."""
         self._revision = 0
@@ -351,26 +369,26 @@ class View:
 
     @property
     def faults(self) -> tuple[IntegrityFault, ...]:
-        """All integrity faults found since the start."""
+        """All integrity faults that were found since the store was opened."""
         return tuple(self._faults)
 
     def table(self, kind: Kind) -> Table[Record]:
-        """Return the table of a kind; secret values have none."""
+        """Return the table with the records of `kind`, which must not be `Kind.SECRET_VALUE`."""
         return self._tables[kind]
 
     def check(self, kind: Kind) -> None:
-        """Raise IntegrityError if any record of a kind is damaged."""
+        """Raise IntegrityError if any record of the given `kind` is damaged."""
         (self.secret_values if kind is Kind.SECRET_VALUE else self._tables[kind]).check()
 
     def check_record(self, kind: Kind, record_id: str) -> None:
-        """Raise IntegrityError if one record is damaged."""
+        """Raise IntegrityError if the record with `kind` and `record_id` is damaged."""
         collection = self.secret_values if kind is Kind.SECRET_VALUE else self._tables[kind]
         collection.check_record(record_id)
 
     def services_with_damage(self, service_ids: Iterable[str]) -> frozenset[str]:
-        """Return those of the services that need a damaged record.
+        """Return the ids in `service_ids` whose services depend on a damaged record.
 
-        That is their own record, or that of a secret, a config or a signing policy that they use.
+        A service depends on its own record, and on its secrets, configs and signing policies.
         """
         collections = (self.services, self.secrets, self.configs, self.secret_values)
         if not any(table.has_damage for table in (*collections, self.signing_policies)):
@@ -378,7 +396,7 @@ class View:
         return frozenset(filter(self._needs_damaged_record, service_ids))
 
     def _needs_damaged_record(self, service_id: str) -> bool:
-        """Read everything that a service needs, and return whether one of the reads raises."""
+        """Return whether a service, or a secret, config or signing policy it uses, is damaged."""
         try:
             service = self.services.get(service_id)
             if service is None:
@@ -396,23 +414,23 @@ class View:
         return False
 
     def secret_by_name(self, name: str) -> Stored[SecretRecord] | None:
-        """Return the secret with a name, ignoring case."""
+        """Return the secret called `name` (ignoring case), or None."""
         return self.secrets.get(self._owner_of(Kind.SECRET, name))
 
     def config_by_name(self, name: str) -> Stored[ConfigRecord] | None:
-        """Return the config with a name, ignoring case."""
+        """Return the config called `name` (ignoring case), or None."""
         return self.configs.get(self._owner_of(Kind.CONFIG, name))
 
     def source(self, secret_id: SecretId) -> Stored[VersionedRecord] | None:
-        """Return the secret or config that a service refers to; no id belongs to both."""
+        """Return the secret or config with `secret_id`, or None. Their ids never collide."""
         return self.secrets.get(secret_id) or self.configs.get(secret_id)
 
     def service_by_name(self, name: str) -> Stored[ServiceRecord] | None:
-        """Return the service with a name, ignoring case."""
+        """Return the service called `name` (ignoring case), or None."""
         return self.services.get(self._owner_of(Kind.SERVICE, name))
 
     def node_by_name(self, name: str) -> Stored[NodeRecord] | None:
-        """Return the node with a name, ignoring case."""
+        """Return the node called `name` (ignoring case), or None."""
         return self.nodes.get(self._owner_of(Kind.NODE, name))
 
     def tasks_of_node(self, node_id: NodeId) -> tuple[Stored[TaskRecord], ...]:
@@ -424,9 +442,10 @@ class View:
         return self.tasks.pick(self._indexes.get("task.service", service_id))
 
     def has_former_tasks_concerning(self, node_id: NodeId) -> bool:
-        """Return whether a node has a former task, or may have taken over that of another node.
+        """Return whether a node has a former task, or may have replaced another node's.
 
-        A *former task* was moved while its node was down, and that node may still need its files.
+        A *former task* is a task that was moved away while its node was down. That node may still
+        need the task's files.
         """
         own = self._indexes.get("history.former-task", node_id)
         return bool(own or self._indexes.get("history.retained", ""))
@@ -434,11 +453,18 @@ class View:
     def histories_with_former_task_of(
         self, node_id: NodeId
     ) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Return the intact task histories with a moved task whose files this node may need."""
+        """Return the task histories that list a task that left `node_id` while it was down.
+
+        A task counts only if the node may still need its files. Damaged records are skipped.
+        """
         return self.task_histories.intact(self._indexes.get("history.former-task", node_id))
 
     def histories_with_retained_files(self) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Return the intact task histories with a moved task whose returned node retains files."""
+        """Return the task histories that list a moved task whose old node still keeps its files.
+
+        Such a task was moved while the old node was down, and the node has since reconnected.
+        Damaged records are skipped.
+        """
         return self.task_histories.intact(self._indexes.get("history.retained", ""))
 
     def receipts_of_node(self, node_id: NodeId) -> tuple[Stored[ReceiptRecord], ...]:
@@ -452,9 +478,10 @@ class View:
     def receipts_of_task(
         self, service_id: ServiceId, node_id: NodeId
     ) -> tuple[Stored[ReceiptRecord], ...]:
-        """Return the receipts of a service on a node, without those of dropped versions.
+        """Return a service's receipts on a node, except for versions that the node has removed.
 
-        Every acknowledgement reads this list, and the dropped receipts grow with each rotation.
+        Removed versions are left out for speed: they accumulate with each rotation, and this method
+        runs for every acknowledgement from an agent.
         """
         return self.receipts.pick(self._indexes.get("receipt.task", f"{service_id}.{node_id}"))
 
@@ -463,11 +490,18 @@ class View:
         return self.receipts.pick(self._indexes.get("receipt.secret", secret_id))
 
     def services_referring_to(self, secret_id: SecretId) -> tuple[Stored[ServiceRecord], ...]:
-        """Return the services whose current, previous or earlier spec refers to a secret."""
+        """Return the services that refer to a secret.
+
+        The reference may be in the current spec, in `previous_spec`, or in an earlier spec that
+        tasks still use during a rollout.
+        """
         return self.services.pick(self.service_ids_with_secret(secret_id))
 
     def service_ids_with_secret(self, secret_id: str) -> frozenset[str]:
-        """Return the ids of `services_referring_to`, also while other services are damaged."""
+        """Return the ids of the services that refer to a secret.
+
+        Unlike `services_referring_to`, this method works even if a service's record is damaged.
+        """
         referring = self._indexes.get("service.secret", secret_id)
         return referring | self.holds.services_holding(SecretId(secret_id))
 
@@ -494,28 +528,31 @@ class View:
         return self._indexes.has("secret.confined", "")
 
     def secrets_scheduled(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the intact secrets that have a schedule."""
+        """Return the secrets that have a rotation schedule, skipping damaged records."""
         return self.secrets.intact(self._indexes.get("secret.scheduled", ""))
 
     def secrets_owing(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the intact secrets with a pending revocation or a queued rotation."""
+        """Return the undamaged secrets that have a pending revocation or a queued rotation."""
         return self.secrets.intact(self._indexes.get("secret.owing", ""))
 
     def secrets_with_deadlines(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the intact secrets that need a periodic check: a version is active or expires, or
-        there are more retired versions than the secret keeps."""
+        """Return the secrets whose versions need a periodic check, skipping damaged records.
+
+        A secret needs the check if it has a version in the state `active`, a primary version with
+        an expiry date, or more retired values than its `keep` setting allows.
+        """
         return self.secrets.intact(self._indexes.get("secret.passing", ""))
 
     def secrets_exposed(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the intact secrets with a version that was on an evicted node."""
+        """Return the undamaged secrets that have a version that was on an evicted node."""
         return self.secrets.intact(self._indexes.get("secret.exposed", ""))
 
     def exposed_values_with(self, digest: bytes) -> tuple[Stored[ExposedValueRecord], ...]:
-        """Return the intact records of the exposed versions whose value has a digest."""
+        """Return the undamaged `ExposedValueRecord`s whose digest equals `digest`."""
         return self.exposed_values.intact(self._indexes.get("exposed-value.digest", digest.hex()))
 
     def signatures_of_team(self, team: str) -> list[ImageSignatureRecord]:
-        """Return the intact signatures that were accepted for a team, withdrawn ones too."""
+        """Return the undamaged image signatures of `team`, including withdrawn signatures."""
         signatures = self.image_signatures.intact(self._indexes.get("image-signature.team", team))
         return [stored.record for stored in signatures]
 
@@ -524,30 +561,30 @@ class View:
         return self.rotations.pick(self._indexes.get("rotation.secret", secret_id))
 
     def teams_with(self, operator: str, groups: Iterable[str]) -> tuple[Stored[TeamRecord], ...]:
-        """Return the teams that an operator is in, by name or by one of their groups."""
+        """Return the teams that `operator` belongs to, directly or through one of `groups`."""
         by_name = self._indexes.get("team.member", operator)
         return self.teams.pick(
             by_name.union(*(self._indexes.get("team.group", group) for group in groups))
         )
 
     def gives_rights(self, label: tuple[str, str]) -> bool:
-        """Return whether a team's grant, a deployer's scope or a project uses a label."""
+        """Return whether `label` is used in a team's grant, a deployer's labels or a project."""
         for table in (self.teams, self.operators, self.projects):
             table.check()
         known = self._indexes.get("label", "=".join(label))
         return bool(known) or self.project_use.project_with(label) is not None
 
     def reserved_names(self) -> tuple[Stored[NameRecord], ...]:
-        """Return the reserved names of removed services, in order."""
+        """Return the reserved names of removed services, sorted by name."""
         return self.names.pick(self._indexes.get("name.reserved", ""))
 
     def count_names(self, taken_by: str) -> int:
-        """Return how many names count towards an operator's limit."""
+        """Return how many service names the operator `taken_by` has taken, for the name quota."""
         self.names.check()
         return len(self._indexes.get("name.taken-by", taken_by))
 
     def _owner_of(self, kind: Kind, name: str) -> str:
-        """Return the id of the object that has a name; "" if there is none."""
+        """Return the id of the object of `kind` that is called `name`, or "" if there is none."""
         stored = self.names.get(name_id(kind, name))
         return "" if stored is None else stored.record.owner
 
@@ -572,10 +609,10 @@ class View:
                 self._waiting.remove(waiter)
 
     def subscribe(self, callback: Callable[[ViewChange], None]) -> Callable[[], None]:
-        """Call `callback` after each applied revision; return a function that unsubscribes it.
+        """Call `callback` after each revision is applied, and return a function to unsubscribe.
 
-        It runs while the view is being updated, so it must be fast. The view shows the revision
-        that is passed to it.
+        The callback must be fast, because it blocks further updates of the view. While it runs, the
+        view is at the revision of the `ViewChange` that it receives.
         """
         self._callbacks.append(callback)
 
@@ -640,7 +677,7 @@ class View:
     def _move_receipts(
         self, before: Stored[Record] | None, after: Stored[Record] | None
     ) -> tuple[RecordChange, ...]:
-        """Apply the change of a record that contains receipts, as changes of single receipts."""
+        """Update the receipt indexes for a changed record, and return one change per receipt."""
         self.receipt_ages.move(before, after)
         changes = []
         for receipt_id, was, now in self.receipts.move(before, after):
@@ -651,10 +688,10 @@ class View:
         return tuple(changes)
 
     def _update_mounted_versions(self) -> Iterator[RecordChange]:
-        """Update the mounted versions in the tasks' statuses, and yield the changes.
+        """Recompute `mounted` in the tasks' statuses from their receipts, and yield the changes.
 
-        They are derived from the receipts, so that a rotation need not write the status of every
-        task.
+        Because the field is derived in memory, rotating a secret need not rewrite every task's
+        status.
         """
         for task in self._reported:
             stored = self.task_statuses.rows.get(task)
@@ -672,7 +709,7 @@ class View:
         self._reported.clear()
 
     def _advance_rollouts(self) -> Iterator[RecordChange]:
-        """Apply the new steps of large rollouts to their records, and yield the changes."""
+        """Merge new `RolloutStepRecord`s into their rollouts, and yield the resulting changes."""
         for before, after in self.rollout_steps.apply():
             self._holds.put(after)
             yield RecordChange(Kind.ROLLOUT, after.id, before, after)
@@ -700,7 +737,10 @@ class View:
             self.rollouts.poison(what)
 
     def publish(self, revision: int, changed: tuple[RecordChange, ...]) -> None:
-        """Announce a revision whose changes are all applied, to waiters and to subscribers."""
+        """Advance the view to `revision`, and notify waiting tasks and subscribers.
+
+        All changes of the revision must already be applied.
+        """
         changed = (*changed, *self._update_mounted_versions(), *self._advance_rollouts())
         self._revision = max(self._revision, revision)
         due = [waiter for waiter in self._waiting if waiter[0] <= self._revision]

@@ -1,7 +1,7 @@
 """Records of signed images: operators' public keys, accepted signatures, and policies.
 
-A policy is stored by the name of its service or secret, apart from that object's record. So no
-update, rollback or removal of the object changes it.
+A signing policy is a separate record, keyed by the name of the service or secret that it protects.
+So the policy survives an update, rollback or removal of that service or secret.
 """
 
 from strongroom.cluster.store.records.kinds import Kind, Record
@@ -16,31 +16,38 @@ class SigningKeyRecord(Record, frozen=True, kw_only=True):
     kind = Kind.SIGNING_KEY
     operator: str
     public_key: str
-    """The key in OpenSSH's one-line format."""
+    """The public signing key in OpenSSH's one-line format."""
     fingerprint: str
     algorithm: str
     created_at: float
     removed_at: float | None = None
-    """When the key was removed.
+    """When the signing key was removed.
 
-    The record stays while signatures refer to it, so that nobody else can submit them.
+    The record is retained while signatures refer to the key. Otherwise another operator could
+    register the key and submit those signatures as their own.
     """
     waiting: bool = False
-    """Whether a restore has suspended the key, so that an admin may admit it again."""
+    """Whether the signing key is disabled after a restore, until an admin admits it."""
 
 
 class ImageSignatureRecord(Record, frozen=True, kw_only=True):
-    """A verified signature; id is derived from its key and digests."""
+    """A verified signature of container images.
+
+    The id is derived from the signing key and the image digests.
+    """
 
     kind = Kind.IMAGE_SIGNATURE
     format: str
     digests: tuple[str, ...]
     names: tuple[str, ...]
-    """The repository names that the signer wrote beside the digests; for display only."""
+    """The repository names that the signer gave for the signed images; for display only."""
     signer: str
     fingerprint: str
     teams: tuple[str, ...]
-    """The signer's teams at the time of signing, for which the signature counts until withdrawn."""
+    """The teams that the signer belonged to at the time of signing.
+
+    The signature is valid on behalf of these teams until it is withdrawn.
+    """
     signed_at: float
     withdrawn_at: float | None = None
     withdrawn_by: str = ""
@@ -54,17 +61,22 @@ class ImageSignatureRecord(Record, frozen=True, kw_only=True):
 
 
 class SigningPolicyRecord(Record, frozen=True, kw_only=True):
-    """The teams that must sign for a service or a secret; id is `name_id()` of that object."""
+    """The teams that must sign an image before it may get a service's or a secret's files.
+
+    The id is the `name_id()` of that service or secret.
+    """
 
     kind = Kind.SIGNING_POLICY
     name: str
     teams: dict[str, int]
-    """The teams that must sign, each with the cluster's `first_version` when it was added.
+    """The teams that must sign an image.
 
-    A restore raises `first_version`, so a different number means that signatures may be lost.
+    Each team maps to the value that `ClusterRecord.first_version` had when the team was added. A
+    restore increases `first_version`, so an outdated number means that a restore may have lost the
+    team's signatures.
     """
 
     @property
     def subject_kind(self) -> Kind:
-        """Whether it is for a service or a secret."""
+        """The kind of object that this policy protects: `Kind.SERVICE` or `Kind.SECRET`."""
         return Kind(self.id.partition("/")[0])
