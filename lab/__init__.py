@@ -1,1 +1,1 @@
-"""The guided lab: a tour, scenarios and tasks on a real cluster on this machine."""
+"""The guided lab: a tour, scenarios and exercises that use a real cluster on this machine."""

@@ -1,4 +1,4 @@
-"""The flags and verbs of `strongroom lab`. Imports nothing that would make `--help` slow."""
+"""Defines the flags and subcommands of `strongroom lab`, without imports that slow `--help`."""
 
 from argparse import SUPPRESS, BooleanOptionalAction
 from pathlib import Path
@@ -13,7 +13,10 @@ TASK_WORDS = {
     "solution": "show the commands that solve the exercise",
     "text": "show the exercise's text again",
 }
-"""The commands of an exercise's shell with their help texts; each is also a flag."""
+"""The help text of each command that a learner can type in an exercise's shell.
+
+Each command is also a flag of `strongroom lab task`, such as `--hint`.
+"""
 
 _EPILOG = """\
 examples:
@@ -34,7 +37,10 @@ steps are only not shown ends `make lab` with 0, unless the variable CI is set
 
 
 def add_arguments(parser: Parser) -> None:
-    """Add all flags and verbs; without a verb, a scenario runs."""
+    """Add the flags and subcommands of `strongroom lab` to `parser`.
+
+    Without a subcommand, the lab runs a scenario.
+    """
     parser.epilog = _EPILOG
     parser.add_argument("--list", action="store_true", help="list the scenarios")
     parser.add_argument(
@@ -78,7 +84,7 @@ def add_arguments(parser: Parser) -> None:
 
 
 def _accept_abbreviations(*parsers: Parser) -> None:
-    """Accept `--scen` for `--scenario`, as the lab of earlier releases does."""
+    """Allow abbreviated flags, such as `--scen` for `--scenario`, as earlier releases did."""
     for parser in parsers:
         parser.allow_abbrev = True
 

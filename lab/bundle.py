@@ -1,8 +1,8 @@
-"""`bundle`: one file with all that the lab needs, for a classroom without a network.
+"""`strongroom lab bundle`: packs the lab into one archive, for a classroom without a network.
 
-Packs the committed state, the locked wheels for this platform, the unpacked etcd, and container
-images that were saved to build/images. Only pip downloads anything. The only change to the checkout
-is the archive in build/.
+The archive contains the last Git commit, the wheels from the lock files for this platform, the etcd
+binaries, and any container images saved in build/images. Only the Python packages are downloaded,
+by pip. The command changes nothing in the checkout, apart from writing the archive to build/.
 """
 
 import platform
@@ -16,15 +16,15 @@ from pathlib import Path
 from strongroom.lab.terminal.shell import LabError
 
 WHEELS = ".wheels"
-"""The directory of wheels that tools/setup_venv.sh prefers to a package index."""
+"""The directory of bundled wheels, from which tools/setup_venv.sh installs if it exists."""
 IMAGES = "build/images"
 GUIDE = "OFFLINE.md"
 RAFTOS_LOCK = "lab/raftos/requirements.lock"
 RAFTOS_OPTIONS = ("--require-hashes", "--no-deps", "--no-build-isolation")
-"""pip's options for installing raftos.
+"""The pip options for installing the Raft library `raftos`.
 
-They skip its dependencies, which do not install on current Pythons, and use the installed build
-tools.
+The options skip the library's dependencies, which cannot be installed on current Python versions,
+and make pip use the build tools that are already installed.
 """
 _LOCK = "requirements-dev.lock"
 _TIMEOUT_S = 900.0
@@ -46,7 +46,10 @@ about isolation need root's rights. Nothing is fetched: the packages are in `.wh
 
 
 def run(repository: Path | None, output: Path | None) -> int:
-    """Write the bundle and return an exit code; raise LabError if something it needs is missing."""
+    """Write the archive for running the lab offline, and return an exit code.
+
+    Raises LabError if a prerequisite, such as a Git checkout or etcd, is missing.
+    """
     if repository is None:
         raise LabError(
             "a bundle is a copy of a Git checkout, and this is an installed package; run "

@@ -38,7 +38,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _advise_on_checkout(error: Exception, checkout: Path | None) -> str:
-    """Return advice to append to the error if the checkout is not writable, else ""."""
+    """Return a hint to append if `error` was caused by a read-only Git checkout, or else ""."""
     refused = error.filename if isinstance(error, PermissionError) else None
     if checkout is None or refused is None or Path(refused).parent != checkout:
         return ""
@@ -48,9 +48,11 @@ def _advise_on_checkout(error: Exception, checkout: Path | None) -> str:
 
 
 def _find_sourced_lab(arguments: argparse.Namespace, checkout: Path | None) -> Layout | None:
-    """Return the running lab whose file `env` this terminal has sourced, unless flags name another.
+    """Return the layout of the running lab whose `env` file the user's shell has sourced.
 
-    Only for the commands of a second terminal; those that start or remove a lab ignore `env`.
+    Returns None if there is no such lab, or if `--directory` or `--runtime` selects a different
+    lab. Only commands that attach to a running lab, such as `lab shell`, use the sourced variables.
+    For commands that start or remove a lab, the result is always None.
     """
     if not (arguments.verb == "shell" or (arguments.verb == "task" and arguments.word)):
         return None

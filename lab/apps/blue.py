@@ -1,9 +1,9 @@
-"""Blue: a service that reads its secret once and again when it gets SIGHUP.
+"""The example service `blue`, which reads its secret at startup and after each SIGHUP.
 
     blue.py FILE
 
-This is typical of programs with a lasting connection. The agent signals after it replaces the file.
-It prints sizes, never values.
+Programs with a long-lived connection typically work this way. The agent sends SIGHUP after it has
+replaced the file. The program prints the secret's size, never its value.
 """
 
 import signal

@@ -16,7 +16,7 @@ SIZE = 65_536
 
 
 def forward(source: socket.socket, sink: socket.socket) -> None:
-    """Copy data from `source` to `sink` until it ends, then shut down both sockets."""
+    """Copy data from `source` to `sink` until EOF or an error, then shut down both sockets."""
     with contextlib.suppress(OSError):
         while chunk := source.recv(SIZE):
             sink.sendall(chunk)

@@ -21,7 +21,7 @@ TIMEOUT_S = 10.0
 
 
 class Certificate:
-    """The service's TLS context, which is reloaded whenever the agent replaces the files."""
+    """The service's TLS context, reloaded whenever the agent replaces the certificate files."""
 
     def __init__(self, purpose: ssl.Purpose) -> None:
         self._purpose = purpose
@@ -29,7 +29,7 @@ class Certificate:
         self._context = ssl.create_default_context(purpose)
 
     def context(self) -> ssl.SSLContext:
-        """Return a context for the next connection."""
+        """Return an SSL context with the service's current certificate, for the next connection."""
         # All three from one set: `..data` may be swapped while they are read.
         current = os.path.realpath(f"{FILES}/..data")
         if current != self._loaded:
@@ -42,7 +42,7 @@ class Certificate:
 
 
 def identity(peer: dict[str, Any]) -> str:
-    """Return the SPIFFE id of a checked certificate."""
+    """Return the SPIFFE id in `peer`, a verified certificate as `getpeercert()` returns it."""
     return str(dict(peer["subjectAltName"])["URI"])
 
 
@@ -78,7 +78,7 @@ def listen(port: int, who: str) -> None:
 
 
 def call(port: int, who: str, times: int) -> int:
-    """Send `times` requests, or without end if it is 0; return how many failed."""
+    """Send `times` requests to the server (0 means for ever), and return how many failed."""
     own, failed, asked = Certificate(ssl.Purpose.SERVER_AUTH), 0, 0
     while not times or asked < times:
         asked += 1

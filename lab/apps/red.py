@@ -1,8 +1,8 @@
-"""Red: a service that polls its secret's file, and prints a line when it changes.
+"""The example service `red`, which polls its secret file and prints a line after each change.
 
     red.py FILE
 
-Runs with the system's Python and nothing else. It prints sizes, never values.
+The program needs only the system's Python. It prints the secret's size, never its value.
 """
 
 import sys

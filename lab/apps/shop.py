@@ -1,10 +1,10 @@
-"""The shop: takes orders over HTTP, and has each one paid through a third party's API.
+"""An example shop that takes orders over HTTP, and calls a third party's API for payment.
 
     API_KEY=... python3 shop.py          the key itself, or
     API_KEY_FILE=... python3 shop.py     the name of a file with the key
 
-It reads the key once, when it starts. SHOP_PORT, API_PORT and LOG_LEVEL are its other settings.
-This program is for the lab's tasks, and has mistakes for you to find.
+The shop reads the API key once, at startup. It also reads the variables SHOP_PORT, API_PORT and
+LOG_LEVEL. This program is for the lab's exercises, and has mistakes for you to find.
 """
 
 import logging
@@ -26,7 +26,7 @@ def read_key() -> str:
 
 
 def order(item: str, key: str) -> int:
-    """Have an item paid, and return the HTTP status."""
+    """Send a payment request for `item` to the third party, and return the HTTP status."""
     headers = {"Authorization": f"Bearer {key}", "X-Item": item}
     if item not in ITEMS:
         log.error("order of %s failed: no such item, request %s", item, headers)
@@ -41,7 +41,7 @@ def order(item: str, key: str) -> int:
 
 
 def main() -> None:
-    """Serve `POST /orders/ITEM` until ended."""
+    """Serve `POST /orders/ITEM` until the process is stopped."""
     level = os.environ.get("LOG_LEVEL", "info").upper()
     logging.basicConfig(level=level, format="%(asctime)s %(levelname)s %(message)s")
     key = read_key()

@@ -29,11 +29,11 @@ from typing import Any
 HOST = "127.0.0.1"
 REQUEST_LIMIT = 4096
 BEGINNING = 6
-"""How many leading characters of a credential the console shows, to identify it."""
+"""How many leading characters of each credential the `list` command shows."""
 
 
 class Ledger:
-    """The credentials, and how often each was used."""
+    """The credentials that the simulated third-party API knows, and how often each was used."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -61,7 +61,7 @@ class Ledger:
         return credential
 
     def revoke(self, number: int) -> None:
-        """Refuse a credential from now on; they are counted from 1."""
+        """Revoke the credential with the given `number`. Credentials are numbered from 1."""
         with self._lock:
             self._revoked.add(number)
 
@@ -71,20 +71,20 @@ class Ledger:
             self._revoked |= set(range(1, len(self._digests)))
 
     def adopt(self, credential: str) -> None:
-        """Accept a credential that the customer made; doing it again changes nothing."""
+        """Register a credential that the customer generated, unless it is registered already."""
         digest = _digest(credential)
         with self._lock:
             if digest not in self._digests:
                 self._add(credential)
 
     def drop(self, credential: str) -> None:
-        """Refuse a credential from now on, whether it is known or not."""
+        """Revoke `credential`. Does nothing if the credential is unknown."""
         digest = _digest(credential)
         with self._lock:
             self._revoked |= {n for n, known in enumerate(self._digests, 1) if known == digest}
 
     def knows(self, credential: str) -> bool:
-        """Return whether a credential is accepted, without counting a call."""
+        """Return whether `credential` is valid, without changing the usage counters."""
         digest = _digest(credential)
         with self._lock:
             numbers = {n for n, known in enumerate(self._digests, 1) if known == digest}
@@ -102,7 +102,10 @@ class Ledger:
             return False
 
     def record_path(self, credential: str, path: str) -> None:
-        """Record the API path that a known credential was used for, even if it is revoked."""
+        """Record that `credential` was used for the API `path`.
+
+        Revoked credentials are recorded too, but unknown credentials are ignored.
+        """
         digest = _digest(credential)
         with self._lock:
             if digest in self._digests:
@@ -114,19 +117,20 @@ class Ledger:
             return sorted(self._paths.get(_digest(credential), ()))
 
     def list_valid(self) -> list[str]:
-        """Return the valid credentials, so that an exercise's verdict can find parts of them."""
+        """Return the valid credentials, so an exercise's check can search for leaked fragments."""
         with self._lock:
             return [value for n, value in enumerate(self._values, 1) if n not in self._revoked]
 
     def usage(self) -> dict[str, object]:
-        """Return the number of accepted calls for each credential, and of all refused calls."""
+        """Return the number of accepted API calls per credential, and the total of refusals."""
         with self._lock:
             return {"accepted": list(self._accepted), "refused": self._refused}
 
     def credentials(self) -> list[dict[str, object]]:
-        """Return each credential's state and counters.
+        """Return each credential's state and usage counters.
 
-        `refused_since` counts all calls refused since it was issued, whichever value they used.
+        `refused_since` is the number of API calls refused since the credential was issued,
+        including calls that used other credentials.
         """
         with self._lock:
             return [
@@ -148,7 +152,7 @@ def _digest(credential: str) -> bytes:
 
 
 def _handle_console_request(ledger: Ledger, request: dict[str, Any]) -> dict[str, object]:
-    """Carry out one request of the console."""
+    """Execute an administrative request, such as "issue" or "revoke", and return the response."""
     match request["do"]:
         case "issue":
             return {"credential": ledger.issue()}
@@ -174,7 +178,7 @@ def _handle_console_request(ledger: Ledger, request: dict[str, Any]) -> dict[str
 
 
 def serve(port: int, path: str, host: str = HOST) -> None:
-    """Serve the API and the console until ended."""
+    """Serve the HTTP API on `port` and administrative requests on the Unix socket `path`."""
     ledger = Ledger()
 
     class Api(BaseHTTPRequestHandler):
@@ -207,7 +211,7 @@ def serve(port: int, path: str, host: str = HOST) -> None:
 
 
 def ask(path: str, **request: object) -> dict[str, Any]:
-    """Send a request to the console's socket, and return the response."""
+    """Send an administrative request to the Unix socket `path`, and return the response."""
     with socket.socket(socket.AF_UNIX) as console:
         console.connect(path)
         console.sendall(json.dumps(request).encode() + b"\n")
@@ -234,12 +238,12 @@ def rotate(path: str, call: dict[str, Any]) -> bool:
 
 
 def _credential(version: dict[str, Any]) -> str:
-    """Return a version's value, or an empty string if the value is no longer stored."""
+    """Decode a secret version's value from a hook request; return "" if the value is missing."""
     return base64.b64decode(version["value"] or "").decode()
 
 
 def report(sentence: str, counts: dict[str, Any]) -> None:
-    """Print a sentence for a person at a terminal, or the counts as JSON for a program."""
+    """Print `sentence` if standard output is a terminal, and otherwise `counts` as JSON."""
     sys.stdout.write(f"{sentence if sys.stdout.isatty() else json.dumps(counts)}\n")
 
 
@@ -292,7 +296,7 @@ def write_list(path: str) -> None:
 
 
 def main(words: list[str]) -> None:
-    """Run one of the commands."""
+    """Run the subcommand that the command-line arguments `words` select."""
     match words:
         case ["serve", port, path, *host]:
             serve(int(port), path, *host)

@@ -1,7 +1,7 @@
-"""Twitter: a service that calls a third party's API with its credential, again and again.
+"""The example service `twitter`, which repeatedly calls a third party's API with a credential.
 
-It opens the file for every call, so a rotation needs nothing of it: no signal, no restart. While
-there is no file it makes no call.
+The program rereads the credential's file for every call, so rotating the secret needs no signal or
+restart. While the file is missing, the program makes no calls.
 
     twitter.py FILE URL [--once]
 """

@@ -1,7 +1,8 @@
 """Creates a cluster in containers: initialises the first manager, and joins the other machines.
 
-docker-compose.yml runs it for the lab, and packaging/small-cluster/strongroom.yml for one manager
-and one node. It runs the commands of docs/how-to/install.md#one-machine.
+Two compose files run this script: docker-compose.yml for the lab, and
+packaging/small-cluster/strongroom.yml for a cluster of one manager and one node. The script runs
+the commands of docs/how-to/install.md#one-machine.
 
 Join tokens and the unlock key are passed in separate tmpfs volumes, and never appear in a command
 line or a log. A second run does only the missing steps, and never creates a cluster over existing
@@ -28,10 +29,10 @@ ADMIN = Path("/run/managers")
 JOIN = Path("/run/join")
 UNLOCK_KEY = Path("/run/unlock/key")
 SAVED_KEY = Path("/var/lib/strongroom-operator/demo-unlock.key")
-"""Where demo.py saves the unlock key on disk.
+"""The file in which demo.py saves the unlock key on disk.
 
-It is in the operator's volume, because a volume that only the demo uses would outlive `down
---volumes`.
+The file is in the volume of the `operator` container, because `docker compose down --volumes` would
+not remove a volume that only the demo uses.
 """
 CONTEXT = "lab"
 FIRST_ADMIN = "admin"
@@ -46,11 +47,11 @@ SAVE_KEY = (
 )
 START_OVER = f"docker compose --profile page down --volumes; rm -f {LAB_KEY}"
 SIDES = ("left", "right")
-"""The label `side` of the nodes, in their order."""
+"""The values of the node label `side` for the first and the second node."""
 PERIOD_S = 0.5
 COMMAND_TIMEOUT_S = 120.0
 TOKEN_MODE = 0o440
-"""The mode of a join token's file. The agent reads it through the volume's group."""
+"""The file mode of a join token. The agent reads the file as a member of the volume's group."""
 
 
 class BootstrapError(Exception):
@@ -84,14 +85,17 @@ def say(text: str) -> None:
 
 
 def advise(*lines: str) -> None:
-    """Print advice in a frame, so that it stands out among the logs of all containers."""
+    """Print `lines` between separator lines, so they stand out in the combined container logs."""
     for line in ("=" * 80, *lines, "=" * 80):
         say(line)
 
 
 @contextmanager
 def exclusively() -> Iterator[None]:
-    """Hold a lock against other bootstraps and demos, which could replace the unlock key."""
+    """Hold a file lock, so that only one bootstrap.py or demo.py runs at a time.
+
+    A concurrent run could replace the unlock key.
+    """
     directory = os.open(UNLOCK_KEY.parent, os.O_RDONLY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)
@@ -101,7 +105,7 @@ def exclusively() -> Iterator[None]:
 
 
 def wait_until(check: Callable[[], bool], timeout_s: float, otherwise: str) -> None:
-    """Poll until `check` is true; raise BootstrapError with `otherwise` after the timeout."""
+    """Poll until `check()` is true. On timeout, raise `BootstrapError(otherwise)`."""
     end = time.monotonic() + timeout_s
     while not check():
         if time.monotonic() > end:
@@ -133,7 +137,7 @@ class Cluster:
     is_small: bool
     """Whether the compose file is packaging/small-cluster/strongroom.yml."""
     is_demo: bool = False
-    """Whether commands are shown, and a new unlock key is written to disk."""
+    """Whether this is demo.py, which prints its commands and saves the unlock key on disk."""
 
     @property
     def compose(self) -> str:
@@ -141,27 +145,28 @@ class Cluster:
         return SMALL_COMPOSE if self.is_small else "docker compose"
 
     def change(self, *words: str) -> None:
-        """Run a command that changes the cluster; the demo prints it first."""
+        """Run a command that changes the cluster. If `is_demo` is set, print the command first."""
         if self.is_demo:
             sys.stdout.write(f"$ {shlex.join(words)}\n")
             sys.stdout.flush()
         run(*words)
 
     def token_of(self, manager: str) -> Path:
-        """Return where a manager's join token is until it has joined.
+        """Return the path of the file that holds a manager's join token during its join.
 
-        An interrupted join continues only with the same token, so the demo keeps it on disk.
+        An interrupted join can resume only with the same token, so the demo uses a persistent
+        directory.
         """
         directory = SAVED_KEY.parent if self.is_demo else Path(tempfile.gettempdir())
         return directory / f"{manager}.token"
 
     def service_of(self, node: str) -> str:
-        """Return the name of a node's agent in the compose file."""
+        """Return the name of the compose service that runs the agent of `node`."""
         return "agent" if self.is_small else node
 
 
 def wait_for_stable_states(cluster: Cluster) -> dict[str, str]:
-    """Wait until each manager is empty, locked or serving, and return the states."""
+    """Wait until each manager's state is `empty`, `locked` or `serving`; return the states."""
     states: dict[str, str] = {}
     for manager in cluster.managers:
 
@@ -206,13 +211,16 @@ def create_cluster(cluster: Cluster, states: Mapping[str, str]) -> None:
 
 
 def remove_context() -> None:
-    """Remove the first admin's context, if there is one."""
+    """Remove the `strongroom` CLI context of the cluster's first admin, if the context exists."""
     if CONTEXT in run("strongroom", "context", "ls", "--quiet").split():
         run("strongroom", "context", "rm", CONTEXT)
 
 
 def ensure_context(cluster: Cluster) -> None:
-    """Renew the first admin's certificate if it is missing, expired or older than a restore."""
+    """Issue a new certificate and CLI context for the first admin, unless the context works.
+
+    The context fails if its certificate is missing, has expired, or was issued before a restore.
+    """
     try:
         known_nodes()
     except BootstrapError:
@@ -224,7 +232,10 @@ def ensure_context(cluster: Cluster) -> None:
 
 
 def join_managers(cluster: Cluster, states: Mapping[str, str]) -> None:
-    """Join each manager in the state `empty` or `interrupted`, with its own join token."""
+    """Add the managers whose state is `empty` or `interrupted` to the cluster.
+
+    Each manager uses its own join token.
+    """
     first, *others = cluster.managers
     for manager in others:
         token = cluster.token_of(manager)
@@ -267,10 +278,11 @@ def has_identity(cluster: Cluster, node: str) -> bool:
 
 
 def admit_nodes(cluster: Cluster) -> None:
-    """Give each missing node its own join token, and wait until all nodes are ready.
+    """Give a join token to each node that has not joined, and wait until the nodes are ready.
 
-    After a restore, an agent without an identity takes the place of the backup's node. One that has
-    its identity may have newer files than the backup, so admitting it is left to a person.
+    After a restore, an agent that has never joined replaces the restored node of the same name. An
+    agent that has joined before may have newer secret files than the backup, so an operator must
+    admit its node manually.
     """
     known = known_nodes()
     labels: dict[str, dict[str, str]] = {}
@@ -314,7 +326,11 @@ def write_join_token(cluster: Cluster, node: str) -> None:
 
 
 def show_unlock_steps(cluster: Cluster, locked: Sequence[str], empty: Sequence[str]) -> None:
-    """Print how to unlock the managers; raise BootstrapError if others have yet to join."""
+    """Print how to unlock the managers in `locked`.
+
+    Raises BootstrapError afterwards if `empty` lists any managers, which have yet to join the
+    cluster.
+    """
     lines = []
     for manager in locked:
         unlock = f"docker compose exec -T {manager} strongroom unlock --detach < {LAB_KEY}"
@@ -339,7 +355,7 @@ def show_unlock_steps(cluster: Cluster, locked: Sequence[str], empty: Sequence[s
 
 
 def show_next_steps(cluster: Cluster) -> None:
-    """Say that the cluster is up, and how to keep a lab whose key is only in memory."""
+    """Print that the cluster is up, and how to save the unlock key if it is only in memory."""
     say(f"the cluster is up; {cluster.compose} exec operator strongroom status")
     if not cluster.is_small and UNLOCK_KEY.exists() and not SAVED_KEY.exists():
         advise(
@@ -352,7 +368,10 @@ def show_next_steps(cluster: Cluster) -> None:
 
 
 def complete_setup(cluster: Cluster) -> None:
-    """Run the remaining steps of the setup, or print how to unlock the managers."""
+    """Run the missing steps of the cluster's setup.
+
+    If any manager is locked, prints how to unlock it instead.
+    """
     states = wait_for_stable_states(cluster)
     locked = [name for name in cluster.managers if states[name] == "locked"]
     if locked:

@@ -1,7 +1,8 @@
 """Lets the lab's steps treat containers as if they were local processes.
 
-Containers are found, started and killed by the name of their compose service. All pids are the
-host's. A container's main process is the one in its cgroup that has pid 1 inside.
+Containers are found, started and killed by the name of their compose service. All pids are in the
+host's pid namespace. A container's *main process* is the process that has pid 1 inside the
+container, and is found through the container's cgroup.
 """
 
 import json
@@ -27,7 +28,7 @@ BUILD_TIMEOUT_S = 900.0
 
 @dataclass(frozen=True, slots=True)
 class _MainProcess:
-    """A substitute for `Popen` with only `pid`, which is all that the steps use."""
+    """A stand-in for `Popen` that has only `pid`, the only attribute that the lab's steps use."""
 
     pid: int
 
@@ -50,7 +51,7 @@ class Container(Process):
 
 
 class Engine:
-    """The container engine, through its command line."""
+    """Controls the lab's containers by running the `docker` and `docker-compose` commands."""
 
     def __init__(self, environment: Mapping[str, str], cwd: Path) -> None:
         self._environment = dict(environment)
@@ -84,7 +85,10 @@ class Engine:
         self.run("docker-compose", "build", "--quiet", *services, timeout_s=BUILD_TIMEOUT_S)
 
     def container(self, service: str) -> str:
-        """Return the id of a service's container, running or not; raise LabError without one."""
+        """Return the id of a compose service's container, whether or not it is running.
+
+        Raises LabError unless the service has exactly one container.
+        """
         found = self.run(
             "docker", "ps", "--all", "--quiet", "--no-trunc", *_build_label_filters(service)
         ).split()
@@ -114,7 +118,7 @@ class Engine:
 
 
 class Containers(Processes):
-    """All containers of the lab, by service."""
+    """All containers of the lab, looked up by the name of their compose service."""
 
     def __init__(self, layout: Layout, environment: Mapping[str, str], engine: Engine) -> None:
         super().__init__(layout, environment)
@@ -154,7 +158,7 @@ def _build_label_filters(service: str) -> tuple[str, ...]:
 
 
 def _is_init_process(status: Path) -> bool:
-    """Return whether a process is number 1 in its innermost pid namespace."""
+    """Return whether a `/proc/PID/status` file shows pid 1 in the innermost pid namespace."""
     for line in status.read_text().splitlines():
         if line.startswith("NSpid:"):
             return line.split()[-1] == "1"

@@ -1,10 +1,12 @@
-"""`docker compose run --rm demo`: the lab with its secrets and services, in one command.
+"""Sets up the lab in containers with example secrets (`docker compose run --rm demo`).
 
-It does what bootstrap.py does, and then what an operator would. Each step first looks at what
-exists, so a second run continues an interrupted one, or brings a stopped lab back. For that, the
-unlock key is saved on disk. It prints every command that changes something, and never a value.
+The demo creates the cluster like bootstrap.py, and then creates the secrets and services. Each step
+skips work that is already done, so running the demo again resumes an interrupted run or restarts a
+stopped lab. To make restarts possible, the demo saves the unlock key on disk. The demo prints every
+command that changes something, but never a secret value.
 
-It has no access to Docker. What it reports comes from the managers and the third party's console.
+The demo has no access to Docker. It gets its status information from the managers and from the
+simulated third-party API.
 """
 
 import json
@@ -36,12 +38,12 @@ SERVICES = {
     "blue": ("source=blue-password,target=password", "node1"),
     "twitter": (f"source={CREDENTIAL},target=api-credential", "node2"),
 }
-"""The secret reference and the node of each service."""
+"""Maps each example service to its `--secret` argument and the node that it runs on."""
 THIRD_PARTY = ("python3", "-I", "/app/third_party_api.py")
 CONSOLE = "/run/console/sock"
 ISSUED = Path("/run/console/issued")
 CALLS = 3
-"""How many of twitter's calls are watched."""
+"""How many API calls of the example service `twitter` the demo observes to check its credential."""
 ROTATE = "docker compose exec -T operator strongroom secret rotate red-password --generate password"
 # After `up page`, `down --volumes` would leave that container, and the volume with the key.
 NEXT_STEPS = f"""\
@@ -67,9 +69,10 @@ Stop: `docker compose down`. Delete: add `--volumes`. More: docs/tutorial/compos
 
 
 def unlock_managers() -> dict[str, str]:
-    """Unlock the managers that are locked; return each one's state.
+    """Unlock all locked managers, and return the state of every manager by name.
 
-    It is `empty`, `serving`, or `interrupted` for a manager whose join has to be repeated.
+    A state is `empty`, `serving` or `interrupted`. `interrupted` means that the manager must repeat
+    its attempt to join the cluster.
     """
     states: dict[str, str] = {}
     tried: set[str] = set()
@@ -97,7 +100,7 @@ def unlock_managers() -> dict[str, str]:
 
 
 def unlock(manager: str) -> None:
-    """Give a manager the saved key."""
+    """Unlock `manager` with the unlock key that the demo saved on disk."""
     socket, key = ("--admin-socket", admin_socket(manager)), ("--key-file", str(SAVED_KEY))
     try:
         LAB.change("strongroom", "unlock", "--detach", *socket, *key)
@@ -138,7 +141,10 @@ def fetch_usage() -> tuple[int, int]:
 
 
 def store_credential(verb: str) -> None:
-    """Get a credential from the third party, and `create` or `rotate` twitter's secret with it."""
+    """Get a new credential from the third party, and store it as the `twitter` service's secret.
+
+    `verb` is the `strongroom secret` subcommand to use: "create" or "rotate".
+    """
     ISSUED.unlink(missing_ok=True)
     try:
         LAB.change(*THIRD_PARTY, "issue", CONSOLE, str(ISSUED))
@@ -163,7 +169,7 @@ def create_services() -> None:
 
 
 def watch_calls() -> tuple[int, int]:
-    """Wait for twitter's next calls; return how many were accepted, and how many refused."""
+    """Wait for the `twitter` service's next API calls; return the counts (accepted, refused)."""
     accepted_before, refused_before = fetch_usage()
     wait_until(
         lambda: sum(fetch_usage()) >= accepted_before + refused_before + CALLS,
@@ -175,7 +181,7 @@ def watch_calls() -> tuple[int, int]:
 
 
 def observe_twitter() -> str:
-    """Wait until the third party accepts twitter's calls, and return a summary line."""
+    """Make sure that the `twitter` service's API calls succeed, and return a summary line."""
     accepted, refused = watch_calls()
     if refused:
         bootstrap.say("the third party refuses twitter's credential, as after each of its restarts")
@@ -187,7 +193,7 @@ def observe_twitter() -> str:
 
 
 def has_files(task: dict[str, Any]) -> bool:
-    """Return whether a task's node is connected, and has reported the current versions."""
+    """Return whether a task's node is connected and has mounted the desired secret versions."""
     is_current = all(
         file["version_mounted"] == file["version_desired"] for file in task["references"]
     )
@@ -195,7 +201,7 @@ def has_files(task: dict[str, Any]) -> bool:
 
 
 def observe_files(service: str) -> list[str]:
-    """Return a line for each file of a service, once its nodes have reported them."""
+    """Wait until a service's secret files are delivered, and return a summary line per file."""
     tasks: list[dict[str, Any]] = []
 
     def are_delivered() -> bool:
@@ -234,7 +240,7 @@ def observe_managers() -> str:
 
 
 def main() -> int:
-    """Run the remaining steps of the demo, print the summary, and return an exit code."""
+    """Set up any missing parts of the demo lab, print a summary, and return an exit code."""
     try:
         with bootstrap.exclusively():
             start_cluster()

@@ -1,7 +1,8 @@
 """Runs the steps of `make lab` against containers instead of local processes.
 
-It chooses the container for each command, and prints the command as a user would type it. A secret
-is never an argument: if a step names a private file, that file is passed on standard input.
+This module chooses the container for each command, and prints the command as a user would type it.
+Secrets never appear in a command line. If an argument names a file in the lab's private directory,
+the file's content is passed on standard input instead.
 """
 
 import os
@@ -35,12 +36,15 @@ class ContainerShell(Shell):
         self._engine = engine
 
     def attempt(self, *words: str, stdin: Path | None = None) -> Done:
-        """Run a command in its container, and print it with its output; it may fail."""
+        """Run a command in the appropriate container, and print the command and its output.
+
+        A nonzero exit status raises no exception.
+        """
         placed, source = self._rewrite_for_container(words)
         return super().attempt(*placed, stdin=source or stdin)
 
     def grep(self, pattern: str, *words: str) -> None:
-        """Run a command in its container, and print the lines that match `pattern`."""
+        """Run a command in a container, and print the output lines that match `pattern`."""
         super().grep(pattern, *self._rewrite_for_container(words)[0])
 
     def _run_silently(self, words: Sequence[str], stdin: Path | None = None) -> Done:
@@ -55,7 +59,7 @@ class ContainerShell(Shell):
         return done
 
     def _rewrite_for_container(self, words: Sequence[str]) -> tuple[tuple[str, ...], Path | None]:
-        """Rewrite a command to run in its container; also return the file for its input."""
+        """Return the command line that runs `words` in a container, and a stdin file or None."""
         source = next((Path(word) for word in words if self._is_private(word)), None)
         match tuple(words):
             case ("strongroom", *rest):
@@ -106,7 +110,7 @@ class ContainerLab(Lab):
         return f"/run/secrets/{service.target}"
 
     def mount_of(self, service: Service) -> Path:
-        """Return where a service's volume is in its agent's container."""
+        """Return the path at which a service's volume is mounted in the agent's container."""
         return Path("/run/volumes") / service.name
 
     @property
@@ -115,7 +119,7 @@ class ContainerLab(Lab):
         return "http://third-party:8080"
 
     def app(self, name: str) -> str:
-        """Return where an application is in the image."""
+        """Return the path of the example program `name` inside the container image."""
         return f"/app/{name}"
 
     def service_command(self, service: Service) -> list[str]:
@@ -123,7 +127,7 @@ class ContainerLab(Lab):
         return ["docker-compose", "start", service.name]
 
     def third_party(self, verb: str, *words: str) -> list[str]:
-        """Return the command line that starts or administers the third party."""
+        """Return the command line that runs the subcommand `verb` of third_party_api.py."""
         if verb == "serve":
             return ["docker-compose", "start", "third-party"]
         arguments = [
@@ -132,7 +136,10 @@ class ContainerLab(Lab):
         return [*EXEC, "third-party", *API, verb, CONSOLE, *arguments]
 
     def control(self, *words: str) -> Done:
-        """Run a command as root in a container that has red's volume and may mount."""
+        """Run a command as root in a new container that is allowed to mount file systems.
+
+        The container has the secrets volume of the example service `red`.
+        """
         volume = "type=volume,source=strongroom_lab-red-secrets,target=/run/secrets,readonly"
         rights = ["--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined"]
         rights += ["--security-opt", "apparmor=unconfined", "--user", "0", "--network", "none"]
@@ -157,7 +164,7 @@ def make_lab(repository: Path, disk: Path, runtime: Path, narrator: Narrator) ->
 
 
 def save_unlock_key(lab: ContainerLab) -> None:
-    """Copy the unlock key from m1's volume to the lab's private directory."""
+    """Copy the unlock key from the container of manager `m1` to the lab's private directory."""
     file = lab.layout.unlock_key
     lab.narrator.command((*EXEC, "m1", "cat", "/run/unlock/key"), f" > {file}")
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
