@@ -1,13 +1,17 @@
-"""Marks a value that is stored, so that its sender can recognise it later. Source: ADR 0028.
+"""Computes *marks*: keyed digests with which an operator can recognize a stored secret value.
 
-A second run of `secret import` must know which values arrived, but managers return no value. A mark
-follows from the value, the secret's name and the operator's private key. There are two kinds:
+A repeated `secret import` must know which values are already stored, but managers never return
+values. A mark is computed from the value, the secret's name and the operator's private key. There
+are two types of mark:
 
-- `private_mark` is an HMAC. Managers keep it sealed, never show it, and limit comparisons with it.
-- `marked` puts a mark into the request's id, for clusters before store format 3: the last 16 of its
-  26 characters. Whoever reads the ids in a log or the audit cannot test guesses of a password
-  without the key. With a stolen key, each guess costs a scrypt (RFC 7914, N=2^14: some 50 ms and
-  16 MiB).
+- `private_mark` returns an HMAC. Managers store the HMAC encrypted, never reveal it, and limit the
+  number of comparisons against it.
+- `marked` is for clusters older than store format 3. It puts the mark into the last 16 of the
+  request id's 26 characters. Request ids appear in logs, but cannot be used to test password
+  guesses without the private key. With a stolen key, each guess costs one scrypt computation (RFC
+  7914, N=2^14: about 50 ms and 16 MiB).
+
+Source: ADR 0028.
 """
 
 import hashlib
@@ -18,13 +22,16 @@ from typing import Final
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _RANDOM: Final = 10
-"""How many characters of a request id stay random, so that ids remain unique."""
+"""The number of random characters that keep a request id unique when a digest is embedded."""
 _MARK_SIZE: Final = 10
-"""Bytes of the mark; 16 characters in base32."""
+"""The size in bytes of the value digest embedded in a request id (16 base32 characters)."""
 
 
 def private_mark(key_pem: SecretBytes, name: str, value: SecretBytes) -> bytes:
-    """Return 32 bytes, HMAC-SHA-256 under a key for this name. Send them to managers only."""
+    """Return the HMAC-SHA-256 of `value`, with a key derived from `key_pem` and `name`.
+
+    Send the 32-byte result only to managers.
+    """
     key = hmac.digest(key_pem.reveal(), b"strongroom value mark 2: " + name.encode(), "sha256")
     return hmac.digest(key, value.reveal(), "sha256")
 
@@ -38,5 +45,5 @@ def marked(request_id: str, key_pem: SecretBytes, name: str, value: SecretBytes)
 
 
 def salt_of(key_pem: SecretBytes, text: str) -> bytes:
-    """Return a salt that nobody can compute without the key."""
+    """Derive a salt from `text` that cannot be computed without the private key `key_pem`."""
     return hmac.digest(key_pem.reveal(), b"strongroom value mark 1: " + text.encode(), "sha256")

@@ -1,15 +1,15 @@
-"""Parses three kinds of addresses, in the same way for commands, managers and agents.
+"""Handles manager addresses, health check URLs and Unix socket paths for all programs.
 
-People type a manager's address as `HOST` or `HOST:PORT`, without a scheme. An address to listen on
-may be unspecified (0.0.0.0). An address to connect to may not: whoever is given it would connect to
-itself.
+A manager's address is written as `HOST` or `HOST:PORT`, without a scheme. A listening address may
+be a wildcard (0.0.0.0). An address to connect to must not be a wildcard, because a client would
+connect to its own machine.
 
-A service's health check may be a URL, which the agent fetches. It must not make the agent reach
-other machines, so only URLs on loopback are valid. Managers and agents use the same parser, so what
-a manager accepts is what the agent connects to. No name is resolved: `localhost` always means the
-two addresses below. Source: RFC 3986, RFC 6761 section 6.3.
+A service's health check may be a URL that the agent fetches. Only loopback URLs are valid, so that
+a health check cannot make the agent contact other machines. Managers and agents use the same
+parser, so they interpret a URL identically. No DNS lookup is made: `localhost` always means
+127.0.0.1 and ::1. Source: RFC 3986, RFC 6761 section 6.3.
 
-The path of a unix socket may be longer than the kernel allows; `short_address` works around that.
+`short_address` works around the kernel's length limit for the path of a Unix socket.
 """
 
 import os
@@ -55,7 +55,7 @@ class Address(NamedTuple):
 
     @classmethod
     def parse(cls, text: str, default_port: int) -> "Address":
-        """Return the address in `HOST[:PORT]`; an IPv6 host is in brackets."""
+        """Parse `text` of the form `HOST[:PORT]`. An IPv6 host must be in brackets."""
         if "://" in text:
             raise InvalidRequest("an address is HOST or HOST:PORT, without https:// before it")
         parts = _ADDRESS.fullmatch(text)
@@ -100,7 +100,7 @@ def is_unspecified(host: str) -> bool:
 
 
 def family_of(host: str) -> socket.AddressFamily | None:
-    """Return the family of an IP address; None for a name, which needs a lookup."""
+    """Return the address family (IPv4 or IPv6) of `host`, or None if it is a host name."""
     for family in (socket.AF_INET, socket.AF_INET6):
         with suppress(OSError, ValueError):
             socket.inet_pton(family, host)
@@ -109,7 +109,10 @@ def family_of(host: str) -> socket.AddressFamily | None:
 
 
 def _parse_address_to_connect(text: str, default_port: int) -> str:
-    """Return `HOST:PORT`; raise InvalidRequest unless the text names one machine."""
+    """Normalize `text` to `HOST:PORT`.
+
+    Raises InvalidRequest if `text` is malformed or is a wildcard address such as 0.0.0.0.
+    """
     address = Address.parse(text.strip(), default_port)
     if is_unspecified(address.host):
         raise InvalidRequest(
@@ -129,9 +132,10 @@ class LoopbackUrl(NamedTuple):
 
 
 def parse_loopback_url(url: str) -> LoopbackUrl:
-    """Return the parts of an http URL on loopback.
+    """Parse an `http` URL whose host is 127.0.0.1, [::1] or localhost.
 
-    Raises InvalidRequest for any other scheme or host, a user, a fragment, or another character.
+    Raises InvalidRequest for any other scheme or host, and for a URL that contains a user name, a
+    fragment, a space, or a character that is not printable ASCII.
     """
     parts = re.fullmatch(_URL, url) if len(url) <= MAX_URL_BYTES else None
     port = int(parts["port"] or _HTTP_PORT) if parts is not None else 0

@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class State(StrEnum):
-    """A manager's state, as `status`, health and the log name it."""
+    """A manager's lifecycle state, as shown in `strongroom status`, health checks and logs."""
 
     EMPTY = "empty"
     LOCKED = "locked"

@@ -1,5 +1,6 @@
-"""The HTTP API, declared once: a module for each noun, with its bodies, responses and operations.
+"""The declarations of the HTTP API, with one module for each type of resource.
 
-The manager's routes, the command, the web page, the OpenAPI file and docs/reference/api.md all come
-from these declarations. Start with `declaration.py`, then read `teams.py` as an example.
+Each module declares request bodies, responses and operations. The manager's routes, the command
+line client, the web page, the OpenAPI file and docs/reference/api.md are all based on these
+declarations. Start with `declaration.py`, then read `teams.py` as an example.
 """

@@ -1,4 +1,4 @@
-"""Who can get or change a secret."""
+"""The API operation that lists who can read or change a secret."""
 
 from typing import Literal, TypedDict
 
@@ -6,8 +6,10 @@ from strongroom.cluster.protocol.api.declaration import operation
 
 
 class Access(TypedDict):
-    """One way in which an operator or a sign-on group has access; fields that do not apply are
-    empty."""
+    """One way in which an operator or a sign-on group has access to a secret.
+
+    Fields that do not apply are empty.
+    """
 
     kind: Literal["operator", "group"]
     name: str
@@ -26,16 +28,19 @@ class Access(TypedDict):
     group: str
     """The sign-on group that puts the operator into the team."""
     labels: dict[str, str]
-    """The label of the grant, or the deployer's scope."""
+    """The labels that give the access, from a team's grant or from a deployer's scope."""
     service: str
-    """The service that gives the access; empty if the caller may not see it."""
+    """The service through which the secret is accessible; empty if hidden from the caller."""
     waits_for: str
-    """What must happen first: `admission` after a restore, `enrolment`, `login`, or a sign-on
-    `provider`. Empty: the access is in force."""
+    """What is still needed before the access takes effect, or empty if it is in effect.
+
+    The values are `admission` (after a restore), `enrolment`, `login`, and `provider` (a sign-on
+    provider must be configured).
+    """
 
 
 class HoldingService(TypedDict):
-    """A service that gets the secret, or would again if its update were rolled back."""
+    """A service that receives the secret, or would receive it again after a rollback."""
 
     name: str
     labels: dict[str, str]
@@ -51,10 +56,12 @@ class SecretAccess(TypedDict):
     access: list[Access]
     services: list[HoldingService]
     other_services: int
-    """The number of further services, which the caller may not see."""
+    """The number of services that have the secret but are hidden from the caller."""
 
 
 @operation("GET", "/v1/secrets/{name}/access")
 def list_secret_access(name: str) -> SecretAccess:
-    """List who can get or change a secret, and by which grant. For admins, auditors and those who
-    control the secret."""
+    """List who can get or change a secret, and by which grant.
+
+    Only admins, auditors and operators who may change the secret can call this operation.
+    """

@@ -1,4 +1,4 @@
-"""The admin socket, for root of a manager's machine: init, join, unlock, restore and recovery."""
+"""The admin socket's API, with which root initializes, unlocks or recovers a manager."""
 
 from collections.abc import Iterator, Sequence
 from typing import Annotated, NotRequired, TypedDict
@@ -11,8 +11,11 @@ from strongroom.cluster.protocol.api.status import ClusterSummary, EngineSpace
 
 
 class InitRequest(Body):
-    """A cluster to create. `node_ttl_s` and `service_ttl_s` are the lifetimes of certificates;
-    `service_ids` is the range of uids and gids for services, as FIRST-LAST."""
+    """A request to create a cluster.
+
+    `node_ttl_s` and `service_ttl_s` are the lifetimes of node and service certificates.
+    `service_ids` is the range of uids and gids for services, as FIRST-LAST.
+    """
 
     unlock_key: str
     engine: str
@@ -25,7 +28,10 @@ class InitRequest(Body):
 
 
 class JoinRequest(Body):
-    """The cluster that this manager joins; `managers` are join listeners, as host:port."""
+    """A request to join this manager to a cluster.
+
+    `managers` lists the join addresses (host:port) of the cluster's existing managers.
+    """
 
     unlock_key: str
     token: str
@@ -39,8 +45,11 @@ class UnlockRequest(Body):
 
 
 class RenewRequest(Body):
-    """The operator whose certificate local root renews. With `authority`, one that their context
-    trusts, the manager of another cluster refuses."""
+    """A request from root on the manager's machine to renew an operator's certificate.
+
+    `authority` is an optional CA certificate that the operator trusts. The request is rejected if
+    that CA belongs to a different cluster.
+    """
 
     name: str
     csr: bytes
@@ -48,9 +57,12 @@ class RenewRequest(Body):
 
 
 class RestoreRequest(Body):
-    """How to restore the backup that was sent. `unlock_key` unlocks the restored cluster, and opens
-    the backup unless `recovery_key` or `old_unlock_key` does. With `new_authorities` every key is
-    replaced, and `unlock_key` must be a new one."""
+    """A request to restore the previously uploaded backup.
+
+    `unlock_key` becomes the restored cluster's unlock key. The backup is decrypted with
+    `recovery_key` or `old_unlock_key` if given, and otherwise with `unlock_key`. If
+    `new_authorities` is true, all of the cluster's keys are replaced, and `unlock_key` must be new.
+    """
 
     unlock_key: str
     engine: str
@@ -68,15 +80,18 @@ class MigrateRequest(Body):
 
 
 class RecoverRequest(Body):
-    """Confirms that data which only the lost managers had may be lost. With `await_admission`,
-    operators and nodes have no access until they are admitted."""
+    """A request to continue with this manager alone after a loss of quorum.
+
+    `data_may_be_lost` must be true, to accept the loss of writes that only the other managers had.
+    If `await_admission` is true, operators and nodes have no access until they are admitted.
+    """
 
     data_may_be_lost: bool
     await_admission: bool = False
 
 
 class LocalStatus(TypedDict):
-    """This manager's state and, while it serves, that of the cluster."""
+    """This manager's status, including the cluster's status if the manager is serving."""
 
     name: str
     state: str
@@ -98,13 +113,13 @@ class MemberCheck(TypedDict):
 
 
 class MemberCheckList(TypedDict):
-    """The checks of all managers."""
+    """The results of the checks that `strongroom doctor` runs on the cluster's managers."""
 
     checks: list[MemberCheck]
 
 
 class NewUnlockKey(TypedDict):
-    """A new unlock key, which nothing is sealed to yet."""
+    """A newly generated unlock key that is not in use yet."""
 
     unlock_key: str
 
@@ -130,21 +145,24 @@ class ReceivedSize(TypedDict):
 
 
 class RestoredNode(TypedDict):
-    """A node of the backup, which waits for admission."""
+    """A node in a restored backup. The node has no access until it is admitted."""
 
     name: str
     labels: dict[str, str]
 
 
 class RestoredOperator(RestoredNode):
-    """An operator of the backup, who has to be added again."""
+    """An operator in a restored backup, who has no access until added to the cluster again."""
 
     role: str
 
 
 class Restored(TypedDict):
-    """The result of a restore, sent before its last step. `as_of` is in Unix seconds; `rights` are
-    all suspended rights except those of nodes."""
+    """The result of a restore, sent in the progress stream before the final step.
+
+    `as_of` is the backup's creation time in Unix seconds. `rights` lists the suspended access
+    rights, excluding nodes, which are listed in `nodes`.
+    """
 
     reply: FirstOperator
     as_of: float
@@ -154,7 +172,10 @@ class Restored(TypedDict):
 
 
 class Review(TypedDict):
-    """What a quorum recovery has suspended, and what it has left in force."""
+    """The access to review after a quorum recovery.
+
+    `rights` and `waiting_nodes` are suspended. `operators` and `unlock_keys` are still valid.
+    """
 
     rights: list[Right]
     operators: list[str]
@@ -163,7 +184,7 @@ class Review(TypedDict):
 
 
 class Step(TypedDict, total=False):
-    """One line of progress; the last one has `done`."""
+    """One progress report in a streamed response. `done` is true in the final report."""
 
     step: str
     detail: str
@@ -172,7 +193,11 @@ class Step(TypedDict, total=False):
 
 
 class LostQuorum(TypedDict):
-    """The engine's voters as host:port, and the newest revision in this one's data (0: unknown)."""
+    """The state of a cluster that has lost its quorum, as this manager sees it.
+
+    The voting etcd members are given as host:port. `revision` is the newest revision in this
+    manager's data, or 0 if unknown.
+    """
 
     own: str
     voters: list[str]
@@ -187,18 +212,21 @@ def read_local_status() -> LocalStatus:
 
 @operation("GET", "/admin/doctor", listener="admin")
 def check_members() -> MemberCheckList:
-    """Check expiry dates, and the clocks and certificates of all managers."""
+    """Check the cluster's certificate expiry dates, and each manager's clock and certificate."""
 
 
 @operation("POST", "/admin/unlock-key", listener="admin")
 def generate_unlock_key(*, engine: str = "sqlite") -> NewUnlockKey:
-    """Return a new unlock key, if a store can be created on this engine; the client saves it before
-    it creates or joins a cluster."""
+    """Generate an unlock key.
+
+    The client saves the key before creating or joining a cluster. The request fails if the storage
+    engine `engine` cannot be used on this manager.
+    """
 
 
 @operation("POST", "/admin/init", listener="admin")
 def create_cluster(*, body: InitRequest) -> NewCluster:
-    """Create a cluster with this manager as its first."""
+    """Create a cluster with this manager as its first member."""
 
 
 @operation("POST", "/admin/join", listener="admin")
@@ -208,12 +236,15 @@ def join_cluster(*, body: JoinRequest) -> Iterator[Step]:
 
 @operation("POST", "/admin/unlock", listener="admin")
 def unlock_manager(*, body: UnlockRequest) -> Iterator[Step]:
-    """Unlock this manager; the response continues until a majority is unlocked."""
+    """Unlock this manager.
+
+    The response streams progress reports until a majority of the managers is unlocked.
+    """
 
 
 @operation("POST", "/admin/operator-renew", listener="admin")
 def renew_operator(*, body: RenewRequest) -> OperatorEnrolment:
-    """Renew an operator's certificate as local root."""
+    """Renew an operator's certificate as root on the manager's machine."""
 
 
 @operation("POST", "/admin/backup", listener="admin")
@@ -226,31 +257,42 @@ def receive_backup(
     file_bytes: Annotated[int, Bounds(ge=0, le=2**50)] = 0,
     export_bytes: Annotated[int, Bounds(ge=0, le=2**50)] = 0,
 ) -> ReceivedSize:
-    """Receive a part of a backup, which begins at byte `at`, at most 1 MiB; a restore reads them.
-    `number` is 0 for a whole backup, then counts its increments. `file_bytes` is the size of all
-    files, `export_bytes` that of the audit exports in them; with these, the first part is refused
-    if a restore onto `engine` does not fit on the disk."""
+    """Upload one chunk of a backup file for a restore.
+
+    The body has at most 1 MiB and is written at byte offset `at`. `number` is 0 for the full
+    backup, and 1, 2, ... for incremental backups. `file_bytes` is the total size of all files, of
+    which `export_bytes` are audit log exports. If these sizes are given, the first chunk is
+    rejected when there is too little disk space for a restore onto `engine`.
+    """
 
 
 @operation("POST", "/admin/restore", listener="admin")
 def restore_backup(*, body: RestoreRequest) -> Iterator[Step | Restored]:
-    """Restore the backup that was sent into this empty manager."""
+    """Restore the uploaded backup. This manager must not have any data yet."""
 
 
 @operation("POST", "/admin/migrate", listener="admin")
 def migrate_store(*, body: MigrateRequest) -> Iterator[Step]:
-    """Move a single manager's store from SQLite to etcd. It continues if the client disconnects."""
+    """Migrate a single manager's store from SQLite to etcd.
+
+    The migration continues if the client disconnects.
+    """
 
 
 @operation("GET", "/admin/lost-quorum", listener="admin")
 def inspect_lost_quorum() -> LostQuorum:
-    """Show this manager's data for the recovery of a lost quorum; an error if there is a quorum."""
+    """Show the unreachable managers and this manager's newest revision.
+
+    Use this before a quorum recovery. The request fails if the cluster has a quorum.
+    """
 
 
 @operation("POST", "/admin/recover-quorum", listener="admin")
 def recover_quorum(*, body: RecoverRequest) -> Iterator[Step]:
-    """Make a cluster of this manager alone, after the majority is permanently lost. It continues if
-    the client disconnects."""
+    """Make this manager the only member after a permanent loss of quorum.
+
+    The recovery continues if the client disconnects.
+    """
 
 
 @operation("POST", "/admin/recover-space", listener="admin")

@@ -9,8 +9,11 @@ from strongroom.cluster.protocol.api.declaration import Body, operation
 
 
 class IssueRequest(Body):
-    """A node's request for one secret of a service, by its name or target. `envelope_keys` are
-    pairs of suite and public key, made for this request."""
+    """A node's request for the value of one of a service's secrets.
+
+    `secret` is the secret's name or its target file name. `envelope_keys` lists (cipher suite,
+    public key) pairs, generated for this request, with which the manager can encrypt the value.
+    """
 
     service: str
     secret: str
@@ -19,4 +22,7 @@ class IssueRequest(Body):
 
 @operation("POST", "/v1/issue")
 def issue_secret(*, body: IssueRequest) -> bytes:
-    """Return one secret that is assigned to the calling node, sealed to a key that it sent."""
+    """Return the value of a secret that is assigned to the calling node.
+
+    The value is encrypted with a public key from the request.
+    """

@@ -10,7 +10,10 @@ MAX_ENTRIES: Final = 1_000
 
 
 class DeliveredObject(TypedDict):
-    """A version that was sent to a node; `resource` is empty if its name is no longer known."""
+    """A version of a secret or config that was sent to a node.
+
+    `resource` is empty if the name of the secret or config is no longer known.
+    """
 
     resource: str
     id: str
@@ -18,14 +21,20 @@ class DeliveredObject(TypedDict):
 
 
 class AuditDelivery(TypedDict):
-    """What an entry records as sent to a node; `node` is empty if its name is no longer known."""
+    """The versions that were sent to a node, according to an audit log entry.
+
+    `node` is empty if the node's name is no longer known.
+    """
 
     node: str
     objects: list[DeliveredObject]
 
 
 class AuditLogEntry(TypedDict):
-    """An entry, for `count` equal requests; `position` is null in an export file."""
+    """An audit log entry, which represents `count` identical requests.
+
+    `position` is null if the entry was read from an export file.
+    """
 
     position: int | None
     at: str
@@ -42,7 +51,10 @@ class AuditLogEntry(TypedDict):
 
 
 class AuditCheckpoint(TypedDict):
-    """The time up to which entries are only in export files, and the newest of these files."""
+    """The point up to which audit entries have been moved from the store to export files.
+
+    `export` names the newest export file.
+    """
 
     number: int
     at: str
@@ -64,13 +76,13 @@ class AuditPosition(TypedDict):
 
 
 class AuditPage(AuditPosition):
-    """A page of entries, and the checkpoint that precedes the entries in the store."""
+    """A page of audit entries, and the point up to which older entries were moved to files."""
 
     checkpoint: AuditCheckpoint | None
 
 
 class ChainHead(TypedDict):
-    """The last link of an audit chain."""
+    """The sequence number and digest of the last record in an audit chain."""
 
     chain: str
     last_link: int
@@ -85,7 +97,10 @@ class Contradiction(TypedDict):
 
 
 class ComparedCheckpoint(TypedDict):
-    """The signed checkpoint of a comparison; `forgotten` are its chains that were deleted since."""
+    """The signed checkpoint against which the audit log was verified.
+
+    `forgotten` lists the checkpoint's audit chains that have since been deleted from the store.
+    """
 
     at: str
     manager_id: str
@@ -96,7 +111,10 @@ class ComparedCheckpoint(TypedDict):
 
 
 class AuditVerdict(TypedDict):
-    """The result of a verification; `compared` is present if it had a signed checkpoint."""
+    """The result of verifying the audit log.
+
+    `compared` is present only if the request included a signed checkpoint.
+    """
 
     whole: bool
     revision: int
@@ -116,7 +134,10 @@ class CheckpointSignature(TypedDict):
 
 
 class SignedCheckpoint(TypedDict):
-    """A DSSE envelope; docs/reference/formats.md describes its payload."""
+    """A signed checkpoint of the audit log, in DSSE (Dead Simple Signing Envelope) format.
+
+    docs/reference/formats.md describes the payload.
+    """
 
     payload: str
     payloadType: str
@@ -124,7 +145,10 @@ class SignedCheckpoint(TypedDict):
 
 
 class Archive(TypedDict):
-    """An export file, `whole` or `broken`; `why` is the reason for the latter."""
+    """The result of verifying one export file of the audit log.
+
+    `verdict` is `whole` or `broken`. For a broken file, `why` gives the reason.
+    """
 
     name: str
     verdict: str
@@ -136,14 +160,14 @@ class Archive(TypedDict):
 
 
 class ArchiveList(TypedDict):
-    """The export files of one manager, oldest first."""
+    """The verification results for one manager's audit log export files, oldest first."""
 
     archives: list[Archive]
     whole: bool
 
 
 class ArchiveEnd(TypedDict):
-    """The line after the last entry of an export file."""
+    """The final line of a response that streams the entries of an audit log export file."""
 
     done: bool
 
@@ -167,19 +191,26 @@ def read_audit(
 
 @operation("GET", "/v1/audit/verification")
 def verify_audit() -> AuditVerdict:
-    """Recompute every audit chain from its checkpoint on, and compare all records with them."""
+    """Verify the audit log, and check the store's records against it.
+
+    Every audit chain is recomputed, starting where the log was last trimmed.
+    """
 
 
 @operation("GET", "/v1/audit/checkpoint")
 def sign_checkpoint() -> SignedCheckpoint:
-    """Verify every audit chain and return a checkpoint of them, signed by this manager. Store it
-    outside the cluster. The request is audited."""
+    """Verify the audit log, and return a checkpoint signed by this manager.
+
+    Store the checkpoint outside the cluster. The request is audited.
+    """
 
 
 @operation("POST", "/v1/audit/verification")
 def verify_against_checkpoint(*, body: bytes) -> AuditVerdict:
-    """Compare the audit log with the signed checkpoint in the body. The store must still have all
-    that is in it."""
+    """Compare the audit log with the signed checkpoint in the body.
+
+    The audit log must still include everything that the checkpoint covers.
+    """
 
 
 @operation("GET", "/admin/audit/archives", listener="admin")
@@ -189,4 +220,4 @@ def verify_archives() -> ArchiveList:
 
 @operation("GET", "/admin/audit/archives/{name}", listener="admin")
 def read_archive(name: str) -> Iterator[AuditLogEntry | ArchiveEnd]:
-    """Show every entry in an export file, one per line."""
+    """Show every entry in an audit export file, one per line."""

@@ -6,7 +6,10 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class AwaitedMember(TypedDict):
-    """A manager, node or operator that has not renewed its certificate, or those of `services`."""
+    """A manager, node or operator whose certificate renewal a CA rotation is waiting for.
+
+    If `services` is present, the node has yet to renew the certificates of the listed services.
+    """
 
     kind: str
     name: str
@@ -16,8 +19,9 @@ class AwaitedMember(TypedDict):
 class AuthorityProgress(TypedDict):
     """The progress of a certificate authority's rotation.
 
-    If `step` is null, the other fields about the step are absent. A new root has no steps. Instead
-    it has `waits_for_intermediates` until both intermediate authorities have been replaced too.
+    If `step` is null, the other fields that describe the current step are absent. A rotation of the
+    root CA has no steps. For a new root CA, `waits_for_intermediates` is true until both
+    intermediate CAs have been replaced too.
     """
 
     step: int | None
@@ -40,7 +44,10 @@ class AuthoritySummary(TypedDict):
 
 
 class AuthorityState(AuthoritySummary, AuthorityProgress):
-    """A certificate authority, and the step of the rotation that introduces it, or null."""
+    """A certificate authority, with the progress of the CA rotation that is introducing it.
+
+    `step` is null if no such rotation is in progress.
+    """
 
 
 class AuthorityList(TypedDict):
@@ -50,13 +57,16 @@ class AuthorityList(TypedDict):
 
 
 class AnchorList(TypedDict):
-    """Self-signed certificates in PEM."""
+    """The self-signed CA certificates (PEM) with which a TLS client can verify managers."""
 
     anchors: list[str]
 
 
 class AuthorityRotation(Written):
-    """The new authority; `started` is false if its rotation was running already."""
+    """The new certificate authority that a CA rotation introduces.
+
+    `started` is false if the rotation was already in progress before the request.
+    """
 
     id: str
     role: str
@@ -70,8 +80,11 @@ class AuthorityUpdate(Body):
 
 
 class UpdatedAuthorities(Written):
-    """The new and the previous lifetime. `longer_certificates_end_at` is null unless certificates
-    from before a reduction may still be valid."""
+    """The new and the previous lifetime of service certificates.
+
+    After the lifetime is reduced, `longer_certificates_end_at` is when the last certificate with a
+    longer lifetime expires. The field is null if no such certificate can still be valid.
+    """
 
     service_ttl_s: float
     previous_service_ttl_s: float
@@ -80,20 +93,29 @@ class UpdatedAuthorities(Written):
 
 @operation("GET", "/v1/authorities")
 def list_authorities() -> AuthorityList:
-    """List the certificate authorities, and what the rotation of one waits for."""
+    """List the certificate authorities and the progress of any CA rotation."""
 
 
 @operation("GET", "/v1/authorities/control/anchors")
 def list_anchors() -> AnchorList:
-    """Show the certificates that managers are verified with. They are in the self-signed form that
-    most TLS libraries require."""
+    """Show the CA certificates with which clients verify managers.
+
+    The certificates are self-signed, as most TLS libraries require of trust anchors.
+    """
 
 
 @operation("POST", "/v1/authorities/{role}/rotate")
 def rotate_authority(role: str) -> AuthorityRotation:
-    """Replace the control or workload authority by a new one, or the root with both."""
+    """Start replacing a certificate authority.
+
+    `role` is `control`, `workload` or `root`. Replacing the root CA also replaces the other two
+    CAs.
+    """
 
 
 @operation("PATCH", "/v1/authorities/workload")
 def update_authorities(*, body: AuthorityUpdate) -> UpdatedAuthorities:
-    """Change the lifetime of services' certificates. It applies from their next renewal."""
+    """Change the lifetime of service certificates.
+
+    The new lifetime applies to each certificate from its next renewal.
+    """

@@ -1,4 +1,7 @@
-"""Creating backups, and the audit exports that managers copy from each other for them."""
+"""API operations for creating backups and for copying audit log exports between managers.
+
+Managers copy each other's export files in order to include them in backups.
+"""
 
 from typing import Annotated, TypedDict
 
@@ -6,19 +9,22 @@ from strongroom.cluster.protocol.api.declaration import Body, Bounds, operation
 
 
 class StoredBackup(Body):
-    """A backup that the caller has stored."""
+    """A client's confirmation that it has saved a backup."""
 
     keys: Annotated[str, Bounds(max_length=64)]
 
 
 class BackupsDue(TypedDict):
-    """The types of keys that have changed since the last stored backup."""
+    """The types of cryptographic keys that have changed since a backup was last saved."""
 
     changed: list[str]
 
 
 class AuditExport(TypedDict):
-    """A file of trimmed audit links; `modified_at` is in Unix seconds."""
+    """A file of old audit records that were moved out of the store.
+
+    `modified_at` is in Unix seconds.
+    """
 
     name: str
     size: int
@@ -38,29 +44,37 @@ def create_backup(
     base: Annotated[str, Bounds(pattern="^[0-9a-f]{64}$")] = "0" * 64,
     exported: Annotated[int | None, Bounds(ge=0, le=2**62)] = None,
 ) -> bytes:
-    """Return a backup of the whole store at one revision: a file of ciphertext. With the revision
-    `since`, the last 32 bytes `base` (in hex) and the field `exported` of an earlier one, return an
-    increment of that. The request is audited; only local root gets a backup while the audit cannot
-    be written. An incomplete file lacks its digest."""
+    """Download an encrypted backup of the store at one revision.
+
+    For an incremental backup, identify the previous backup: `since` is its revision, `base` is its
+    last 32 bytes in hex, and `exported` is the value of its `exported` field. The request is
+    audited. While the audit log cannot be written, only root on the admin socket can get a backup.
+    A complete file ends with a digest, which a truncated download lacks.
+    """
 
 
 @operation("POST", "/v1/backup/stored")
 def record_stored_backup(*, body: StoredBackup) -> BackupsDue:
-    """Record that a backup is stored, so that `status` stops asking for one. `keys` is the field of
-    that name in the backup's head."""
+    """Record that the client has saved a backup.
+
+    `strongroom status` then stops warning that a backup is due. Copy `keys` from the backup file's
+    header.
+    """
 
 
 @operation("GET", "/v1/audit-exports")
 def list_audit_exports() -> AuditExportList:
-    """List the audit exports on this manager, for other managers."""
+    """List this manager's audit export files. Other managers call this to copy the files."""
 
 
 @operation("GET", "/v1/audit-exports/{name}")
 def get_audit_export(name: str) -> bytes:
-    """Return an audit export, which is ciphertext, for other managers."""
+    """Download an encrypted audit export file. Other managers call this to copy the file."""
 
 
 @operation("GET", "/admin/backup", listener="admin")
 def create_backup_while_waiting() -> bytes:
-    """Return a backup of this manager's data while it is unlocked and waits for a quorum. Its
-    engine is restarted for that."""
+    """Download a backup from an unlocked manager that has no quorum.
+
+    Creating the backup restarts the manager's storage engine.
+    """

@@ -1,8 +1,8 @@
-"""Checks the fields of a response against its declaration, when a client reads them.
+"""Validates each field of an API response lazily, when the client reads the field.
 
-A client may talk to an older or a newer manager. Checking a whole response on arrival would refuse
-one that lacks a field which this command never reads. So a response stays the JSON object that the
-manager sent, unknown fields included, and each field is checked when it is read.
+A client may talk to an older or newer manager. Validating a whole response on arrival would fail
+for a missing field even if the client never reads that field. The response therefore remains the
+JSON object that the manager sent, including any unknown fields.
 """
 
 from collections.abc import Mapping
@@ -40,7 +40,10 @@ class _CheckedObject(dict[str, object]):
         return value
 
     def get(self, key: str, default: Any = None) -> Any:  # noqa: ANN401  # as dict.get
-        """Return a checked field, or `default` if it is absent; null is always accepted."""
+        """Return the type-checked field `key`, or `default` if the field is absent.
+
+        A null value is returned as None, even if the field's declared type does not allow null.
+        """
         value = dict.get(self, key)
         if value is None:
             return None if key in self else default
@@ -56,30 +59,33 @@ def checked_response(content: Mapping[str, object], declared: object) -> object:
 
 
 def present(value: T | None, key: str) -> T:
-    """Return the field `key`, which cannot be null for this request, or raise MalformedMessage."""
+    """Return `value`, or raise MalformedMessage for the response field `key` if it is None."""
     if value is None:
         raise _invalid_field(key)
     return value
 
 
 def is_undeclared(response: object, key: str) -> bool:
-    """Return whether `response` is a checked object whose declaration has no such field."""
+    """Return whether `response` is from `checked_response` and its type has no field `key`."""
     return isinstance(response, _CheckedObject) and key not in response.fields
 
 
 class _Declared:
-    """The types that a value may have.
+    """The types allowed for a value in an API response, in a form that is fast to check.
 
-    They are prepared once, because a long list checks thousands of values against the same types.
+    The annotations are analyzed only once, because a long list has thousands of values of one type.
     """
 
     def __init__(self, hints: tuple[object, ...]) -> None:
         self._types = [kind for hint in hints for kind in _alternatives(hint)]
         self.plain = frozenset((*self._types, _CheckedObject))
-        """The types of the values that need no further check."""
+        """The allowed types whose instances are accepted without inspecting their contents."""
 
     def check(self, value: object, key: str) -> object:
-        """Return `value`, of the field `key`, if it has one of the types."""
+        """Return `value` if it has an allowed type, and otherwise raise MalformedMessage.
+
+        `key` is the name of the response field, for the error message.
+        """
         if type(value) in self.plain or object in self.plain:
             return value
         if isinstance(value, list) and (items := self._list_items):

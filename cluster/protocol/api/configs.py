@@ -23,7 +23,7 @@ class Config(Usage):
     updated_at: str
     template: NotRequired[bool]
     inserts: NotRequired[list[str]]
-    """The secrets that a template inserts."""
+    """The secrets whose values are inserted into this config, if it is a template."""
     inserts_configs: NotRequired[list[str]]
 
 
@@ -51,15 +51,18 @@ class ConfigWritten(Written):
 def create_config(
     *, body: SecretBytes, name: str, label: Sequence[str] = (), template_driver: str | None = None
 ) -> ConfigWritten:
-    """Create a config; the body is its content, the labels are `label=KEY=VALUE`. With the
-    `template_driver` `golang`, nodes insert secrets into it."""
+    """Create a config whose content is the request body.
+
+    Pass each label as `label=KEY=VALUE`. With `template_driver=golang`, the config is a template
+    into which nodes insert secret values.
+    """
 
 
 @operation("GET", "/v1/configs")
 def list_configs(
     *, label: Sequence[str] = (), prefix: str = "", limit: int | None = None, after: str = ""
 ) -> ConfigList:
-    """List configs: metadata only; pages as in `GET /v1/secrets`."""
+    """List configs, without their content. Pagination works as in `GET /v1/secrets`."""
 
 
 @operation("GET", "/v1/configs/{name}")
@@ -74,10 +77,13 @@ def read_config(name: str) -> ConfigContent:
 
 @operation("PATCH", "/v1/configs/{name}/labels")
 def label_config(name: str, *, body: LabelChange) -> LabelsChanged:
-    """Set and remove labels."""
+    """Set and remove a config's labels."""
 
 
 @operation("DELETE", "/v1/configs/{name}")
 def remove_config(name: str, *, drop_rollback: bool = False) -> ConfigWritten:
-    """Remove a config that nothing refers to; `drop_rollback` discards the previous specs that
-    do."""
+    """Remove a config that is not in use.
+
+    If a service's previous spec, saved for rollback, still refers to the config, `drop_rollback`
+    discards that spec.
+    """

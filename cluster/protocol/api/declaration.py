@@ -8,8 +8,8 @@ operation is declared as a function without code, whose signature is the contrac
     def update_team(name: str, *, body: TeamUpdate, keep_services: bool = False) -> Team:
         '''Change a team.'''
 
-- Positional parameters are those of the path. Keyword parameters are the query, except `body`.
-- `body` is a `Body` for JSON, `SecretBytes` for a value, or `bytes` for a file.
+- Positional parameters fill in the URL path. Keyword parameters, except `body`, form the query.
+- `body` is a `Body` for JSON, `SecretBytes` for a secret value, or `bytes` for a file.
 - The result is a `TypedDict` for JSON, `Iterator[TypedDict]` for JSON lines, or `bytes` for a file.
 
 A client calls the function to get an `ApiRequest`, and sends that. The manager registers a handler
@@ -59,7 +59,7 @@ _NOT_UTF8: Final = "an argument is not UTF-8; check the terminal's encoding"
 
 
 class Unset(Enum):
-    """The default of a body's field for which absent and null mean different things."""
+    """A sentinel for an omitted request field, where omitting differs from sending null."""
 
     UNSET = "unset"
 
@@ -105,15 +105,18 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
         )
 
     def without_defaults(self) -> Self:
-        """Return the body without the fields that have their default, for older managers."""
+        """Return a copy of the request body without the fields that have their default value.
+
+        Older managers would reject fields that they do not know.
+        """
         cls, fields = type(self), vars(self).items()
         return cls(**{name: value for name, value in fields if value != getattr(cls, name, UNSET)})
 
     def over(self, base: "Body | Mapping[str, object] | None") -> Self:
-        """Return a copy of this body in which missing fields are filled in from `base`.
+        """Return a copy of this request body in which missing fields are filled in from `base`.
 
-        `base` may be part of a response. Fields that only a newer manager knows are then sent back
-        as they came, and so are not reset.
+        `base` may come from an API response. Any fields in `base` that this client does not know
+        are sent back unchanged, so that a newer manager does not reset them.
         """
         inherited = vars(base) if isinstance(base, Body) else base or {}
         own = {name.rstrip("_") for name in vars(self)}
@@ -121,7 +124,7 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
         return type(self)(**others, **vars(self))
 
     def to_json(self) -> dict[str, Any]:
-        """Return the fields that were passed, with bytes in base64."""
+        """Return the explicitly set fields as a JSON-compatible dict, with bytes in base64."""
         fields = vars(self).items()
         return {name.rstrip("_"): _to_json(value) for name, value in fields if value is not UNSET}
 
@@ -141,7 +144,7 @@ def _to_json(value: object) -> object:
 
 
 class Written(TypedDict):
-    """The base of responses to writes, which name the revision of their transaction."""
+    """The base class of responses to writes. `revision` identifies the write's transaction."""
 
     revision: NotRequired[str]
 
@@ -156,7 +159,7 @@ class Page(TypedDict):
 
 
 class Error(TypedDict):
-    """The response to a request that failed. A `retryable` one may succeed when it is repeated."""
+    """The response to a failed request. If `retryable` is true, a retry may succeed."""
 
     code: str
     message: str
@@ -164,7 +167,7 @@ class Error(TypedDict):
 
 
 class StreamError(TypedDict):
-    """An error that occurred after the status of a stream was sent."""
+    """An error that occurred in a streamed response after the HTTP status was sent."""
 
     code: str
     message: str
@@ -194,7 +197,7 @@ class ApiRequest(Generic[R_co]):
 
     @property
     def target(self) -> str:
-        """The path and the query. Raises InvalidRequest for an argument that is not UTF-8."""
+        """The URL path and query string. Raises InvalidRequest for a non-UTF-8 query value."""
         return self.path + query_text(self.query)
 
     @property
@@ -205,7 +208,7 @@ class ApiRequest(Generic[R_co]):
         return {"content-type": JSON_TYPE if isinstance(self._body, Body) else BYTES_TYPE}
 
     def encode_body(self) -> SecretBytes | None:
-        """Return the body. Raises InvalidRequest for an argument that is not UTF-8."""
+        """Return the encoded request body. Raises InvalidRequest for a non-UTF-8 field."""
         if not isinstance(self._body, Body):
             return SecretBytes(self._body) if isinstance(self._body, bytes) else self._body
         try:
@@ -219,13 +222,16 @@ class ApiRequest(Generic[R_co]):
         return cast("R_co", checked_response(content, self.operation.response))
 
     def parse_line(self: "ApiRequest[Iterator[Line]]", line: bytes, what: str) -> Line:
-        """Return a line of a stream, or raise the error in it; `what` names the lines in errors."""
+        """Parse one JSON line of a streamed response. If the line reports an error, raise it.
+
+        `what` describes the stream's content in error messages.
+        """
         declared = get_args(self.operation.response)[0]
         return cast("Line", checked_response(parse_line(line, what), declared))
 
 
 class Operation(Generic[P, R_co]):
-    """A declared operation. Calling it returns the request."""
+    """A declared API operation. Calling it builds an `ApiRequest` without sending it."""
 
     def __init__(
         self,
@@ -254,9 +260,10 @@ class Operation(Generic[P, R_co]):
         self.body: Any = self.types.pop("body", None)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> ApiRequest[R_co]:
-        """Return the request; arguments that are None or the default are left out of its query.
+        """Build an `ApiRequest` for this operation from the arguments.
 
-        Raises InvalidName for a path parameter that cannot be a name.
+        Query arguments that are None or equal to their default are omitted. Raises InvalidName if a
+        path argument is empty, contains a slash or is not valid UTF-8.
         """
         self.function(*args, **kwargs)  # has no code, but raises TypeError for wrong arguments
         arguments: dict[str, Any] = dict(zip(self.path_parameters, args, strict=False), **kwargs)
@@ -280,11 +287,11 @@ def operation(
     other_statuses: Mapping[int, str] | None = None,
     media_type: str = "",
 ) -> Callable[[Callable[P, R_co]], Operation[P, R_co]]:
-    """Declare an operation.
+    """Return a decorator that declares an API operation from a function's signature.
 
-    `status` is that of a successful response. `other_statuses` are further ones with the same type
-    of body, each with its meaning. `media_type` is that of a file or a stream, if it is not the
-    usual one.
+    `status` is the HTTP status of a successful response. `other_statuses` maps additional status
+    codes with the same body type to their descriptions. `media_type` overrides the default content
+    type of a file or stream response.
     """
     return lambda function: Operation(
         function, method, path, status, listener, other_statuses or {}, media_type
@@ -292,7 +299,10 @@ def operation(
 
 
 def query_text(query: Sequence[tuple[str, str]]) -> str:
-    """Return a query with its question mark, or "". Raises InvalidRequest if it is not UTF-8."""
+    """Encode `query` as a URL query string with a leading "?", or as "" if it is empty.
+
+    Raises InvalidRequest if a value is not valid UTF-8.
+    """
     if not all(_is_text(value) for _, value in query):
         raise InvalidRequest(_NOT_UTF8)
     pairs = [f"{quote(key, safe='')}={quote(value, safe='')}" for key, value in query]
@@ -304,7 +314,7 @@ def _query_value(value: object) -> str:
 
 
 def _path_segment(value: object) -> str:
-    """Return a name quoted, so that no name can select another route."""
+    """Percent-encode `value` as one URL path segment, so that it cannot alter the route."""
     name = str(value)
     if not name or "/" in name or not _is_text(name):
         raise InvalidName
@@ -312,5 +322,5 @@ def _path_segment(value: object) -> str:
 
 
 def _is_text(word: str) -> bool:
-    """Return whether a word of the command line is valid text: its bytes may not be UTF-8."""
+    """Return whether the command-line argument `word` was valid UTF-8 (has no surrogates)."""
     return not any("\ud800" <= char <= "\udfff" for char in word)

@@ -1,4 +1,4 @@
-"""Sign-on with a name and a password at a directory: LDAP and Active Directory."""
+"""API operations for signing on with a password through LDAP or Active Directory."""
 
 from collections.abc import Sequence
 from typing import Annotated, Literal, NotRequired, TypedDict
@@ -8,9 +8,13 @@ from strongroom.cluster.protocol.api.sign_on import LoginEnrolment, SignOnSettin
 
 
 class DirectoryDraft(Body):
-    """A directory to connect. Bases and groups are distinguished names. `group_base` is `base`, and
-    `name_attribute` the preset's, if empty. `authorities` are PEM certificates that verify its
-    servers; if empty, those of each manager's system do. With `dry_run`, nothing is stored."""
+    """The settings for sign-on through an LDAP directory.
+
+    Search bases and groups are distinguished names. `group_base` defaults to `base`, and the
+    default of `name_attribute` depends on `preset`. `authorities` contains the PEM CA certificates
+    that verify the LDAP servers, and defaults to each manager's system CAs. With `dry_run`, the
+    settings are not saved.
+    """
 
     urls: Sequence[str]
     preset: Literal["ad", "openldap"]
@@ -31,7 +35,7 @@ class DirectoryDraft(Body):
 
 
 class PasswordLogin(Body):
-    """A person's name and password, and the signing request (DER in base64) of their key."""
+    """An LDAP user name and password, with a certificate signing request (DER in base64)."""
 
     user: str
     password: str
@@ -39,8 +43,11 @@ class PasswordLogin(Body):
 
 
 class DirectoryPerson(TypedDict):
-    """What a login would give a person. `refusal` is why it would fail with the right password;
-    `doubt` is why the manager cannot tell whether the directory would accept it."""
+    """The role and teams that an LDAP user would get by logging in.
+
+    `refusal` explains why the login would fail even with the correct password. `doubt` explains why
+    the manager cannot tell whether the LDAP server would accept the login.
+    """
 
     server: str
     entry: str
@@ -54,27 +61,30 @@ class DirectoryPerson(TypedDict):
 
 
 class DirectoryGroup(TypedDict):
-    """Why a group counts for nobody, or not for all of its members."""
+    """Warnings that some or all members of an LDAP group would not be recognized at login."""
 
     warnings: list[str]
 
 
 @operation("PUT", "/v1/sign-on/directory")
 def set_directory(*, body: DirectoryDraft) -> SignOnSettings:
-    """Connect a directory, in place of the current directory or identity provider. The manager
-    tests every server first."""
+    """Configure sign-on through an LDAP directory.
+
+    This replaces any configured directory or identity provider. The manager first tests every LDAP
+    server in the request.
+    """
 
 
 @operation("GET", "/v1/sign-on/directory/person")
 def find_directory_person(*, user: str) -> DirectoryPerson:
-    """Look a person up in the directory as a login does, without their password."""
+    """Look up an LDAP user as a login would, but without a password."""
 
 
 @operation("GET", "/v1/sign-on/directory/group")
 def review_directory_group(*, group: str) -> DirectoryGroup:
-    """Check that a group has readable members."""
+    """Check that the manager can read the members of an LDAP group."""
 
 
 @operation("POST", "/v1/login/password", listener="join")
 def log_in_with_password(*, body: PasswordLogin) -> LoginEnrolment:
-    """Give an operator a certificate for their password at the directory."""
+    """Log in with an LDAP password, and receive an operator certificate."""

@@ -1,7 +1,7 @@
-"""The part of Docker's Engine API 1.47 that has a meaning here, in Docker's own field names.
+"""The subset of Docker's Engine API 1.47 that managers implement, with Docker's field names.
 
-Each path is also served below a version, as in `/v1.41/secrets`. Any other path below a version
-responds with 501 and the reason.
+Each path is also served with a version prefix, as in `/v1.41/secrets`. An unsupported path with a
+version prefix returns status 501 and an explanation.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.api.declaration import JSON_TYPE, Body, operati
 
 
 class DockerContentDraft(Body):
-    """A secret or config in a request. Other fields are ignored, as by Docker's engine."""
+    """A request to create or update a secret or config. Unknown fields are ignored."""
 
     ignores_unknown_fields = True
 
@@ -23,7 +23,7 @@ class DockerContentDraft(Body):
 
 
 class DockerNodeUpdate(Body):
-    """A node's new spec. Other fields are ignored, as by Docker's engine."""
+    """A request to update a node. As in Docker, unknown fields are ignored."""
 
     ignores_unknown_fields = True
 
@@ -33,7 +33,7 @@ class DockerNodeUpdate(Body):
 
 
 class DockerServiceUpdate(Body):
-    """A service's new spec. A field that has no meaning here is refused unless it is empty."""
+    """A service's new spec. Docker fields that Strongroom does not support must be empty."""
 
     Name: str = ""
     Labels: Mapping[str, str] | None = None
@@ -46,13 +46,13 @@ class DockerServiceUpdate(Body):
 
 
 class DockerWarnings(TypedDict):
-    """What an update did in another way than Docker's engine."""
+    """Warnings about how a service update behaved differently than it would in Docker."""
 
     Warnings: list[str]
 
 
 class DockerEmpty(TypedDict):
-    """An object that Docker's clients require, and for which there is no content."""
+    """An empty JSON object, used as a placeholder where Docker clients require an object."""
 
 
 class DockerId(TypedDict):
@@ -68,13 +68,13 @@ class DockerName(TypedDict):
 
 
 class DockerIndex(TypedDict):
-    """The number that an update must name as `version`."""
+    """An object's version number, which an update request must pass as `version`."""
 
     Index: int
 
 
 class DockerObject(DockerId):
-    """The fields of every object."""
+    """The fields that all objects in the Docker API share: id, version and timestamps."""
 
     Version: DockerIndex
     CreatedAt: str | None
@@ -130,7 +130,7 @@ class DockerManagerStatus(TypedDict):
 
 
 class DockerNode(DockerObject):
-    """A node, as a worker, or a manager."""
+    """A node in the Docker API: either a Strongroom node (role `worker`) or a manager."""
 
     Spec: DockerNodeSpec
     Description: DockerNodeDescription
@@ -139,7 +139,7 @@ class DockerNode(DockerObject):
 
 
 class DockerFile(TypedDict):
-    """The file of a secret or config in a service."""
+    """The name, owner and mode of the file in which a service gets a secret or config."""
 
     Name: str
     UID: str
@@ -164,7 +164,7 @@ class DockerConfigReference(TypedDict):
 
 
 class DockerContainerSpec(TypedDict):
-    """A service's account and files; `Image` is always empty."""
+    """A service's Unix user, secrets and configs. `Image` is always empty."""
 
     Image: str
     User: NotRequired[str]
@@ -173,14 +173,14 @@ class DockerContainerSpec(TypedDict):
 
 
 class DockerPlacement(TypedDict):
-    """The constraints on a service's nodes."""
+    """The constraints and preferences that determine on which nodes a service runs."""
 
     Constraints: list[str]
     Preferences: list[dict[str, dict[str, str]]]
 
 
 class DockerTaskSpec(TypedDict):
-    """What each task of a service has."""
+    """The settings that all tasks of a service share: the container spec and placement."""
 
     ContainerSpec: DockerContainerSpec
     Placement: NotRequired[DockerPlacement]
@@ -193,7 +193,7 @@ class DockerReplicas(TypedDict):
 
 
 class DockerMode(TypedDict):
-    """One of a service's two modes."""
+    """A service's scheduling mode: either `Global` or `Replicated`."""
 
     Global: NotRequired[DockerEmpty]
     Replicated: NotRequired[DockerReplicas]
@@ -209,7 +209,7 @@ class DockerUpdateConfig(TypedDict):
 
 
 class DockerUpdateStatus(TypedDict):
-    """The state of the rollout that gave a service its spec."""
+    """The state of the rollout of a service's current spec."""
 
     State: str
     StartedAt: str
@@ -228,7 +228,7 @@ class DockerServiceSpec(TypedDict):
 
 
 class DockerServiceStatus(TypedDict):
-    """The numbers of a service's tasks."""
+    """The counts of a service's running, desired and completed tasks."""
 
     RunningTasks: int
     DesiredTasks: int
@@ -246,7 +246,7 @@ class DockerService(DockerObject):
 
 
 class DockerTaskStatus(TypedDict):
-    """The state of a task's files."""
+    """A task's status, which reflects the delivery of the task's secret and config files."""
 
     Timestamp: str | None
     State: str
@@ -269,13 +269,13 @@ class DockerTask(DockerObject):
 
 
 class DockerActor(DockerId):
-    """The object of an event."""
+    """The object that an event is about, such as a secret or a service."""
 
     Attributes: dict[str, str]
 
 
 class DockerEvent(TypedDict):
-    """An event."""
+    """An event in Docker's format, such as the creation of a secret."""
 
     Type: str
     Action: str
@@ -293,7 +293,7 @@ class DockerPeer(TypedDict):
 
 
 class DockerClusterSpec(TypedDict):
-    """The settings of a cluster that Docker's clients know."""
+    """The cluster's settings, in the format of a Docker Swarm spec."""
 
     Name: str
     Labels: dict[str, str]
@@ -301,13 +301,16 @@ class DockerClusterSpec(TypedDict):
 
 
 class DockerCluster(DockerObject):
-    """The cluster."""
+    """The cluster's id and settings, in the format of Docker Swarm."""
 
     Spec: DockerClusterSpec
 
 
 class DockerClusterDetails(DockerCluster):
-    """The cluster; in place of each join token is the command that creates one."""
+    """The cluster's id and settings, as `GET /swarm` returns them.
+
+    `JoinTokens` contains commands for creating join tokens, instead of actual tokens.
+    """
 
     JoinTokens: dict[str, str]
 
@@ -327,7 +330,7 @@ class DockerSwarm(TypedDict):
 
 
 class DockerInfo(DockerId):
-    """What clients read before they act on a cluster."""
+    """General information about the manager and its cluster, as `docker info` shows it."""
 
     Name: str
     ServerVersion: str
@@ -348,7 +351,7 @@ class DockerVersion(TypedDict):
 
 @operation("GET", "/_ping", media_type="text/plain")
 def docker_ping() -> bytes:
-    """Let a client choose the version of the API."""
+    """Respond to the ping with which Docker clients negotiate the API version."""
 
 
 @operation("GET", "/version")
@@ -358,7 +361,7 @@ def docker_version() -> DockerVersion:
 
 @operation("GET", "/info")
 def docker_info() -> DockerInfo:
-    """Show the cluster."""
+    """Show general information about the manager and its cluster."""
 
 
 @operation("GET", "/swarm")
@@ -368,7 +371,7 @@ def docker_inspect_swarm() -> DockerClusterDetails:
 
 @operation("GET", "/events", media_type=JSON_TYPE)
 def docker_events(*, since: str = "", until: str = "", filters: str = "") -> Iterator[DockerEvent]:
-    """Show events: from now on, or between two times in seconds."""
+    """Stream new events, or the events between `since` and `until` (Unix seconds)."""
 
 
 @operation("POST", "/secrets/create", status=201)
@@ -408,7 +411,7 @@ def docker_list_configs(*, filters: str = "") -> list[DockerContent]:
 
 @operation("GET", "/configs/{name}")
 def docker_inspect_config(name: str) -> DockerContent:
-    """Show a config; with its content if the caller may read that."""
+    """Show a config. The content is included if the caller may read it."""
 
 
 @operation("POST", "/configs/{name}/update")
@@ -423,7 +426,10 @@ def docker_remove_config(name: str) -> None:
 
 @operation("GET", "/nodes")
 def docker_list_nodes(*, filters: str = "") -> list[DockerNode]:
-    """List managers and nodes; for a deployer or member, the nodes of their services' tasks."""
+    """List managers and nodes.
+
+    A deployer or team member sees only the nodes that run tasks of their services.
+    """
 
 
 @operation("GET", "/nodes/{name}")
@@ -438,7 +444,7 @@ def docker_update_node(name: str, *, body: DockerNodeUpdate, version: int = 0) -
 
 @operation("DELETE", "/nodes/{name}")
 def docker_remove_node(name: str, *, force: bool = False) -> None:
-    """Evict a node; one that is ready only with `force`."""
+    """Evict a node. Evicting a node in the state `ready` requires `force`."""
 
 
 @operation("GET", "/services")
@@ -455,7 +461,11 @@ def docker_inspect_service(name: str) -> DockerService:
 def docker_update_service(
     name: str, *, body: DockerServiceUpdate, version: int = 0, rollback: str = ""
 ) -> DockerWarnings:
-    """Change what Docker's spec expresses of a service; `rollback=previous` rolls it back."""
+    """Update a service from a Docker service spec.
+
+    Settings that Docker's format cannot express stay unchanged. With `rollback=previous`, the
+    service is rolled back instead.
+    """
 
 
 @operation("DELETE", "/services/{name}")

@@ -1,4 +1,4 @@
-"""How nodes, operators and managers get their first certificate, on the join listener.
+"""The API with which nodes, operators and managers get their first certificate (port 7444).
 
 Certificates, signing requests and signatures are DER in base64.
 """
@@ -13,7 +13,7 @@ FORMAT_HEADER: Final = "x-strongroom-format"
 Without the header, the first format is assumed.
 """
 ETCD_HEADER: Final = "x-strongroom-etcd"
-"""The version of a joining manager's etcd; earlier releases do not send it."""
+"""The HTTP header with a joining manager's etcd version. Older managers do not send it."""
 
 
 class NodeJoinRequest(Body):
@@ -25,7 +25,7 @@ class NodeJoinRequest(Body):
 
 
 class ReturnRequest(Body):
-    """A request of a node whose certificate expired, signed with its old key."""
+    """A node's request to renew its expired certificate, signed with that certificate's key."""
 
     csr: bytes
     certificate: bytes
@@ -48,7 +48,10 @@ class EnrolRequest(Body):
 
 
 class ManagerJoinRequest(Body):
-    """The request of a joining manager; secrets in the response are sealed to `hpke_key`."""
+    """A new manager's request to join the cluster.
+
+    The cluster's keys in the response are encrypted with the public key `hpke_key`.
+    """
 
     token: str
     csr: bytes
@@ -61,7 +64,7 @@ class ManagerJoinRequest(Body):
 
 
 class Bundle(TypedDict):
-    """The certificates of the cluster's authorities; the current one is first in each list."""
+    """The cluster's CA certificates. In each list, the current certificate comes first."""
 
     format: int
     roots: list[str]
@@ -70,7 +73,7 @@ class Bundle(TypedDict):
 
 
 class Enrolment(TypedDict):
-    """A member's new certificate, what it trusts, and the addresses of the managers."""
+    """A newly issued certificate, the CA certificates to trust, and the managers' addresses."""
 
     trust_domain: str
     certificate_chain: list[str]
@@ -86,7 +89,10 @@ class NodeEnrolment(Enrolment):
 
 
 class TrustEnrolment(NodeEnrolment):
-    """The certificate for a trust token; `incarnation` is the store's counter and id."""
+    """The certificate that a node receives in exchange for a trust token.
+
+    `incarnation` is the store's current incarnation, as the pair [counter, id].
+    """
 
     incarnation: list[int | str]
 
@@ -100,7 +106,11 @@ class OperatorEnrolment(Enrolment):
 
 
 class ManagerEnrolment(Enrolment):
-    """A joining manager's certificate, the cluster's keys sealed to it, and the engine's peers."""
+    """The response to a manager's join request, including the manager's new certificate.
+
+    `sealed` contains the cluster's keys, encrypted for the joining manager. `peers` lists the etcd
+    peers.
+    """
 
     manager_id: str
     sealed: str
@@ -108,7 +118,7 @@ class ManagerEnrolment(Enrolment):
 
 
 class AdmittedNode(Written):
-    """A node that was admitted after a restore, and the address from which its agent called."""
+    """A node that was admitted after a restore, and the address its agent connected from."""
 
     id: str
     name: str
@@ -117,22 +127,28 @@ class AdmittedNode(Written):
 
 @operation("GET", "/v1/ca", listener="join")
 def read_trust_bundle() -> Bundle:
-    """Return the trust bundle; a joining node or manager checks it by the digest in its token."""
+    """Return the cluster's CA certificates.
+
+    A joining node or manager verifies them against the root CA digest in its join token.
+    """
 
 
 @operation("POST", "/v1/join", listener="join")
 def join_node(*, body: NodeJoinRequest) -> NodeEnrolment:
-    """Admit a node by its token."""
+    """Join a node to the cluster with a join token."""
 
 
 @operation("POST", "/v1/return", listener="join")
 def renew_expired_node(*, body: ReturnRequest) -> NodeEnrolment:
-    """Give a node whose certificate expired a new one."""
+    """Renew a node's expired certificate."""
 
 
 @operation("POST", "/v1/trust", listener="join")
 def spend_trust_token(*, body: TrustRequest) -> TrustEnrolment:
-    """Certify a node's new key by its trust token, and revoke its other certificates."""
+    """Exchange a trust token for a certificate for a node's new key.
+
+    The node's other certificates are revoked.
+    """
 
 
 @operation("POST", "/v1/enrol", listener="join")
@@ -142,11 +158,16 @@ def enrol_operator(*, body: EnrolRequest) -> OperatorEnrolment:
 
 @operation("POST", "/v1/join-manager", listener="join")
 def join_manager(*, body: ManagerJoinRequest) -> ManagerEnrolment:
-    """Admit a manager by its token; a repeated request gets the same response until the join is
-    complete or expires."""
+    """Join a manager to the cluster with a join token.
+
+    A repeated request gets the same response until the join is complete or expires.
+    """
 
 
 @operation("POST", "/v1/nodes/{name}/admit")
 def admit_node(name: str, *, wait: Annotated[float, Bounds(ge=0, le=20.0)] = 0.0) -> AdmittedNode:
-    """After a restore, admit a node of the backup with the certificate that it presents. With
-    `wait`, its agent has that many seconds to call."""
+    """Admit a node after a restore.
+
+    The cluster accepts the certificate that the node's agent presents. `wait` is the number of
+    seconds to wait for the agent to connect.
+    """

@@ -9,11 +9,14 @@ Attributes = dict[str, int | str | None]
 
 
 class EventLine(TypedDict):
-    """An event. A line without `type` has only a revision: all events up to it were sent."""
+    """One line of the event stream: an event or a progress marker.
+
+    A progress marker has no `type`, and means that all events up to `revision` have been sent.
+    """
 
     revision: str
     history_starts: NotRequired[bool]
-    """True if there were events up to this revision that can no longer be read."""
+    """True if events up to this line's `revision` existed but are no longer available."""
     type: NotRequired[str]
     action: NotRequired[str]
     id: NotRequired[str]
@@ -24,7 +27,7 @@ class EventLine(TypedDict):
     """The action that caused the event, as the audit log names it."""
     request_id: NotRequired[str | None]
     attributes: NotRequired[Attributes]
-    """What changed, as Swarm names it: `NAME.old` and `NAME.new`."""
+    """The changed attributes, with Docker Swarm's keys: `NAME.old` and `NAME.new`."""
 
 
 @operation("GET", "/v1/events")
@@ -36,8 +39,11 @@ def follow_events(
     action: Annotated[Sequence[str], Bounds(max_length=50)] = (),
     name: Annotated[Sequence[str], Bounds(max_length=50)] = (),
 ) -> Iterator[EventLine]:
-    """Show who created, changed or removed which objects: one JSON object per line, in commit
-    order. Starts after revision `since`; without it, with everything that is retained, or from now
-    on with `follow`. A line with a revision alone means that all events up to it were sent: use it
-    as the next `since`. With `"history_starts": true` earlier events existed, and can no longer be
-    read."""
+    """Show who created, changed or removed which objects.
+
+    The response has one JSON object per line, in commit order, and starts after the revision
+    `since`. Without `since`, the response starts with the oldest retained event, or with the next
+    new event if `follow` is true. A line that has only a revision means that all events up to that
+    revision have been sent. Pass that revision as `since` to resume. `"history_starts": true` means
+    that earlier events are no longer available.
+    """

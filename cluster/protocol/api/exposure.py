@@ -11,7 +11,10 @@ class Eviction(Body):
     """How to evict a node."""
 
     rotate: bool = False
-    """Whether to rotate, or mark as exposed, every live version that the node held."""
+    """Whether to rotate the secrets of which the node had a version that is still in use.
+
+    A secret without a rotation schedule is marked as exposed instead.
+    """
 
 
 class Receipt(TypedDict):
@@ -35,13 +38,13 @@ class Receipt(TypedDict):
     issued_at: str
     acked_at: str | None
     dropped_at: str | None
-    """When the node dropped the version, according to its own report."""
+    """When the node deleted its copy of the secret version, according to the node."""
     held: bool
     volumes: NotRequired[list[Volume]]
 
 
 class VersionCount(TypedDict):
-    """The receipts of a version, counted."""
+    """How many deliveries of a secret version were issued, acknowledged and are still held."""
 
     version: int
     state: str
@@ -59,7 +62,7 @@ class NodePaging(TypedDict):
 
 
 class SecretExposure(NodePaging):
-    """Where the versions of a secret are or were."""
+    """The nodes that have, or may have had, each version of a secret."""
 
     id: str
     name: str
@@ -68,15 +71,15 @@ class SecretExposure(NodePaging):
     versions: list[VersionCount]
     receipts: list[Receipt]
     left_out: int
-    """The number of older receipts that did not fit."""
+    """The number of old receipts that were omitted to limit the size of the response."""
     versions_left_out: NotRequired[int]
-    """With `max_bytes`: the number of older entries of `versions` that did not fit."""
+    """The number of old versions omitted to keep the response within `max_bytes`."""
     incomplete: NotRequired[bool]
     """Whether a restore or recovery may have lost records of deliveries."""
 
 
 class SecretDeliveries(TypedDict):
-    """A secret with its receipts for a page of nodes."""
+    """A secret, with the receipts of its deliveries to the nodes on the current page."""
 
     id: str
     name: str
@@ -85,7 +88,7 @@ class SecretDeliveries(TypedDict):
 
 
 class DeliveryMatrix(TypedDict):
-    """A page of secrets, and a page of the nodes that may have had any of them."""
+    """A table of which nodes may have received which secrets, paginated along both axes."""
 
     secrets: list[SecretDeliveries]
     next: str | None
@@ -98,11 +101,11 @@ class DeliveryMatrix(TypedDict):
     Older managers ignore these filters and omit this field.
     """
     left_out: NotRequired[int]
-    """The number of older receipts that did not fit."""
+    """The number of old receipts that were omitted to limit the size of the response."""
 
 
 class EvictionPreview(TypedDict):
-    """A secret that an eviction would rotate or mark."""
+    """A secret that would be rotated or marked as exposed if the node were evicted."""
 
     secret: str
     versions: list[int]
@@ -110,12 +113,12 @@ class EvictionPreview(TypedDict):
 
 
 class SecretOutcome(TypedDict):
-    """Whether a version that an evicted node had may still work."""
+    """Whether a secret needs rotation because an evicted node had some of its versions."""
 
     secret: str
     versions: list[int]
     outcome: str
-    """`rotating`, `must be rotated` or `nothing to do`."""
+    """The secret's state after the eviction: `rotating`, `must be rotated` or `nothing to do`."""
     detail: str
     is_primary: NotRequired[bool]
 
@@ -134,9 +137,9 @@ class NodeExposure(TypedDict):
     """The ids of other nodes that have or had this name."""
     receipts: list[Receipt]
     left_out: NotRequired[int]
-    """With `max_bytes`: the number of older receipts that did not fit."""
+    """The number of old receipts omitted to keep the response within `max_bytes`."""
     removed_left_out: NotRequired[list[str]]
-    """The names of removed secrets whose receipts were all omitted for lack of space."""
+    """The names of removed secrets whose receipts were all omitted to shorten the response."""
     eviction: NotRequired[list[EvictionPreview]]
     secrets: NotRequired[list[SecretOutcome]]
     """The eviction's outcome for each secret; empty unless the node is evicted."""
@@ -158,7 +161,7 @@ class EvictionReport(TypedDict):
     settled: int
     secrets: list[SecretOutcome]
     damaged: NotRequired[list[str]]
-    """Kinds of records whose damage may leave the report incomplete."""
+    """The types of store records that are damaged, so that this report may be incomplete."""
     incomplete: NotRequired[bool]
     """Whether a restore or recovery may have lost records of deliveries."""
 
@@ -173,10 +176,13 @@ def locate_secret(
     node: str = "",
     max_bytes: Annotated[int | None, Bounds(ge=0)] = None,
 ) -> SecretExposure:
-    """Show which nodes may have had which version of a secret, for which service, and since when;
-    also of a removed secret. With `nodes`, only for so many nodes whose names contain `node`;
-    `nodes_next` is the `nodes_after` of the next ones, or null. A response above `max_bytes` leaves
-    out the oldest versions."""
+    """Show which nodes may have received each version of a secret.
+
+    Each receipt includes the service and the time. Removed secrets can be queried too. If `nodes`
+    is given, the response covers at most that many nodes, whose names must contain `node`. For the
+    next page, pass the response's `nodes_next` (null on the last page) as `nodes_after`. The oldest
+    versions are omitted if the response would exceed `max_bytes`.
+    """
 
 
 @operation("GET", "/v1/deliveries")
@@ -192,23 +198,32 @@ def list_deliveries(
     nodes_after: str = "",
     max_bytes: Annotated[int | None, Bounds(ge=0)] = None,
 ) -> DeliveryMatrix:
-    """Show a page of secrets with a page of the nodes that may have had any of them. `node` is a
-    part of the nodes' names; `nodes_next` is the `nodes_after` of the next nodes, or null.
-    `contains` and `label` select secrets as in `GET /v1/search`, and `delivered` only those that
-    were sent to a node. A response above `max_bytes` leaves out the oldest receipts, but keeps one
-    for each secret and node."""
+    """Show which nodes may have received which secrets.
+
+    Secrets and nodes are paginated separately. For the next page of nodes, pass the response's
+    `nodes_next` (null on the last page) as `nodes_after`. `node` filters nodes by a substring of
+    their name. `contains` and `label` filter secrets as in `GET /v1/search`, and `delivered`
+    selects only secrets that were sent to a node. If the response would exceed `max_bytes`, the
+    oldest receipts are omitted, but one receipt remains for each pair of secret and node.
+    """
 
 
 @operation("GET", "/v1/nodes/{name}/exposure")
 def show_node_exposure(
     name: str, *, max_bytes: Annotated[int | None, Bounds(ge=0)] = None
 ) -> NodeExposure:
-    """Show every secret version that a node may have received, and which are still live; also of an
-    evicted node. A response above `max_bytes` leaves out the oldest receipts, but still names
-    every secret, and every version that may work."""
+    """Show every secret version that a node may have received.
+
+    The response says which versions are still in use. Evicted nodes can be queried too. If the
+    response would exceed `max_bytes`, the oldest receipts are omitted, but every secret and every
+    version that may still be valid remains listed.
+    """
 
 
 @operation("POST", "/v1/nodes/{name}/evict")
 def evict_node(name: str, *, body: Eviction) -> EvictionReport:
-    """Evict a node; with `rotate`, also rotate the secrets that it held, and mark those without a
-    schedule. On a node that is evicted already, do what is left."""
+    """Evict a node.
+
+    With `rotate`, the secrets that the node had are also rotated, or marked as exposed if they have
+    no rotation schedule. Repeating the request for an evicted node completes any unfinished steps.
+    """

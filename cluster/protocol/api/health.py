@@ -6,7 +6,7 @@ from strongroom.cluster.protocol.api.declaration import operation
 
 
 class Liveness(TypedDict):
-    """The process is running."""
+    """The response of the liveness check, which confirms that the manager process is running."""
 
     live: bool
 
@@ -20,16 +20,22 @@ class Readiness(TypedDict):
 
 @operation("GET", "/healthz", listener="join")
 def check_liveness() -> Liveness:
-    """Respond that the process is running. The metrics listener serves this too."""
+    """Confirm that the manager process is running. Also served on the metrics port."""
 
 
 @operation("GET", "/readyz", listener="join", other_statuses={503: "The manager is not ready."})
 def check_readiness() -> Readiness:
-    """Show whether this manager can serve: unlocked, quorum, records writable, store intact. The
-    metrics listener serves this too."""
+    """Show whether this manager is ready to serve requests.
+
+    A ready manager is unlocked, has a quorum, can write to the store and has no damaged records.
+    This path is also served on the metrics port.
+    """
 
 
 @operation("GET", "/metrics", media_type="text/plain")
 def read_metrics() -> bytes:
-    """Show this manager's metrics in Prometheus' text format. The metrics listener serves this too,
-    without a certificate and while the manager is locked."""
+    """Show this manager's metrics in Prometheus' text format.
+
+    This path is also served on the metrics port, where it needs no client certificate and works
+    even while the manager is locked.
+    """

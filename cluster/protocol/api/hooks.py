@@ -1,4 +1,4 @@
-"""Hooks: the programs and endpoints of a manager that change a credential at a third party."""
+"""API operations for hooks: programs or endpoints that change a third party's credentials."""
 
 from typing import NotRequired, TypedDict
 
@@ -15,7 +15,7 @@ class Hook(TypedDict):
 
 
 class HookList(TypedDict):
-    """The hooks of the manager that responds."""
+    """The hooks installed on the manager that handled the request."""
 
     hooks: list[Hook]
 
@@ -33,16 +33,19 @@ class HookTested(HookTarget, LockoutWarnings):
     problem: str
     """Why the test failed; empty if the hook works."""
     not_checked: NotRequired[str]
-    """Why no login was tried."""
+    """Why the hook's test did not attempt to log in to the third party."""
     warning: NotRequired[str]
-    """A warning about harm that the hook's settings allow a rotation to do, or empty."""
+    """A warning that a rotation could do harm with the hook's current settings, or empty."""
 
 
 @operation("GET", "/v1/hooks")
 def list_hooks() -> HookList:
-    """List the hooks of this manager and the problem of each, if any."""
+    """List this manager's hooks and any problems with them."""
 
 
 @operation("POST", "/v1/hooks/{name}/test")
 def run_hook_test(name: str, *, secret: str = "") -> HookTested:
-    """Test a hook of this manager without changing a credential; `problem` is "" if it works."""
+    """Test a hook of this manager without changing a credential.
+
+    If the hook works, `problem` is empty in the response.
+    """

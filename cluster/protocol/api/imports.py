@@ -23,32 +23,33 @@ COMPARED_AT_ONCE: Final = 50
 
 
 class WithNonce(Body):
-    """The base of requests with marks."""
+    """The base class of import requests, which adds a random `nonce` field."""
 
     nonce: bytes = b""
-    """Random bytes that make the request impossible to guess.
+    """Random bytes that make the request's body impossible to guess.
 
-    Without them, a thief of the sender's key could reuse the request's id with a guessed value, and
-    the manager would reveal whether the two requests are the same.
+    Without a nonce, an attacker with the sender's private key could resend the request id with a
+    guessed secret value. The manager's duplicate detection would reveal whether the guess is
+    correct.
     """
 
 
 class MarkedName(Body):
-    """A secret's name with the mark of a value."""
+    """A secret's name, with a keyed digest (`mark`) of a value for that secret."""
 
     name: str
     mark: bytes
-    """32 bytes that nobody can compute without the sender's key, such as an HMAC of the value."""
+    """A 32-byte digest of the secret value, such as an HMAC, that only the sender can compute."""
 
 
 class MarkedValue(MarkedName):
-    """A value for a secret."""
+    """A new value for the named secret, with a keyed digest (`mark`) of the value."""
 
     value: bytes
 
 
 class MarkedSecret(MarkedValue):
-    """A new secret."""
+    """A secret to create, with a keyed digest (`mark`) of its value."""
 
     labels: Sequence[str] = ()
     """The secret's labels, each as `KEY=VALUE`."""
@@ -57,7 +58,7 @@ class MarkedSecret(MarkedValue):
 
 
 class MarkedSecrets(WithNonce):
-    """1 to 32 new secrets."""
+    """A request to import between 1 and 32 new secrets."""
 
     secrets: Sequence[MarkedSecret]
 
@@ -69,7 +70,7 @@ class MarkedValues(WithNonce):
 
 
 class MarkedNames(WithNonce):
-    """Up to 50 marks to compare, each for another secret."""
+    """A request to compare keyed digests (marks) of the values of up to 50 distinct secrets."""
 
     secrets: Sequence[MarkedName]
 
@@ -87,28 +88,41 @@ class VersionsImported(Written):
 
 
 class MarksCompared(Written):
-    """What is known of the primary versions that the caller stored."""
+    """The result of checking whether secrets still have the values that the caller stored."""
 
     same: list[str]
-    """The secrets whose primary version has the given mark."""
+    """The secrets whose primary version matches the value digest (mark) in the request."""
     request_ids: dict[str, str]
-    """For each secret whose primary version was stored without a mark, the id of that request."""
+    """The id of the request that stored each secret's primary version, by secret name.
+
+    Only secrets whose primary version has no value digest (mark) are included.
+    """
 
 
 @operation("POST", "/v1/imports/secrets", status=201)
 def import_secrets(*, body: MarkedSecrets) -> SecretsImported:
-    """Create secrets whose values have marks: all of them, or none. After a refusal, send each by
-    itself."""
+    """Create several secrets atomically.
+
+    Each value comes with a keyed digest (mark) for later comparison. If the request is rejected,
+    retry each secret in a separate request.
+    """
 
 
 @operation("POST", "/v1/imports/versions")
 def import_versions(*, body: MarkedValues) -> VersionsImported:
-    """Rotate secrets to values with marks: all of them, or none. After a refusal, send each by
-    itself."""
+    """Rotate several secrets to new values atomically.
+
+    Each value comes with a keyed digest (mark) for later comparison. If the request is rejected,
+    retry each secret in a separate request.
+    """
 
 
 @operation("POST", "/v1/imports/comparisons")
 def compare_marks(*, body: MarkedNames) -> MarksCompared:
-    """Compare marks with those of primary versions that the caller stored and still controls. After
-    10 mismatches a version's mark matches nothing. An empty list changes nothing, and shows whether
-    the cluster takes marks."""
+    """Check whether secrets still have the values that the caller imported.
+
+    Each keyed digest (mark) in the request is compared with the mark of the secret's primary
+    version. The caller must have stored that version and must still be allowed to change the
+    secret. After 10 mismatches, a version's mark never matches again. An empty list has no effect,
+    and can be used to test whether the cluster supports marks.
+    """

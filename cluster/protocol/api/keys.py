@@ -1,6 +1,7 @@
-"""The keys that seal the store: the record key, the root key, and unlock keys.
+"""API operations for the keys that protect the store: record keys, root key and unlock keys.
 
-No unlock key is ever sent here, only what the cluster needs to seal to it.
+These operations never receive an unlock key itself, only a public key and a verifier derived from
+it.
 """
 
 from typing import Annotated, NotRequired, TypedDict
@@ -9,21 +10,30 @@ from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, o
 
 
 class KeyEpoch(TypedDict):
-    """The new key epoch, and the number of records that were sealed under it."""
+    """The result of rotating the key that encrypts the store's records.
+
+    `epoch` is the new key's generation number. `resealed` counts the re-encrypted records.
+    """
 
     epoch: int
     resealed: int
 
 
 class Resealing(Written):
-    """The current key epoch, and the number of records that are still sealed under older ones."""
+    """The progress of re-encrypting the store's records with the newest encryption key.
+
+    `epoch` is that key's generation number. `left` counts the records that still use older keys.
+    """
 
     epoch: int
     left: int
 
 
 class OpeningKey(TypedDict):
-    """An unlock key, which has a name, or a recovery key."""
+    """An unlock key or recovery key that can decrypt the root key.
+
+    Only unlock keys have a `name`.
+    """
 
     id: str
     name: NotRequired[str]
@@ -31,8 +41,12 @@ class OpeningKey(TypedDict):
 
 
 class RootKeyState(Written, total=False):
-    """When the root key was replaced, the step of its rotation or null, the managers that this step
-    waits for, and the keys that open it."""
+    """The status of the root key and of its rotation.
+
+    `replaced_at` is when the root key was last replaced. `step` is the current step of a rotation,
+    or null, and `waiting` lists the managers that the step is waiting for. `unlock_keys` and
+    `recovery_keys` list the keys that can decrypt the root key.
+    """
 
     replaced_at: str | None
     step: int | None
@@ -44,25 +58,34 @@ class RootKeyState(Written, total=False):
 
 
 class RootKeyRotation(RootKeyState):
-    """Whether a rotation was started; if not, the state of the root key."""
+    """The response to a request to rotate the root key.
+
+    If `started` is false, the other fields describe the current state of the root key.
+    """
 
     started: bool
 
 
 @operation("POST", "/v1/keys/rotate")
 def rotate_key() -> KeyEpoch:
-    """Start a new key epoch and reseal every record under it. The response can take minutes; the
-    next two operations do the same in short steps."""
+    """Re-encrypt every record in the store with a new key.
+
+    The request can take minutes. To do the same with short requests, use `POST /v1/keys/epochs` and
+    then `POST /v1/keys/reseal`.
+    """
 
 
 @operation("POST", "/v1/keys/epochs")
 def start_key_epoch() -> Resealing:
-    """Start a new key epoch, without resealing."""
+    """Start encrypting records with a new key. Existing records are not re-encrypted."""
 
 
 @operation("POST", "/v1/keys/reseal")
 def reseal_records() -> Resealing:
-    """Reseal records of older key epochs for some seconds. Repeat it until none is `left`."""
+    """Re-encrypt records that still use an old encryption key.
+
+    Each request works for a few seconds. Repeat the request until `left` is 0 in the response.
+    """
 
 
 @operation("GET", "/v1/keys/root")
@@ -72,19 +95,25 @@ def inspect_root_key() -> RootKeyState:
 
 @operation("POST", "/v1/keys/root/rotate")
 def rotate_root_key(*, again: bool = False) -> RootKeyRotation:
-    """Start to replace the root key. Without `again`, nothing starts within an hour after the last
-    rotation, unless a key, operator or manager was removed since."""
+    """Start a rotation of the root key.
+
+    Within an hour of the previous rotation, a rotation starts only if `again` is true, or if a key,
+    operator or manager has been removed in the meantime.
+    """
 
 
 class UnlockKeyDraft(Body):
-    """What a key's owner derives from it for the cluster."""
+    """The public key and verifier derived from an unlock key, sent instead of the key itself."""
 
     public_key: bytes
     verifier: bytes
 
 
 class UnlockKeyState(TypedDict):
-    """An unlock key and the managers that it opens. A removed key is listed while it opens one."""
+    """An unlock key, and the managers that it can unlock.
+
+    A removed key remains listed as long as it can still unlock any manager.
+    """
 
     id: str
     name: str
@@ -95,7 +124,10 @@ class UnlockKeyState(TypedDict):
 
 
 class SelfUnlockingManager(TypedDict):
-    """A manager that unlocks itself; `key_id` and `valid` are null if its key is not known."""
+    """A manager that is unlocked automatically at startup.
+
+    `key_id` and `valid` are null if the cluster does not know which unlock key the manager uses.
+    """
 
     manager: str
     key_id: str | None
@@ -103,7 +135,10 @@ class SelfUnlockingManager(TypedDict):
 
 
 class UnlockKeyList(TypedDict):
-    """The unlock keys; `waiting` are the managers that have not applied the last change."""
+    """The cluster's unlock keys.
+
+    `waiting` lists the managers that have not yet applied the latest change to the unlock keys.
+    """
 
     unlock_keys: list[UnlockKeyState]
     waiting: list[str]
@@ -111,7 +146,7 @@ class UnlockKeyList(TypedDict):
 
 
 class UnlockKeyVerdict(TypedDict):
-    """Which unlock key this is, whether it is valid, and the managers that it opens."""
+    """The result of checking an unlock key: its name, validity and the managers it unlocks."""
 
     id: str
     name: str
@@ -120,7 +155,7 @@ class UnlockKeyVerdict(TypedDict):
 
 
 class ChangedUnlockKey(Written):
-    """The name of an unlock key and, unless it was removed, its id."""
+    """An unlock key that was added, replaced or removed. `id` is absent after a removal."""
 
     name: str
     id: NotRequired[str]
@@ -128,25 +163,32 @@ class ChangedUnlockKey(Written):
 
 @operation("GET", "/v1/unlock-keys")
 def list_unlock_keys(*, wait: Annotated[float, Bounds(ge=0, le=30.0)] = 0.0) -> UnlockKeyList:
-    """List the unlock keys and the managers that each opens. With `wait`, respond when no manager
-    is `waiting`, or after that many seconds."""
+    """List the unlock keys and the managers that each key unlocks.
+
+    The response is delayed for up to `wait` seconds, until all managers have applied the latest
+    change to the unlock keys.
+    """
 
 
 @operation("POST", "/v1/unlock-keys/verify")
 def verify_unlock_key(*, body: UnlockKeyDraft) -> UnlockKeyVerdict:
-    """Show which unlock key this is, and whether it is valid."""
+    """Identify the unlock key that the body describes, and show if it is valid."""
 
 
 @operation("PUT", "/v1/unlock-keys/{name}", status=201)
 def add_unlock_key(name: str, *, body: UnlockKeyDraft) -> ChangedUnlockKey:
-    """Add an unlock key under a new name. The key itself stays with the caller."""
+    """Add an unlock key under a new name. The body contains only data derived from the key."""
 
 
 @operation("POST", "/v1/unlock-keys/{name}/rotate")
 def rotate_unlock_key(name: str, *, body: UnlockKeyDraft) -> ChangedUnlockKey:
-    """Replace the unlock key of this name by another one."""
+    """Replace the named unlock key with a new key."""
 
 
 @operation("DELETE", "/v1/unlock-keys/{name}")
 def remove_unlock_key(name: str) -> ChangedUnlockKey:
-    """Remove an unlock key. It still opens a manager that is down, until that one is back."""
+    """Remove an unlock key.
+
+    A manager that is down can still be unlocked with the removed key, until that manager reconnects
+    to the cluster.
+    """
