@@ -29,7 +29,7 @@ class RoleServer(Protocol):
         """Revoke a role, and return the number of its open sessions. Raises HookFailed."""
 
     def find_role(self, value: SecretBytes) -> str:
-        """Return the database role name contained in a secret's `value`, or "" if none."""
+        """Return the name of the database role for the password `value`, or "" if none."""
 
 
 @dataclass(frozen=True, slots=True)

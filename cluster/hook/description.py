@@ -1,7 +1,8 @@
-"""Reads a hook's description, `NAME.toml`, and the files that it names.
+"""Reads a hook's configuration file, `NAME.toml`, and the files that it refers to.
 
-Only root and the manager's user may have written them, and only they may read a private one.
-Relative file names start at the description's directory.
+The code calls the TOML file the hook's *description*. All of these files must be writable only by
+root or the manager's user. Files with a key or a password must also be unreadable to other users.
+Relative paths are resolved against the directory of the TOML file.
 """
 
 import stat
@@ -18,7 +19,7 @@ _OTHERS: Final = stat.S_IRGRP | stat.S_IROTH | stat.S_IXGRP | stat.S_IXOTH
 
 
 def read_fields(description: Path) -> dict[str, str]:
-    """Return the fields of a description. Raises HookFailed."""
+    """Parse a hook's TOML configuration file. Raises HookFailed if it is invalid or unsafe."""
     try:
         content = tomllib.loads(read_file(description, description.name).decode("utf-8-sig"))
     except (ValueError, RecursionError):  # tomllib raises more than its own error
@@ -31,7 +32,7 @@ def read_fields(description: Path) -> dict[str, str]:
 def check_fields(
     description: Path, fields: dict[str, str], needed: frozenset[str], optional: frozenset[str]
 ) -> None:
-    """Raise HookFailed if a field is missing or unknown."""
+    """Raise HookFailed if a hook's TOML file lacks a `needed` field or has an unknown field."""
     missing, unknown = sorted(needed - fields.keys()), fields.keys() - needed - optional
     if missing or unknown:
         wrong = f"lacks {missing[0]}" if missing else "has a field that hooks do not know"
@@ -44,7 +45,11 @@ def check_fields(
 
 
 def read_file(path: Path, what: str, *, private: bool = False, limit: int = _FILE_BYTES) -> bytes:
-    """Return the content of a file that no other user can write, nor read if it is private."""
+    """Read a file that a hook uses, after checking the file's permissions and size.
+
+    Raises HookFailed if anybody except root and the manager's user can write the file or, when
+    `private` is true, read the file. `what` names the file in errors.
+    """
     found = check_owned(path, what)
     if private and found.st_mode & _OTHERS:
         raise HookFailed(f"{what} is readable by others; run `chmod 0600` on it")

@@ -1,9 +1,11 @@
 """The hook directory: finds hooks, and checks that only trusted users can change them.
 
-A hook `NAME` is either the program `NAME` or the description `NAME.toml` of an HTTPS endpoint or a
-database server, never both. The hook and every directory above it must belong to root or to the
-manager's user and be writable by no other user, because whoever can replace a hook runs code as the
-manager's user, and can become an admin. Reference: docs/how-to/hooks.md#write-a-hook.
+A hook called NAME is either an executable file `NAME` or a configuration file `NAME.toml`, never
+both. The TOML file points to an HTTPS endpoint or a database server.
+
+Anybody who can replace a hook can run code as the manager's user, and so become an admin. The hook
+and all of its parent directories must therefore be owned by root or the manager's user, and not be
+writable by anybody else. Reference: docs/how-to/hooks.md#write-a-hook.
 """
 
 import asyncio
@@ -27,7 +29,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 DESCRIPTION: Final = ".toml"
 _NAMED_FILES: Final = (".crt", ".key", ".pem", ".password")
-"""Suffixes of the files that descriptions refer to. Such a file is a hook only if executable."""
+"""The suffixes of certificate, key and password files in the hook directory.
+
+A file with such a suffix is not listed as a hook unless it is executable.
+"""
 _FIRST_LINE_BYTES: Final = 256
 
 HookKind = Literal["program", "description"]
@@ -36,7 +41,7 @@ _HTTPS: Final = "https"
 
 @dataclass(frozen=True, slots=True)
 class FoundHook:
-    """A hook found in the directory."""
+    """A hook's executable or TOML file, as found in the manager's hook directory."""
 
     name: str
     kind: HookKind
@@ -49,19 +54,25 @@ class HookDirectory:
 
     path: Path | None = None
     timeout_s: float = 30.0
-    """Timeout of one call."""
+    """The timeout for each call to a hook."""
     read_database_hook: DatabaseHookReader | None = None
-    """Builds a database hook from its description. If it is None, such hooks are unusable."""
+    """The function that builds a database hook from its TOML file, or None if unsupported."""
 
     def check(self, name: str, secret: str = "") -> None:
-        """Raise HookFailed unless the named hook is usable, and accepts `secret` if given."""
+        """Raise HookFailed unless the hook `name` is installed correctly.
+
+        If `secret` is given, a database hook must also be configured for the secret of that name.
+        """
         found = self._find(name)
         described = self.read_description(found.path) if found.kind == "description" else None
         if secret and isinstance(described, DatabaseHook):
             _check_secret(name, described, secret)
 
     def find_secret(self, name: str) -> str:
-        """Return the secret that a database hook is for; "" for other hooks and unusable ones."""
+        """Return the name of the secret that the database hook `name` is configured for.
+
+        Returns "" if the hook is missing, invalid or not a database hook.
+        """
         with suppress(HookFailed):
             found = self._find(name)
             described = self.read_description(found.path) if found.kind == "description" else None
@@ -70,7 +81,10 @@ class HookDirectory:
         return ""
 
     def find_role_servers(self) -> dict[str, RoleServer]:
-        """Return, by name, the usable hooks that create a PostgreSQL role for each version."""
+        """Return the PostgreSQL servers that use one role per secret version, by hook name.
+
+        Invalid hooks are skipped.
+        """
         names: list[str] = []
         with suppress(HookFailed):  # the directory is not installed yet
             names = [name for name, kind, bad in self.listed() if kind == "postgresql" and not bad]
@@ -91,7 +105,7 @@ class HookDirectory:
         return self.read_database_hook(description, fields)
 
     async def call(self, name: str, call: HookCall) -> HookResult:
-        """Call a hook, and end it after `timeout_s`. Raises HookFailed."""
+        """Run the hook `name`. Raises HookFailed if it fails or exceeds `self.timeout_s`."""
         found = self._find(name)
         if found.kind == "program":
             await run_program(found.path, call.encode(), self.timeout_s)
@@ -106,11 +120,11 @@ class HookDirectory:
     async def test(
         self, name: str, operation: str, secret: str, current: Credential | None = None
     ) -> HookResult:
-        """Test a hook without changing any credential. Raises HookFailed with the problem.
+        """Test the hook `name` without changing any credential. Raises HookFailed on failure.
 
-        `current` is the primary version of the secret that `find_secret` names, for a login.
-        Programs and endpoints get the action `test` without values: one that does not know the
-        action has nothing that it could put into use.
+        A database hook tries to log in with `current`, the primary version of the hook's secret.
+        Program hooks and HTTPS hooks receive the action `test` with no secret values, so even a
+        hook that does not recognise this action cannot set a password by mistake.
         """
         found = self._find(name)
         described = self.read_description(found.path) if found.kind == "description" else None
@@ -131,7 +145,10 @@ class HookDirectory:
             raise HookFailed(f"{error.message} (it was given action 'test', {given})") from None
 
     def listed(self) -> list[tuple[str, str, str]]:
-        """Return name, kind and problem (or "") of every hook in the directory."""
+        """Return (name, kind, error message) for each hook in the hook directory.
+
+        The error message is "" for a usable hook.
+        """
         if self.path is None:
             return []
         try:
@@ -150,7 +167,7 @@ class HookDirectory:
         ]
 
     async def _run_with_timeout(self, steps: Awaitable[HookResult]) -> HookResult:
-        """Apply the timeout to all connections of a database hook together."""
+        """Await a database hook's work, and raise HookFailed after `self.timeout_s` in total."""
         try:
             async with asyncio.timeout(self.timeout_s):
                 return await steps
@@ -189,13 +206,13 @@ class HookDirectory:
 
 
 def _check_secret(name: str, hook: DatabaseHook, secret: str) -> None:
-    """Raise HookFailed if a database hook is configured for a different secret."""
+    """Raise HookFailed unless the database hook is configured for the secret named `secret`."""
     if secret != hook.secret:
         raise HookFailed(f"hook {name!r} is for secret {hook.secret!r} only, see {name}.toml")
 
 
 def _describe_kind(found: FoundHook) -> str:
-    """Return `program`, `https` or the type of server."""
+    """Return a hook's kind: `program`, `https`, or a database type such as `postgresql`."""
     if found.kind == "program":
         return found.kind
     with suppress(HookFailed):
@@ -204,7 +221,7 @@ def _describe_kind(found: FoundHook) -> str:
 
 
 def _list_referenced_files(directory: Path, entries: Sequence[str]) -> set[str]:
-    """Return the files that descriptions name as certificates, keys or passwords."""
+    """Return the certificate, key and password files that the hooks' TOML files refer to."""
     named: set[str] = set()
     for entry in entries:
         if entry.endswith(DESCRIPTION):

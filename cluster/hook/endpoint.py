@@ -1,7 +1,8 @@
-"""Calls a hook over HTTPS, with a client certificate that the manager has for this hook.
+"""Calls a hook over HTTPS with mutual TLS.
 
-A description names the URL and three files. The server must present a certificate for its host,
-issued by the authority in the description. Status 2xx means success; the response body is ignored.
+The hook's TOML file gives the URL, a CA file, and the manager's client certificate and key. The
+server's certificate must match the URL's host and be issued by that CA. Any 2xx status means
+success. The response body is ignored.
 """
 
 import asyncio
@@ -41,7 +42,7 @@ class Endpoint:
 
 
 def read_endpoint(description: Path) -> Endpoint:
-    """Return the endpoint in a description. Raises HookFailed, naming the field."""
+    """Load an HTTPS hook's settings from its TOML file. Raises HookFailed if they are invalid."""
     fields = read_fields(description)
     check_fields(description, fields, _FIELDS, frozenset())
     try:
@@ -61,7 +62,7 @@ def read_endpoint(description: Path) -> Endpoint:
 
 
 async def post(endpoint: Endpoint, call: HookCall, timeout_s: float) -> None:
-    """Send a call. Raises HookFailed unless the hook reports success."""
+    """POST `call` to an HTTPS hook. Raises HookFailed unless the response status is 2xx."""
     loop = asyncio.get_running_loop()
     headers = {
         "content-type": "application/json",
@@ -90,7 +91,10 @@ async def post(endpoint: Endpoint, call: HookCall, timeout_s: float) -> None:
 
 
 def _build_tls_context(directory: Path, fields: dict[str, str]) -> ssl.SSLContext:
-    """Return the TLS context; relative file names start at the description's directory."""
+    """Build an HTTPS hook's TLS context from the CA, certificate and key files in `fields`.
+
+    Relative paths are resolved against `directory`.
+    """
     context = tls_context(read_ca_file(directory / fields["ca_file"]))
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     chain = read_file(directory / fields["certificate_file"], "the hook's certificate_file")

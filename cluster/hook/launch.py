@@ -1,7 +1,7 @@
-"""Starts a hook so that it cannot outlive the manager.
+"""Starts a hook so that the hook is killed when the manager exits.
 
-The manager's interpreter runs this file by path, as `launch.py PARENT_PID PROGRAM [ARGUMENT...]`;
-it imports nothing of ours. Source: prctl(2), PR_SET_PDEATHSIG; the setting survives execve.
+The manager runs this file as a script: `launch.py PARENT_PID PROGRAM [ARGUMENT...]`. The script
+imports no Strongroom module. It sets PR_SET_PDEATHSIG, which survives execve. Source: prctl(2).
 """
 
 import ctypes
@@ -14,11 +14,11 @@ PR_SET_PDEATHSIG = 1
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """The search path, which is the only variable in a hook's environment."""
 NOT_STARTED = 126
-"""Exit status if the manager has ended already, or the program cannot be executed."""
+"""The hook launcher's exit status if the hook cannot be executed or the manager has exited."""
 
 
 def main() -> None:
-    """Tie this process to its parent, turn core dumps off, and become the hook."""
+    """Arrange to be killed when the parent exits, disable core dumps, and exec the hook."""
     parent_pid, program, *arguments = sys.argv[1:]
     # 1 byte, not 0: no dump fits, and a core_pattern that is a program ignores 0 (core(5)).
     limit = 0 if resource.getrlimit(resource.RLIMIT_CORE)[1] == 0 else 1

@@ -1,11 +1,14 @@
-"""Runs a hook that is a program, or the client of a database. Values go to its standard input.
+"""Runs external programs for a manager: hooks, database clients, unlock and backup commands.
 
-No shell, an environment with PATH only, no inherited descriptors. A hook's output is discarded,
-because it could contain a value; only the exit status counts. On a timeout the process group is
-killed, and the program dies with the manager. The command that gives the unlock key runs the same
-way, except that its standard output is read, and so does the one that stores backups.
+Secret values are passed on standard input. A program runs without a shell, with only PATH in its
+environment, and without the manager's file descriptors. The program's process group is killed on a
+timeout, and the program is killed if the manager exits.
 
-This is no sandbox: each runs as the manager's user, and can add an admin through the admin socket.
+A hook's output is discarded because it could contain a secret value, so only the exit status
+matters. The output of the other programs is captured.
+
+This is not a sandbox. Every program runs as the manager's user, and so could add an admin through
+the admin socket.
 """
 
 import asyncio
@@ -43,9 +46,11 @@ async def run_client(
     timeout_s: float,
     files: Mapping[str, bytes],
 ) -> tuple[int, str]:
-    """Run a database's client; return its exit status and output. Raises HookFailed.
+    """Run a database client such as `psql`, and return its exit status and output.
 
-    `files` are the contents of files in memory, by name; `{NAME}` in the arguments becomes a path.
+    `message` is the client's standard input. `files` maps names to the contents of temporary
+    in-memory files. Each `{NAME}` in `arguments` is replaced with the path of the file NAME. Raises
+    HookFailed if the client cannot start, is killed or times out.
     """
     path = shutil.which(program, path=launch.PATH)
     if path is None:
@@ -64,9 +69,10 @@ async def run_client(
 
 
 async def read_output(argv: Sequence[str], limit: int, timeout_s: float, what: str) -> SecretBytes:
-    """Run a program and return its standard output; `what` names it in errors.
+    """Run a program and return its standard output.
 
-    Raises HookFailed unless it exits with 0 and prints at most `limit` bytes.
+    Raises HookFailed if the program fails, times out or prints more than `limit` bytes. `what`
+    names the program in error messages.
     """
     process = await _start(argv, asyncio.subprocess.PIPE, what, errors=asyncio.subprocess.DEVNULL)
     if process.stdin is None or process.stdout is None:
@@ -92,9 +98,10 @@ async def read_output(argv: Sequence[str], limit: int, timeout_s: float, what: s
 async def run_on_file(
     argv: Sequence[str], path: Path, output: bytearray, timeout_s: float, what: str
 ) -> None:
-    """Run a program with a file as its standard input; `what` names it in errors.
+    """Run a program with the file at `path` as its standard input.
 
-    `output` receives the end of what it prints. Raises HookFailed unless it exits with 0.
+    The last `OUTPUT_BYTES` bytes that the program prints are stored in `output`. Raises HookFailed
+    if the program fails or times out. `what` names the program in error messages.
     """
     with path.open("rb") as file:
         process = await _start(argv, asyncio.subprocess.PIPE, what, stdin=file.fileno())
@@ -126,10 +133,11 @@ async def _run(
 
 
 async def _exchange(process: asyncio.subprocess.Process, message: bytes) -> bytes:
-    """Send a program its input, and return its output once it has ended.
+    """Write `message` to a process's stdin, wait for the process, and return its output.
 
-    It need not read the input, and may have ended already, as a client whose login was refused.
-    `Process.communicate` would then write to a closed pipe, for which uvloop raises RuntimeError.
+    The process may exit without reading its input, for example if it is a database client whose
+    login was refused. `Process.communicate` is avoided because it would then write to a closed
+    pipe, which makes uvloop raise RuntimeError.
     """
     if process.stdin is not None and not process.stdin.is_closing():
         process.stdin.write(message)
@@ -197,7 +205,10 @@ _WRITABLE_BY_OTHERS: Final = stat.S_IWGRP | stat.S_IWOTH
 
 
 def check_directory(directory: Path, what: str) -> None:
-    """Raise HookFailed if other users could replace a directory or its files."""
+    """Raise HookFailed if an untrusted user could replace `directory` or the files in it.
+
+    Only root and the current user are trusted.
+    """
     for part in (directory, *directory.parents):
         try:
             found = part.lstat()
@@ -213,9 +224,10 @@ def check_directory(directory: Path, what: str) -> None:
 
 
 def check_owned(path: Path, what: str) -> os.stat_result:
-    """Return the status of a file that only root and this user can write.
+    """Check that only root and the current user can write `path`, and return its `lstat`.
 
-    Raises HookFailed. Symbolic links are refused: their targets are not checked.
+    Raises HookFailed if the check fails or `path` is not a regular file. A symbolic link is refused
+    because its target would go unchecked.
     """
     try:
         found = path.lstat()

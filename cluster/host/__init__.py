@@ -1,5 +1,5 @@
-"""Access to the operating system, shared by the manager and the agent.
+"""Operating system helpers, shared by the manager and the agent.
 
-This is the clock and randomness, durable files, memory and disk space, signals, and systemd.
-Nothing here knows about a cluster. What the two programs say to each other is in `protocol`.
+The package covers clocks, randomness, durable files, memory, disk space, signals and systemd. It
+contains no cluster logic. The messages between manager and agent are defined in `protocol`.
 """

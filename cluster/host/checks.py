@@ -1,10 +1,11 @@
-"""The result of checking one protection, such as "secrets cannot be swapped to disk".
+"""The result type for security checks, such as "secrets cannot be swapped to disk".
 
-Machines differ in what they can guarantee, so a result is not just yes or no: it has a strength,
-and a sentence that says what to do. The checks of mounts, of a process's hardening and of `doctor`
-all report in this form; the checks themselves are elsewhere.
+Machines differ in what they can guarantee, so a result is graded as secure, weak or insecure, and
+comes with advice. The mount checks, the process hardening checks and the `doctor` command all use
+this type. The checks themselves are in other modules.
 
-Uses the standard library only, because the agent's command line runs without its dependencies.
+This module uses only the standard library, because the agent's command line must work without
+third-party packages.
 """
 
 from collections.abc import Iterable
@@ -25,7 +26,7 @@ _ORDER = (Strength.SECURE, Strength.WEAK, Strength.INSECURE)
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """One result: `detail` says what was found and, if it is not secure, what to do."""
+    """The result of a security check. `detail` describes the finding and any recommended fix."""
 
     name: str
     strength: Strength
@@ -40,5 +41,9 @@ def weakest(checks: Iterable[Check]) -> Strength:
 def check_if(
     name: str, *, good: bool, yes: str, no: str, otherwise: Strength = Strength.WEAK
 ) -> Check:
-    """Return a secure result with detail `yes` if `good`, else a weaker one with detail `no`."""
+    """Return the result of a pass-or-fail security check.
+
+    If `good` is true, the result is SECURE with the message `yes`. If not, the result has the
+    strength `otherwise` and the message `no`.
+    """
     return Check(name, Strength.SECURE, yes) if good else Check(name, otherwise, no)

@@ -1,7 +1,8 @@
-"""How the manager and the agent treat signals, and the loss of their terminal.
+"""Handles signals, and the loss of the terminal, for the manager and agent daemons.
 
-SIGHUP ends no daemon: operators send it to reload other products, systemd does not restart a
-service that died of it, and a manager would have to be unlocked again.
+Both daemons ignore SIGHUP, which operators may send because it means "reload" to other software.
+Exiting would be harmful: systemd does not restart a service that SIGHUP killed, and a restarted
+manager must be unlocked again.
 """
 
 import asyncio
@@ -12,7 +13,10 @@ from typing import IO, AnyStr, Generic
 
 
 def handle_signals(warn: Callable[..., object]) -> asyncio.Event:
-    """Return an event that SIGTERM and SIGINT set. SIGHUP is only logged, with `warn`."""
+    """Install signal handlers, and return an event that is set on SIGTERM or SIGINT.
+
+    SIGHUP is logged through `warn` and otherwise ignored.
+    """
     stop, loop = asyncio.Event(), asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
@@ -25,19 +29,19 @@ def handle_signals(warn: Callable[..., object]) -> asyncio.Event:
 
 
 class LogStream(Generic[AnyStr]):
-    """A stream that ignores write errors, which follow when its terminal or reader has gone."""
+    """A log stream wrapper that ignores write errors, such as from a closed terminal or pipe."""
 
     def __init__(self, stream: IO[AnyStr] | None) -> None:
         self._stream: IO[AnyStr] | None = stream
 
     def write(self, content: AnyStr) -> None:
-        """Write, if possible."""
+        """Write `content` to the wrapped stream, ignoring any OSError."""
         if self._stream is not None:
             with suppress(OSError):
                 self._stream.write(content)
 
     def flush(self) -> None:
-        """Flush, if possible."""
+        """Flush the wrapped stream, ignoring any OSError."""
         if self._stream is not None:
             with suppress(OSError):
                 self._stream.flush()

@@ -14,7 +14,7 @@ def is_disk_full(error: BaseException) -> bool:
 
 
 def free_bytes(directory: Path) -> int:
-    """Return the space that an ordinary user can fill in a directory."""
+    """Return the free bytes available to non-root users on the file system of `directory`."""
     return shutil.disk_usage(directory).free
 
 
@@ -24,6 +24,9 @@ def format_needed(needed_bytes: int) -> str:
 
 
 def describe_shortage(what: str, needed_bytes: int, directory: Path) -> str:
-    """Return how much space `what` needs in a directory, and how much is free there."""
+    """Return an error message that states the needed and the free disk space in `directory`.
+
+    `what` names the operation that needs the space.
+    """
     needed, free = format_needed(needed_bytes), free_bytes(directory) // MIB
     return f"{what} needs {needed} of disk space in {directory}, and {free} MiB are free"

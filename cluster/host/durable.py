@@ -1,8 +1,8 @@
-"""Atomic, durable writes of files: after a crash a file has its old or its new content.
+"""Atomic, durable file writes: after a crash, a file has either its old or its new content.
 
-Each write goes to a temporary file of mode 0600, is flushed and renamed, and then the directory is
-flushed. `NewFile` is for large content. Never write the value of a secret here. Source: rename(2),
-fsync(2), flock(2).
+The content is written to a temporary file of mode 0600, which is flushed and renamed. Then the
+directory is flushed. Use `NewFile` to write large content in pieces. Never use this module for a
+secret's value, which must not reach a disk. Source: rename(2), fsync(2), flock(2).
 """
 
 import fcntl
@@ -18,9 +18,9 @@ _MODE = 0o600
 
 
 def create(path: Path, content: bytes) -> None:
-    """Write a file that must not exist yet; it is durable on return.
+    """Create a new file atomically, and flush it to disk.
 
-    Raises AlreadyExists, and OSError if the write fails.
+    Raises AlreadyExists if `path` exists, and OSError if the write fails.
     """
     temporary = _write_temporary(path, content)
     try:
@@ -34,10 +34,11 @@ def create(path: Path, content: bytes) -> None:
 
 
 def replace(path: Path, content: bytes, *, shared: bool = False, flush: bool = True) -> None:
-    """Write a file, replacing an existing one; it is durable on return.
+    """Create or overwrite a file atomically, and flush it to disk.
 
-    `shared`: other processes may write it at the same time. `flush`: False if a power cut may bring
-    the old content back. Raises OSError if the write fails; the old file then stays.
+    Pass `shared=True` if other processes may write the same file concurrently. Pass `flush=False`
+    to skip fsync when it is acceptable to lose the write in a power cut. If the write fails,
+    OSError is raised and the old file is left intact.
     """
     _write_temporary(path, content, str(os.getpid()) if shared else "tmp", flush=flush).replace(
         path
@@ -80,7 +81,7 @@ class NewFile:
         self.content = os.fdopen(os.open(self.part, flags, _MODE), "wb")
 
     def flush(self) -> None:
-        """Make the content durable."""
+        """Flush the content written so far to disk, using fsync."""
         self.content.flush()
         os.fsync(self.content.fileno())
 
@@ -91,7 +92,7 @@ class NewFile:
         flush_directory(self.path.parent)
 
     def close(self) -> None:
-        """Delete the file unless it is finished."""
+        """Close the file, and delete it unless `finish` has been called."""
         self.part.unlink(missing_ok=True)
         # On a full disk the buffer cannot be written. A finished file has none left.
         with suppress(OSError):

@@ -1,11 +1,11 @@
-"""Reads a secret from the terminal without showing it, and never returns a part of a paste.
+"""Reads a secret from the terminal without echo, and without ever truncating pasted text.
 
-`getpass` cannot do that. The kernel's line editing cuts a long line, and the lines after the first
-are dropped or go to the shell, which runs them and saves them in its history. So this module edits
-the line itself, and reads on after Enter until the input has ended.
+`getpass` is unsafe for pasted text. The kernel's line editing truncates a long line. Any further
+lines are dropped, or reach the shell, which runs them and saves them in its history. This module
+therefore does its own line editing, and continues to read after Enter until no more input arrives.
 
-Most terminals mark the start and the end of a paste on request (xterm's "bracketed paste"). On the
-others, only a pause shows the end.
+Most terminals can mark the start and end of pasted text (xterm's "bracketed paste"). On other
+terminals, a pause in the input is taken as the end of the paste.
 """
 
 import os
@@ -34,11 +34,10 @@ _CHUNK: Final = 4096
 
 
 def read_lines(prompts: Sequence[str], advice: str) -> list[SecretBytes]:
-    """Prompt for one hidden line per prompt, and return the lines in UTF-8.
+    """Read one line without echo for each of `prompts`, and return the lines in UTF-8.
 
-    Reading stops after an empty line.
-
-    Raises InvalidRequest, which ends with `advice`, if there is more input or it breaks off.
+    An empty line skips the remaining prompts. If the user pastes extra lines or a paste is cut off,
+    InvalidRequest is raised with `advice` at the end of its message.
     """
     lines: list[SecretBytes] = []
     with _open_keyboard() as keyboard:
@@ -75,7 +74,10 @@ class _Keyboard:
         self._unread = bytearray()
 
     def read_line(self, prompt: str) -> bytes:
-        """Return the next line, once a pause or further text has followed it."""
+        """Show `prompt` and read one line.
+
+        After Enter, this method waits briefly in case more pasted text follows.
+        """
         os.write(self._screen, prompt.encode())
         line = self._edit_line()
         pause_s = PASTE_PAUSE_S if line.startswith(b"-----BEGIN ") else LINE_PAUSE_S
@@ -84,7 +86,7 @@ class _Keyboard:
         return line
 
     def read_rest(self) -> bytes:
-        """Return all input up to its end."""
+        """Read and return all remaining input, until the terminal has been silent for a moment."""
         rest, pause_s = bytearray(), LINE_PAUSE_S
         while self.peek(pause_s):
             rest += (key := self._take())
@@ -93,7 +95,11 @@ class _Keyboard:
         return bytes(rest)
 
     def peek(self, pause_s: float | None) -> bytes:
-        """Return the next byte, skipping paste marks; b"" after a pause or a hang-up."""
+        """Return the next input byte without consuming it, skipping bracketed-paste markers.
+
+        Returns b"" if the terminal is closed or nothing arrives within `pause_s` seconds. During a
+        bracketed paste, a longer timeout applies.
+        """
         unread, marks = self._unread, (_PASTE_START, _PASTE_END)
         while True:
             if unread.startswith(marks):
@@ -122,7 +128,7 @@ class _Keyboard:
         return key
 
     def _edit_line(self) -> bytes:
-        """Return a line. The terminal's editing keys work as usual, except inside a paste."""
+        """Read a line, applying editing keys such as Backspace unless they were pasted."""
         line, previous, keys = bytearray(), b"", self._keys
         while (key := self._take(None)) not in _LINE_ENDS:
             if self.is_pasting or key == b"\0":  # a disabled editing key has this code

@@ -1,7 +1,10 @@
-"""Lets a process that stands between a shell and a program behave like that program.
+"""Makes shell job control (Ctrl-C, Ctrl-Z, `fg`) work through a wrapper process.
 
-`exec` and `dev` block all signals and forward them. They stop only when the program has stopped,
-so the shell sees the program's state. Linux and standard library only. Source: docs/design/exec.md.
+`strongroom-agent exec` and `strongroom dev` are such wrappers around a child program. A wrapper
+blocks all signals and forwards them to the child. The wrapper suspends itself only when the child
+has been suspended, so the shell sees the child's state.
+
+This module requires Linux and uses only the standard library. Source: docs/design/exec.md.
 """
 
 import fcntl
@@ -14,12 +17,13 @@ from typing import Final
 
 CATCHABLE: Final = frozenset(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
 SENT_BY_KERNEL: Final = 0x80
-"""SI_KERNEL, the `si_code` of a signal from the kernel.
+"""SI_KERNEL, the `si_code` of a signal sent by the kernel.
 
-Smaller positive codes are events of children and descriptors (sigaction(2)).
+Smaller positive `si_code` values report events on child processes and file descriptors
+(sigaction(2)).
 """
 _SENT_FOR_DESCRIPTOR: Final = -5
-"""SI_SIGIO, the `si_code` of a descriptor's event that is delivered as SIGCHLD."""
+"""SI_SIGIO, the `si_code` of a SIGCHLD that reports I/O on a file descriptor (F_SETSIG)."""
 INTERRUPTED: Final = 128 + signal.SIGINT
 _STOPPING: Final = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
 _TO_FOREGROUND: Final = _STOPPING | {signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH}
@@ -28,7 +32,11 @@ _PIPE_BYTES: Final = 65_536
 
 
 def should_forward(number: int, code: int, sender: int) -> bool:
-    """Return whether a signal is meant for the program, and has not reached it already."""
+    """Return whether a wrapper process should forward signal `number` to its child program.
+
+    `code` and `sender` are the signal's `si_code` and `si_pid`. A signal is not forwarded if it
+    concerns only the wrapper, or if the terminal has already sent it to the whole process group.
+    """
     if code != SENT_BY_KERNEL:
         return code <= 0 and code != _SENT_FOR_DESCRIPTOR and sender != os.getpid()
     # A terminal signals the whole process group, but tells only the session's leader of a hangup.
@@ -38,12 +46,14 @@ def should_forward(number: int, code: int, sender: int) -> bool:
 
 
 def suspend(number: int, reports: int | None = None) -> None:
-    """Stop this process with the signal that stopped the program, until SIGCONT arrives.
+    """Suspend this process until SIGCONT arrives, to mirror a suspended child program.
 
-    A `number` of 0 does nothing.
+    `number` is the signal that stopped the child, or 0 to do nothing. If the file descriptor
+    `reports` is readable, the child's state has changed again, and this process continues at once.
 
-    It never uses SIGSTOP: the kernel ignores the other three where no shell could continue the job.
-    `reports`: a descriptor that is readable if the program's state has changed again.
+    Only SIGTSTP, SIGTTIN and SIGTTOU are used, never SIGSTOP. The kernel ignores those three
+    signals if there is no shell that could resume the job, so this process cannot be left suspended
+    forever.
     """
     if number == signal.SIGSTOP and os.isatty(0):
         number = signal.SIGTSTP  # editors react to Ctrl-Z that way
@@ -61,7 +71,7 @@ def _deliver(number: int) -> None:
 
 
 class StopReports:
-    """A pipe that reports to the outer supervisor when the program stops or continues."""
+    """A pipe that notifies a wrapper process when the wrapped program is suspended or resumed."""
 
     def __init__(self) -> None:
         self.reader, self.writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -71,12 +81,15 @@ class StopReports:
         fcntl.fcntl(self.reader, fcntl.F_SETFL, os.O_NONBLOCK | os.O_ASYNC)
 
     def send(self, number: int) -> None:
-        """Report the signal that has stopped the program, or 0 when it runs again."""
+        """Report that signal `number` has suspended the wrapped program, or 0 if it resumed."""
         with suppress(OSError):
             os.write(self.writer, bytes([number]))
 
     def follow(self) -> None:
-        """Suspend this process for as long as the program is stopped. Close `writer` first."""
+        """Suspend this process for as long as the wrapped program is reported as suspended.
+
+        This process must close its copy of `self.writer` before calling this method.
+        """
         # A stop would discard a SIGCONT that is still to be forwarded.
         with suppress(BlockingIOError):
             while signal.SIGCONT not in signal.sigpending():
@@ -89,7 +102,10 @@ class StopReports:
 
 
 def is_called_by_shell() -> bool:
-    """Return whether the caller is a shell, for which a death by SIGINT is exit status 130."""
+    """Return whether the parent process, ignoring any `sudo`, is a shell.
+
+    This matters because a shell reports a child killed by SIGINT as exit status 130.
+    """
     process = Path("/proc", str(os.getppid()))
     try:
         while (name := (process / "exe").readlink().name) == "sudo":  # it dies as its child does
@@ -101,7 +117,11 @@ def is_called_by_shell() -> bool:
 
 
 def die_of_interrupt() -> None:
-    """End this process by SIGINT. A shell leaves a loop or a script only after such an end."""
+    """Terminate this process with SIGINT.
+
+    After Ctrl-C, a shell aborts a loop or script only if the command was killed by the signal, not
+    if the command exited normally.
+    """
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.raise_signal(signal.SIGINT)
     _deliver(signal.SIGINT)

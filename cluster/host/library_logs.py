@@ -1,4 +1,7 @@
-"""Logs the messages of libraries and of Python itself, without the text of any exception."""
+"""Configures logging for third-party libraries and uncaught exceptions.
+
+An exception's message is never logged, because it may contain a secret.
+"""
 
 import json
 import logging
@@ -15,14 +18,14 @@ _DETAILS: Final = re.compile(r"[\n(<:].*", re.DOTALL)
 
 
 class _LibraryFormatter(logging.Formatter):
-    """Formats the event of a library as one line of text or JSON."""
+    """Formats a library's log record as one line of text or JSON."""
 
     def __init__(self, log_format: str) -> None:
         super().__init__()
         self._is_json = log_format == "json"
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the event with the library's name and its text."""
+        """Return a log line with the record's logger name, level and message."""
         if record.exc_info and (error := record.exc_info[1]) is not None:
             # asyncio continues with the exception's repr, or with the arguments of a callback.
             text = f"{_DETAILS.sub('', str(record.msg)).strip()}: {describe_failure(error)}"

@@ -1,11 +1,12 @@
-"""Keeps a process's memory off the disk, and finds out how much memory it may use.
+"""Prevents a process's memory from being swapped to disk, and reads memory limits.
 
-Managers and agents have keys and values in memory, and the kernel may write any page to swap.
-Locking the memory prevents that, but where a limit on locked memory applies, it makes later
-allocations fail. So this module locks only where that is safe, and otherwise says why not. It also
-finds active swap areas, and tells whether a path is on a tmpfs.
+Managers and agents hold encryption keys and secret values in memory, and the kernel may write any
+page to swap. Locking the memory prevents swapping, but makes later allocations fail if
+RLIMIT_MEMLOCK applies. This module therefore locks memory only if no such limit applies, and
+otherwise reports the reason. It can also list active swap areas and check whether a path is on a
+tmpfs.
 
-For both programs; standard library only. Sources: mlockall(2), proc_swaps(5), statfs(2),
+Only the standard library is used. Sources: mlockall(2), proc_swaps(5), statfs(2),
 user_namespaces(7).
 """
 
@@ -40,9 +41,10 @@ def is_tmpfs(path: Path) -> bool:
 
 
 def usable_memory(root: Path = Path("/")) -> int:
-    """Return the bytes that this process can use: the machine's memory, or a lower limit.
+    """Return the memory available to this process: physical RAM or a lower cgroup limit.
 
-    A limit may be on its control group or on any group above. Source: cgroups(7).
+    The result is in bytes. The limits of all ancestor cgroups are considered too. Source:
+    cgroups(7).
     """
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     groups, own_groups = root / "sys/fs/cgroup", root / "proc/self/cgroup"
@@ -74,11 +76,13 @@ def lock_refusal() -> str:
 
 
 def lock_memory() -> None:
-    """Lock all current and future memory in RAM, each page at its first use (MCL_ONFAULT).
+    """Lock all current and future memory of this process in RAM.
 
-    Raises OSError where a limit on locked memory applies. mlockall might succeed there, but a later
-    allocation could fail, because each new mapping counts in full. Without ONFAULT, the whole stack
-    of every thread would be locked.
+    Each page is locked on first use (MCL_ONFAULT), so unused parts of thread stacks take no RAM.
+
+    Raises OSError if the process is subject to RLIMIT_MEMLOCK. Under that limit mlockall might
+    succeed, but a later allocation could fail, because the full size of each new mapping is charged
+    against the limit.
     """
     if refusal := lock_refusal():
         raise PermissionError(errno.EPERM, refusal)
@@ -89,9 +93,10 @@ def lock_memory() -> None:
 
 
 def keep_without_root() -> None:
-    """Lift the limit on locked memory, or unlock the memory, in a process that gives up root.
+    """Prepare a process with locked memory for dropping root privileges.
 
-    With root's capability the limit did not apply; from then on it would make allocations fail.
+    Root is exempt from RLIMIT_MEMLOCK, but for any other user the limit would make allocations
+    fail. This function removes the limit or, if that is not permitted, unlocks the memory.
     """
     no_limit = (resource.RLIM_INFINITY, resource.RLIM_INFINITY)
     try:

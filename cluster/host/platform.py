@@ -1,4 +1,4 @@
-"""Error messages of both programs for an operating system or a Python that cannot run them."""
+"""Error messages for running Strongroom on an unsupported operating system or Python build."""
 
 import sys
 
@@ -8,11 +8,11 @@ NOT_LINUX = (
 )
 
 _LIBRARIES = {"_ctypes": "libffi", "_sqlite3": "SQLite", "_ssl": "OpenSSL", "zlib": "zlib"}
-"""The optional modules of the standard library that we need, and the library behind each."""
+"""Maps each optional standard module that Strongroom needs to the C library it is built from."""
 
 
 def explain_missing_module(error: ImportError) -> str:
-    """Return the message for a Python that was built without a module that we need, else ""."""
+    """Return advice if `error` shows that Python was built without a needed module, else ""."""
     library = _LIBRARIES.get(error.name or "")
     if library is None:
         return ""
