@@ -12,28 +12,32 @@ from collections.abc import Callable, MutableMapping
 from typing import Final
 
 _FIRST_PASSED: Final = 3
-"""The first descriptor of a socket that the supervisor passes on."""
+"""The first file descriptor that systemd passes for socket activation (SD_LISTEN_FDS_START)."""
 POLL_S: Final = 1.0
 STATUS_SIZE: Final = 600
-"""The longest status text, with room for an address, a reason and the commands to type."""
+"""The maximum length of the status text sent to systemd.
+
+The limit leaves room for an error that includes an address, a cause and suggested commands.
+"""
 
 
 class Supervisor:
-    """The supervisor that started this process, if any."""
+    """Sends sd_notify messages to systemd. It does nothing if there is no notification socket."""
 
     def __init__(self, address: str = "", watchdog_s: float = 0.0) -> None:
-        """Use a socket's path, or `@name` for an abstract socket.
+        """Create a notifier for the socket `address`: a path, or `@name` if abstract.
 
-        `watchdog_s`: the longest time between two WATCHDOG messages; 0: none are needed.
+        `watchdog_s` is systemd's watchdog timeout, or 0 if the watchdog is disabled.
         """
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
         self._watchdog_s = watchdog_s
 
     @classmethod
     def of(cls, environment: MutableMapping[str, str]) -> "Supervisor":
-        """Return the supervisor that the environment names, and remove its variables.
+        """Create a `Supervisor` from systemd's NOTIFY_SOCKET and WATCHDOG_* variables.
 
-        Otherwise a child process could report in place of this one.
+        The variables are removed from `environment`, so that child processes cannot send
+        notifications on behalf of this process.
         """
         address = environment.pop("NOTIFY_SOCKET", "")
         period, process = environment.pop("WATCHDOG_USEC", ""), environment.pop("WATCHDOG_PID", "")
@@ -41,9 +45,10 @@ class Supervisor:
         return cls(address, int(period) / 1_000_000 if meant else 0.0)
 
     async def run(self, state: Callable[[], str]) -> None:
-        """Report the state until cancelled, then report that the process stops.
+        """Send status updates and watchdog pings to systemd until cancelled.
 
-        `state` returns a line for people; empty before the process is ready.
+        `state` returns a human-readable status line, or "" until the process is ready. STOPPING is
+        sent on cancellation.
         """
         sent = ""
         try:
@@ -59,7 +64,7 @@ class Supervisor:
             self.notify("STOPPING=1", "STATUS=stopping")
 
     def notify(self, *lines: str) -> None:
-        """Send one datagram; drop it if it cannot be sent at once."""
+        """Send `lines` to systemd as one datagram, which is dropped if sending would block."""
         if not (self._address and lines):
             return
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
@@ -69,11 +74,10 @@ class Supervisor:
 
 
 def take_passed_socket(environment: MutableMapping[str, str]) -> socket.socket | None:
-    """Return the listening socket that systemd passed, and remove its environment variables.
+    """Return the listening socket from systemd's socket activation, or None if there is none.
 
-    systemd keeps its own copy, so clients wait while this process restarts.
-
-    Source: sd_listen_fds(3).
+    The LISTEN_* variables are removed from `environment`. systemd holds the socket open too, so new
+    connections are queued while this process restarts. Source: sd_listen_fds(3).
     """
     count, process = environment.pop("LISTEN_FDS", ""), environment.pop("LISTEN_PID", "")
     environment.pop("LISTEN_FDNAMES", None)

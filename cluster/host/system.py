@@ -1,9 +1,8 @@
-"""The clock and the random source, as objects that other code is given.
+"""Injectable sources of time (`Clock`) and randomness (`Entropy`).
 
-Code that reads the time or draws random numbers by itself cannot be tested for what happens after a
-year, and a failure cannot be replayed. So this is the only module of either package that does. All
-other code takes a `Clock` and an `Entropy` as arguments, and tests pass a subclass that moves time
-or replays a seed.
+No other module of the manager or the agent reads the time or generates random numbers directly.
+Other code takes these objects as arguments instead. Tests can therefore pass a subclass that skips
+ahead by a year, or that reproduces a failure from a random seed.
 """
 
 import os
@@ -22,22 +21,23 @@ class Clock:
     """The machine's clocks: wall clock, monotonic clock, and monotonic clock including suspend."""
 
     def now(self) -> "datetime":
-        """Return the wall-clock time, aware, in UTC. It may jump."""
+        """Return the wall-clock time as an aware UTC datetime. This clock is not monotonic."""
         return _in_utc()(self.now_s())
 
     def now_s(self) -> float:
-        """Return the wall-clock time in Unix seconds, as records hold it."""
+        """Return the wall-clock time in Unix seconds, the format used in stored records."""
         return time.time()
 
     def skew_s(self) -> float:
-        """Return how far the machine's wall clock, which OpenSSL reads, is ahead of `now_s`.
+        """Return how many seconds the system clock, which OpenSSL uses, is ahead of `now_s`.
 
-        They differ only on a manager that uses the time of the other managers.
+        The result is 0 except on a manager that has adjusted `now_s` to match the other managers'
+        clocks.
         """
         return 0.0
 
     def monotonic_s(self) -> float:
-        """Return seconds that never go back, without time in suspend (CLOCK_MONOTONIC)."""
+        """Return monotonic time in seconds, excluding system suspend (CLOCK_MONOTONIC)."""
         return time.monotonic()
 
     def boottime_s(self) -> float:
@@ -57,7 +57,7 @@ class Entropy:
         return format_id(self.token(ID_SIZE))
 
     def uniform(self, low: float, high: float) -> float:
-        """Return a number in [low, high], for jitter only."""
+        """Return a random number between `low` and `high`. Use it only for timing jitter."""
         # Imported late: commands only need ids, and start faster without it.
         import random  # noqa: PLC0415
 

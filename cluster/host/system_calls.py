@@ -1,10 +1,11 @@
-"""System calls that some builds of Python leave out: memfd_create, pidfd_open, pidfd_send_signal.
+"""System calls that some builds of Python omit: memfd_create, pidfd_open, pidfd_send_signal.
 
-Python includes a wrapper only if the headers of the machine that built it had the call. conda's and
-uv's Pythons are built against old headers, although the kernel that runs them has all three. Each
-function uses Python's wrapper where there is one, and otherwise the C library through ctypes.
+Python exposes a system call only if the build machine's C headers declared the call. The Python
+builds from conda and uv use old headers, so they lack these calls even on a recent kernel. Each
+function here uses Python's wrapper if available, and otherwise calls the C library through ctypes.
 
-For both programs; standard library only. Sources: the manual pages of the three calls.
+The manager and the agent share this module, which needs no third-party package. Sources: the manual
+pages of the three calls.
 """
 
 import errno
@@ -27,14 +28,17 @@ def create_memory_file(name: str) -> int:
 
 
 def open_pidfd(pid: int) -> int:
-    """Return a pidfd, which is closed on exec. Raises ProcessLookupError."""
+    """Return a close-on-exec pidfd for `pid`. Raises ProcessLookupError if `pid` is unknown."""
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
     return _call_libc("syscall", _PIDFD_OPEN, pid, 0)
 
 
 def send_pidfd_signal(pidfd: int, number: int) -> None:
-    """Send a signal to the process of a pidfd. Raises ProcessLookupError once it was reaped."""
+    """Send signal `number` to the process that `pidfd` refers to.
+
+    Raises ProcessLookupError if the process has exited and been reaped.
+    """
     import signal  # noqa: PLC0415  # most commands never send one, and start faster without it
 
     if hasattr(signal, "pidfd_send_signal"):
@@ -44,9 +48,11 @@ def send_pidfd_signal(pidfd: int, number: int) -> None:
 
 
 def require_memory_files() -> None:
-    """Raise InvalidRequest unless a file in memory can be opened by a path, as TLS keys are.
+    """Raise InvalidRequest unless this process can create a memfd and open it through /proc.
 
-    Call it before a token is spent or a cluster is created: the certificate would be useless.
+    TLS private keys are loaded that way so that they need not be written to disk. Call this
+    function before redeeming a token or creating a cluster, because the resulting certificate would
+    be unusable if its key could not be loaded.
     """
     consequence = "so it cannot load a TLS key without writing it to a disk"
     try:
@@ -84,7 +90,10 @@ def _call_libc(function: str, *arguments: int | bytes | None) -> int:
 
 @contextmanager
 def memory_file_with(name: str, content: bytes) -> Iterator[int]:
-    """Yield the descriptor of a file in memory that only this user can read; close it after."""
+    """Yield the file descriptor of an in-memory file (mode 0600) that contains `content`.
+
+    The file is closed when the `with` block ends.
+    """
     with os.fdopen(create_memory_file(name), "wb") as file:
         os.fchmod(file.fileno(), 0o600)
         file.write(content)

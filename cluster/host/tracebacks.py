@@ -1,6 +1,6 @@
-"""Describes an unexpected exception by its type, errno, files and lines.
+"""Summarises an unexpected exception by its type, errno and source locations.
 
-Its text, its notes and the variables of its frames may quote a secret, so they are never read.
+The exception's message, notes and local variables may contain a secret, so they are never read.
 """
 
 import errno
@@ -12,9 +12,10 @@ MAX_ERRORS: Final = 4
 
 
 def describe_failure(error: BaseException) -> str:
-    """Return one line on an error, its causes and the members of its group, innermost call first.
+    """Return a one-line summary of an exception, without the exception's message.
 
-    For example: `OSError (ENOSPC) at host/durable.py:31 < seal/unlock.py:210`.
+    For example: `OSError (ENOSPC) at host/durable.py:31 < seal/unlock.py:210`. The innermost frame
+    comes first. Chained exceptions and the members of an exception group are included.
     """
     described: list[str] = []
     seen: set[int] = set()
@@ -34,7 +35,7 @@ def describe_failure(error: BaseException) -> str:
 
 
 def request_report(error: BaseException) -> str:
-    """Return the error line of a command that failed unexpectedly."""
+    """Return the error message for an unexpected exception, asking the user to report a bug."""
     return (
         f"this command failed unexpectedly ({describe_failure(error)}); "
         "please report this line with the output of `strongroom --version`"
@@ -59,7 +60,10 @@ def _name(error: BaseException) -> str:
 
 
 def _locate(error: BaseException) -> str:
-    """Return file and line of an error's innermost frames, and of our own frames further out."""
+    """Format an exception's traceback as `FILE:LINE` items, innermost first.
+
+    Beyond the innermost few frames, only frames in Strongroom's own code are included.
+    """
     frames: list[tuple[str, bool]] = []
     entry = error.__traceback__
     while entry is not None:

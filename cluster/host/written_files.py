@@ -1,8 +1,8 @@
-"""Reads files that people wrote: settings, tokens and keys.
+"""Reads configuration files, tokens and key files that people have edited or pasted.
 
-Editors and shells save text as UTF-8 with or without a byte-order mark, or as UTF-16. Mail programs
-and terminals wrap tokens and keys, and replace their quotes and dashes; that is undone here. The
-value of a secret stays as it is.
+The text may be UTF-8, with or without a byte-order mark, or UTF-16. Mail programs and terminals
+often damage a token or key by wrapping lines and substituting typographic quotes and dashes. This
+module repairs such damage, but never alters the value of a secret.
 """
 
 import codecs
@@ -17,9 +17,9 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 SETTINGS_LIMIT: Final = 64 * 1024
-"""The most bytes of a file of settings. A larger one may keep a TOML parser busy for minutes."""
+"""The maximum size of a configuration file in bytes. Larger TOML can take minutes to parse."""
 CREDENTIAL_LIMIT: Final = 4096
-"""The most bytes of a file with a token or key."""
+"""The maximum size in bytes of a file with a credential, such as a join token or unlock key."""
 
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _DASHES: Final = re.compile("[\u2010-\u2015\u2212\ufe58\ufe63\uff0d]")
@@ -27,7 +27,10 @@ _NOISE: Final = re.compile("[\\s\"'`\u00ab\u00ad\u00bb\u2018-\u201f\u200b-\u200f
 
 
 def read_settings_file(file: Path) -> str:
-    """Return the text of a file of settings; raise InvalidRequest, which names the file."""
+    """Return the text of a configuration file.
+
+    Raises InvalidRequest, with the file's name, if the file is unreadable, too large or not text.
+    """
     try:
         with file.open("rb") as opened:
             content = opened.read(SETTINGS_LIMIT + 1)
@@ -42,7 +45,7 @@ def read_settings_file(file: Path) -> str:
 
 
 def decoded(content: bytes) -> str:
-    """Return the text in UTF-8 or UTF-16, without a byte-order mark."""
+    """Decode `content` from UTF-8 or UTF-16, and remove any byte-order mark."""
     try:
         return content.decode("utf-16" if content.startswith(_UTF_16) else "utf-8-sig")
     except UnicodeDecodeError:
@@ -50,21 +53,22 @@ def decoded(content: bytes) -> str:
 
 
 def read_credential_file(file: str, what: str) -> SecretBytes:
-    """Return the token or key in a file; `what` names it in errors."""
+    """Read a credential from `file`. `what` names its type in errors, such as "join token"."""
     return credential(read_secret_file(file, CREDENTIAL_LIMIT, what), what)
 
 
 def read_secret_file(file: str, limit: int, what: str) -> SecretBytes:
-    """Return the first `limit` + 1 bytes of a file, so that the caller sees when it is too long."""
+    """Read up to `limit` + 1 bytes of a file. The extra byte reveals an oversized file."""
     with open_secret_file(file, what) as opened:
         return SecretBytes(opened.read(limit + 1))
 
 
 @contextmanager
 def open_secret_file(file: str, what: str) -> Iterator[BufferedReader]:
-    """Open a file for reading; raise InvalidRequest if it cannot be opened or read.
+    """Open a file that contains a secret. Raises InvalidRequest if it cannot be read.
 
-    No error quotes `file`: it may be the secret itself, typed in place of a file name.
+    Error messages never include `file`, because the user may have typed the secret itself instead
+    of a file name.
     """
     try:
         with Path(file).open("rb") as opened:
@@ -80,9 +84,10 @@ def open_secret_file(file: str, what: str) -> Iterator[BufferedReader]:
 def credential(
     content: SecretBytes, what: str, if_empty: str = "check the file or the pipe"
 ) -> SecretBytes:
-    """Return the token or key in `content`, without what copying added: line ends, blanks, quotes.
+    """Clean up a pasted credential, such as a join token, by removing whitespace and quotes.
 
-    Raises InvalidRequest if there is none, or more than `CREDENTIAL_LIMIT` bytes.
+    Typographic dashes become hyphens. Raises InvalidRequest if nothing remains, or if `content`
+    exceeds `CREDENTIAL_LIMIT` bytes.
     """
     if len(content) > CREDENTIAL_LIMIT:
         raise InvalidRequest(f"the input is too long for a {what}; check the file or the pipe")
