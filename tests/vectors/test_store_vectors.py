@@ -32,7 +32,7 @@ def test_backups_of_format_1_open(key_name: str) -> None:
     verification = Verification(backup)
     list(verification.run())
     assert verification.records["secret-value"] == 4
-    assert verification.links == 15
+    assert verification.audit_record_count == 15
 
 
 def test_unlock_key_opens_its_slot_of_a_backup() -> None:
@@ -51,7 +51,7 @@ def test_increments_of_format_2_open() -> None:
     verification = Verification(backup)
     list(verification.run())
     assert verification.records["secret-value"] == 4
-    assert verification.links == 17
+    assert verification.audit_record_count == 17
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_audit_exports_of_format_1_open(tmp_path: Path) -> None:
     path = tmp_path / "export.links"
     path.write_bytes(bytes.fromhex(vector["file"]))
     reader = ExportReader(path, SecretBytes(bytes.fromhex(vector["root_key"])))
-    links = list(reader.links())
+    links = list(reader.read_records())
     assert [link.entries[0].resource for link in links] == vector["resources"]
     assert reader.checkpoint is not None
     assert reader.checkpoint.revision == vector["revision"]
@@ -108,7 +108,7 @@ def test_audit_exports_open_under_their_own_root_key_alone(tmp_path: Path) -> No
     path = tmp_path / "export.links"
     path.write_bytes(bytes.fromhex(vector["file"]))
     with pytest.raises(AuditChainBroken):
-        list(ExportReader(path, SecretBytes(bytes(32))).links())
+        list(ExportReader(path, SecretBytes(bytes(32))).read_records())
 
 
 def test_receipts_of_many_nodes_of_format_2_are_read() -> None:

@@ -125,7 +125,7 @@ async def _add_links(store: SealedStore, head: ChainHead, receipts: list[Receipt
             node=receipt.node_name,
             delivered=(f"secret/{receipt.secret_name}",),
         )
-        link = head.link((entry,), ())
+        link = head.build_next_record((entry,), ())
         key = store.keyring.stream_key(head.stream, link.sequence)
         sealed = seal_record(
             store.keyring, kind=AUDIT_KIND, engine_key=key, generation=link.sequence,

@@ -47,7 +47,7 @@ async def start(tmp_path_factory):
         running[name] = await engine_start.start_engine(
             config, "etcd", contents, Clock(), Entropy()
         )
-        await engine_start.engine_answers(running[name])
+        await engine_start.wait_for_engine(running[name])
         return running[name].member.settings
 
     yield start

@@ -80,7 +80,7 @@ def exported(lab: StoreLab, directory: Path) -> dict[tuple[str, int], AuditRecor
     behind = None
     for path in sorted((directory / "audit").glob("*.links")):
         reader = ExportReader(path, lab.root_key, behind)
-        for link in reader.links():
+        for link in reader.read_records():
             found[f"audit/{link.manager_id}/{link.boot}/{link.lane}", link.sequence] = link
         behind = reader.checkpoint
     return found
@@ -155,7 +155,7 @@ async def test_a_damaged_export_is_not_believed(
     }
     path.write_bytes(changed[damage])
     with pytest.raises(AuditChainBroken):
-        list(ExportReader(path, lab.root_key).links())
+        list(ExportReader(path, lab.root_key).read_records())
 
 
 # --- what a start finds in a store that was trimmed and then changed ---
@@ -338,7 +338,7 @@ def exported_anywhere(lab: StoreLab, directory: Path) -> dict[tuple[str, int], A
     return {
         (f"audit/{link.manager_id}/{link.boot}/{link.lane}", link.sequence): link
         for path in (directory / "audit").glob("*.links")
-        for link in ExportReader(path, lab.root_key).links()
+        for link in ExportReader(path, lab.root_key).read_records()
     }
 
 
@@ -423,10 +423,10 @@ async def test_growth_is_counted_behind_the_checkpoint_only(
     await nodes(store, *(f"n{number}" for number in range(12)))
     for _ in range(2):
         growth = await trim_here.measure()
-        assert (growth.links, growth.epochs) == (12, {1})
+        assert (growth.audit_record_count, growth.epochs) == (12, {1})
     assert growth.size_bytes > 12 * 256
     await trim_here.trim((), describe)
-    assert (await trim_here.measure()).links == len(await links(lab, store))
+    assert (await trim_here.measure()).audit_record_count == len(await links(lab, store))
 
 
 class InterruptedEngine:
@@ -490,7 +490,7 @@ async def test_deleting_never_lists_deleted_links_again(
     lab: StoreLab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An engine passes over the history of deleted keys, which would take quadratic time."""
-    monkeypatch.setattr(audit_trim, "LINKS_PER_DELETE", 2)
+    monkeypatch.setattr(audit_trim, "RECORDS_PER_DELETE", 2)
     engine = PassingEngine(lab.engine)
     store = await lab.open(engine=engine)
     await nodes(store, *(f"n{number}" for number in range(20)))

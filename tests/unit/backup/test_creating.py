@@ -35,7 +35,7 @@ async def test_backup_contains_the_whole_store(lab: BackupLab) -> None:
     store = lab.founded.store
     assert found.records["secret"] == found.records["secret-value"] == 2
     assert sum(found.records.values()) == len(store.generations())
-    assert found.links == 3  # two secrets and the backup itself
+    assert found.audit_record_count == 3  # two secrets and the backup itself
     cover = read_cover(path)
     assert cover.head.revision == str(store.revision(store.view.revision))
     assert cover.head.cluster_id == store.cluster.cluster_id
@@ -93,7 +93,7 @@ async def test_recovery_key_opens_later_backups(lab: BackupLab) -> None:
     path = await lab.create()
     assert RecoveryKey.parse(key.text()).public_key == key.public_key
     assert verified(path, key).records["recovery-key"] == 1
-    assert verified(path, lab.founded.unlock_key).links
+    assert verified(path, lab.founded.unlock_key).audit_record_count
     with pytest.raises(PermissionDenied, match="opens with unlock key"):
         OpenBackup.open(before, key)
     (shown,) = lab.recovery_keys.list(ADA)["recovery_keys"]

@@ -50,7 +50,7 @@ async def test_such_a_backup_can_be_continued(lab: BackupLab) -> None:
     lab.founded.store.majority.record(is_lost=False)
     await lab.add_secret("later")
     found = verified(base, lab.founded.unlock_key, await lab.create_increment(base, "increment"))
-    assert (found.records["secret"], found.links) == (2, 4)
+    assert (found.records["secret"], found.audit_record_count) == (2, 4)
 
 
 @pytest.mark.threat("T-138")

@@ -92,7 +92,7 @@ async def test_copy_is_the_store(two: Two) -> None:
     assert copied.open_value("s", 1).reveal() == CANARY  # type: ignore[arg-type]  # plain ids
     chains = await summarize_chains(copied)
     assert chains.wrong == []
-    assert chains.links > 120
+    assert chains.audit_record_count > 120
     await copied.commit(Write((Create(node("after")),)))
     assert (await summarize_chains(copied)).wrong == []
 

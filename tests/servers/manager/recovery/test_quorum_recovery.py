@@ -328,7 +328,7 @@ def test_copy_does_not_share_files(place: RecoveryDirectory) -> None:
 def test_uncommitted_recovery_is_deleted(place: RecoveryDirectory, left: tuple[str, ...]) -> None:
     for name in left:
         _hold(place.config.engine_dir / name, "half")
-    place.settle()
+    place.clean_up()
     assert _names(place) == {"member"}
     assert _held(place) == "old"
 
@@ -356,10 +356,10 @@ def test_committed_recovery_is_finished(place: RecoveryDirectory, crash: int) ->
     steps = _committed(place)
     for _ in range(crash + 1):
         next(steps)
-    place.settle()
+    place.clean_up()
     assert _names(place) == {"member"}
     assert _held(place) == "new"
-    place.settle()
+    place.clean_up()
     assert _held(place) == "new"
 
 
@@ -369,9 +369,9 @@ def test_leftover_that_cannot_be_removed_is_named(place: RecoveryDirectory, left
     stubborn = place.config.engine_dir / left
     stubborn.write_text("no directory")
     with pytest.raises(Unavailable, match=str(stubborn)):
-        place.settle()
+        place.clean_up()
     stubborn.unlink()
-    place.settle()
+    place.clean_up()
     assert _names(place) == {"member"}
 
 
@@ -379,7 +379,7 @@ def test_incomplete_copy_never_replaces_missing_data(place: RecoveryDirectory) -
     """A copy is only used after `decide`. Otherwise the manager reports that its data are gone."""
     _hold(place.recovered, "half")
     shutil.rmtree(place.member)
-    place.settle()
+    place.clean_up()
     assert not place.member.exists()
 
 
@@ -397,5 +397,5 @@ def test_small_disk_is_reported_before_anything_is_copied(
 
 def test_settle_without_an_engine_does_nothing(place: RecoveryDirectory) -> None:
     shutil.rmtree(place.config.engine_dir)
-    place.settle()
+    place.clean_up()
     assert not place.config.engine_dir.exists()

@@ -18,7 +18,7 @@ from strongroom.cluster.manager.storage.engine_start import (
     engine_kind,
     has_member_log,
 )
-from strongroom.cluster.manager.storage.migration import IMPORT_MARK, Tombstone, settle_import
+from strongroom.cluster.manager.storage.migration import IMPORT_MARK, Tombstone, clean_up_migration
 from strongroom.cluster.protocol.addresses import Address
 from strongroom.cluster.protocol.api.admin import MigrateRequest, UnlockRequest
 from strongroom.cluster.protocol.errors import Conflict, IntegrityError, Unavailable, WrongEngine
@@ -149,13 +149,13 @@ async def test_other_data_than_the_tombstone_names_are_not_served(config: Config
 def test_data_of_both_engines_without_a_migration_are_refused(config: Config) -> None:
     config.engine_dir.mkdir()
     (config.engine_dir / SQLITE_FILE).touch()
-    settle_import(config)
+    clean_up_migration(config)
     log = config.engine_dir / "member" / "member" / "wal"
     log.mkdir(parents=True)
     (log / "0.wal").touch()
     with pytest.raises(Conflict):
-        settle_import(config)
+        clean_up_migration(config)
     assert has_member_log(config)
     (config.engine_dir / IMPORT_MARK).touch()
-    settle_import(config)
+    clean_up_migration(config)
     assert not has_member_log(config)

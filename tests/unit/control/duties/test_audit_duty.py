@@ -82,7 +82,7 @@ async def test_many_transactions_keep_the_links_bounded(
     kept = [
         link
         for path in (tmp_path / "audit").iterdir()
-        for link in ExportReader(path, stores.root_key).links()
+        for link in ExportReader(path, stores.root_key).read_records()
     ]
     assert len(kept) + await count_links(stores, store) > 600
 
@@ -126,7 +126,7 @@ async def test_an_old_epoch_goes_once_its_records_are_resealed(
     await check_against_chains(fresh)
     assert fresh.view.faults == ()
     (path,) = (tmp_path / "audit").iterdir()
-    assert sum(1 for _ in ExportReader(path, stores.root_key).links()) > 10
+    assert sum(1 for _ in ExportReader(path, stores.root_key).read_records()) > 10
 
 
 async def test_old_epochs_go_all_at_once_and_their_end_is_on_record(

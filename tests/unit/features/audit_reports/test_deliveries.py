@@ -86,7 +86,7 @@ async def test_the_fields_of_earlier_releases_are_unchanged(lab: DispatchLab) ->
     index = AuditIndex(lab.store)
     await index.refresh()
     links = await index.read(index.oldest_first(0, 100))
-    has_names = any(one.node or one.delivered for placed in links for one in placed.link.entries)
+    has_names = any(one.node or one.delivered for placed in links for one in placed.record.entries)
     assert has_names == (lab.view.format >= FORMAT_3)
 
 

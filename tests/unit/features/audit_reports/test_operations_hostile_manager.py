@@ -13,7 +13,7 @@ import pytest
 from strongroom.cluster.engine.interface import Put
 from strongroom.cluster.features.audit_reports.operations import AuditFilter, AuditQuery
 from strongroom.cluster.seal.envelope import seal_record
-from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead, open_link
+from strongroom.cluster.store.audit_chain import AUDIT_KIND, ChainHead, open_audit_record
 from strongroom.cluster.store.records.audit import AuditEntry, AuditRecord
 from strongroom.cluster.store.records.codec import encode
 from tests.harness.components.stores import StoreLab
@@ -30,7 +30,7 @@ async def links_of(stores: StoreLab, stream: str) -> list[AuditRecord]:
         entry = await stores.engine.read(stores.keyring.stream_key(stream, len(links) + 1))
         if entry is None:
             return links
-        links.append(open_link(stores.keyring, stream, entry))
+        links.append(open_audit_record(stores.keyring, stream, entry))
 
 
 def told_otherwise(entries: tuple[AuditEntry, ...]) -> tuple[AuditEntry, ...]:
@@ -46,7 +46,7 @@ async def rewrite(stores: StoreLab, stream: str) -> None:
     links = await links_of(stores, stream)
     head = ChainHead(links[0].manager_id, links[0].boot, links[0].lane)
     for old in links:
-        new = head.link(told_otherwise(old.entries), old.writes)
+        new = head.build_next_record(told_otherwise(old.entries), old.writes)
         head = head.after(new)
         key = stores.keyring.stream_key(stream, new.sequence)
         sealed = seal_record(

@@ -69,7 +69,7 @@ async def test_manager_killed_at_any_moment_leaves_no_file_that_looks_whole(
     while not attempt.done():
         for path in files(schedule):
             if path.suffix == ".backup":
-                assert verified(path, lab.founded.unlock_key).links
+                assert verified(path, lab.founded.unlock_key).audit_record_count
                 continue
             with suppress(FileNotFoundError):  # it just got its name
                 left.add(path.read_bytes())
