@@ -70,6 +70,8 @@ class Owner:
         return machine
 
     def install_package(self, machine, commit=None):
+        if commit:
+            packages.download_newest(self.packages, commit=commit)
         packages.offer_packages(machine, self.packages)
         packages.check_out(machine, commit)
         machine.ok(f"set -e; cd clone\n{INSTALL}")

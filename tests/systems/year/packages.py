@@ -19,9 +19,17 @@ def git(*words):
     return subprocess.run(["git", *words], cwd=ROOT, capture_output=True, check=True).stdout
 
 
-def download_newest(directory, python=None):
-    """Download for the system's Python, or for another one that has its own pip."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+def download_newest(directory, python=None, commit=None):
+    """Download the newest packages that a commit, or this checkout, allows.
+
+    They are for the system's Python, or for another one that has its own pip.
+    """
+    content = (
+        git("show", f"{commit}:pyproject.toml")
+        if commit
+        else (ROOT / "pyproject.toml").read_bytes()
+    )
+    project = tomllib.loads(content.decode())
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
     pip = [python or sys.executable, "-m", "pip", "-qq"]
     if python is None:
