@@ -6,13 +6,17 @@ user may not write. Also, new files are owned by the user.
 
 import os
 import pwd
-from _thread import RLock  # the lock of `threading`, whose import would slow every command
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from strongroom.cluster.protocol.errors import Conflict
+
+try:
+    from _thread import RLock  # importing `threading` would slow every command
+except ImportError:
+    from threading import RLock
 
 _IDS_LOCK: Final = RLock()
 """Serialises changes of the effective uid and gids, which all threads of a process share."""

@@ -14,6 +14,8 @@ FALLS_BACK = {
     "agent/cli/verbs.py: _actions": "no flag is suggested",
     "agent/linux.py: _socket": "`socket` is imported",
     "agent/programs/notify_relay.py: _socket": "`socket` is imported",
+    "agent/programs/restart.py: _blake2": "`hashlib` is imported",
+    "cluster/client/caller.py: _thread": "`threading` is imported",
     "agent/workload/call.py: _socket": "`socket` is imported",
     "cluster/cli/shared/arguments.py: _actions": "no flag is suggested, and no name completed",
     "cluster/cli/shared/arguments.py: _check_value": "argparse refuses it; `error` omits the word",
