@@ -56,9 +56,14 @@ MEMBERS = ("red-member", "viewer", "newcomer")
 """Of the team reds, the first two; a grant of `control` lets the second view only."""
 WRONG_CERTIFICATE = {"stranger": "tls", "service": "tls", "expired": "tls"}
 """Whom the handshake itself refuses, or the connection at once: not one byte is answered."""
-WORTHLESS = {"evicted": 403, "removed-operator": 401, "forgotten": 401, "unnamed-manager": 401}
-"""Whose certificate verifies and stands for nobody, on every route alike."""
-NOBODY = {**WRONG_CERTIFICATE, **WORTHLESS}
+STATUS_FOR_REVOKED = {
+    "evicted": 403,
+    "removed-operator": 401,
+    "forgotten": 401,
+    "unnamed-manager": 401,
+}
+"""The status that every route returns to a caller with a valid certificate but no active record."""
+NOBODY = {**WRONG_CERTIFICATE, **STATUS_FOR_REVOKED}
 
 
 @dataclass
