@@ -32,7 +32,10 @@ class Template(NamedTuple):
     text: str
     variables: frozenset[str]
     parts: Mapping[str, Entry]
-    """The literal pieces of text around the variables, keyed by the secret that stores each."""
+    """The literal pieces of text around the variables.
+
+    Each piece is stored as a secret, and the name of that secret is its key here.
+    """
 
 
 def split_entry(name: str, entry: Entry, secret_keys: Container[str]) -> Template:
@@ -71,10 +74,11 @@ def is_template_of(name: str, config: str) -> bool:
 
 
 def _format_of(value: bytes, expansion: Expansion) -> str:
-    """Return " | url" if a variable is in the user name or password of a URL, otherwise "".
+    """Return the template filter for one variable in `value`: " | url", or "" for none.
 
-    This template filter percent-encodes the variable, because a future password may contain a `/`.
-    The filter is omitted if it would change the current value.
+    A variable in the user name or password of a URL gets the `url` filter, which percent-encodes
+    it. Otherwise a future password with a `/` would break the URL. The filter is omitted if it
+    would change the current value.
     """
     _, start, end = expansion
     is_login = any(

@@ -206,10 +206,11 @@ class Gauges:
         )
 
     def _certificates(self) -> Iterator[Gauge]:
-        """Yield a gauge of the time until the earliest certificate expiry.
+        """Yield a gauge of the time until the next certificate expires.
 
-        The gauge has one value each for this manager, nodes, operators and CAs. Disconnected nodes
-        are ignored, because the metric `strongroom_nodes` already reports them as down.
+        The gauge has separate values for this manager, the nodes, the operators and the CAs.
+        Disconnected nodes are ignored, because the metric `strongroom_nodes` already reports them
+        as down.
         """
         view, now_s = self.store.view, self.clock.now_s()
         ends: dict[str, list[float]] = {

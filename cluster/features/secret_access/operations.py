@@ -30,7 +30,10 @@ from strongroom.cluster.store.view import View
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """One source of an operator's rights, modelled as a principal with only those rights."""
+    """One source of an operator's rights, such as their role or a team's grant.
+
+    `rights` is a principal that has only the rights from this source.
+    """
 
     rights: Principal
     by: Literal["role", "scope", "team"]
@@ -171,7 +174,10 @@ def _groups(view: View) -> Iterator[_Subject]:
 
 
 def _waiting_teams(view: View) -> list[TeamRecord]:
-    """Return copies of the teams with only the members and groups that await admission."""
+    """Return copies of the teams that list only their suspended members and groups.
+
+    After a restore, memberships are suspended until an admin confirms them.
+    """
     return [
         replace(team, members=team.waiting_members, groups=team.waiting_groups)
         for team in (with_parked_memberships(view, stored.record) for stored in view.teams.values())

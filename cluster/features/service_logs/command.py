@@ -132,7 +132,7 @@ class _Log:
 
 
 def _group_nodes_by_manager(response: api.Logs) -> dict[str, list[str]]:
-    """Group the nodes in a response's `elsewhere` list by the address of their manager."""
+    """Map the address of each other manager to the nodes whose output it can fetch."""
     found: dict[str, list[str]] = {}
     for entry in response["elsewhere"]:
         found.setdefault(entry.get("manager") or "", []).append(cell(entry.get("node")))
