@@ -58,7 +58,7 @@ class AuditStatement(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     incarnation_unique: _Text
     revision: _Count
     checkpoint: _Count
-    """The sequence number of the latest trimming of the audit log, or 0 if never trimmed."""
+    """How many times old records have been trimmed from the audit log."""
     chains: tuple[StatedHead, ...]
     """The last record of each audit chain in the store, sorted by the chain's name."""
 

@@ -87,10 +87,9 @@ def tls_context(authorities: str) -> ssl.SSLContext:
 def mark_trust_anchors(authorities: str) -> bytes:
     """Return a CA file that makes programs such as psql trust an intermediate CA without its root.
 
-    Such programs accept an incomplete chain only if it ends at a certificate marked as trusted. The
-    file therefore starts with a TRUSTED CERTIFICATE copy of each such CA, followed by
-    `authorities`. OpenSSL uses the marked copy because it comes first. Other TLS libraries skip the
-    marked copy.
+    `authorities` contains PEM certificates. If a CA's issuer is not among them, OpenSSL accepts
+    that CA only with the PEM label TRUSTED CERTIFICATE. This function puts a copy with that label
+    in front of `authorities`. OpenSSL finds the copy first, and other TLS libraries skip it.
     """
     context = tls_context(authorities)
     try:

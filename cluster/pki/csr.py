@@ -133,7 +133,10 @@ def public_key_digest(public_key: CertificatePublicKeyTypes) -> str:
 
 
 def sign_return_request(old_key: ec.EllipticCurvePrivateKey, csr_der: bytes) -> bytes:
-    """Sign the certificate request `csr_der` with the key of a node's expired certificate."""
+    """Return a signature of `csr_der`, made with the key of a node's expired certificate.
+
+    The signature proves that the node asking for a new certificate owns the expired one.
+    """
     return old_key.sign(_RETURN_DOMAIN + csr_der, ec.ECDSA(hashes.SHA256()))
 
 

@@ -30,7 +30,7 @@ class VerifiedSignature:
     digests: tuple[str, ...]
     """The signed image digests, sorted and without duplicates. There is at least one."""
     names: tuple[str, ...]
-    """The repositories that the signer wrote beside the digests. For display only."""
+    """The image names, if the signer wrote digests as `NAME@DIGEST`. For display only."""
 
 
 def check_document(content: bytes) -> None:
