@@ -63,7 +63,11 @@ OTHER_TIME: Final = "the manager's clock differs from this machine's"
 
 
 class _Demand(IntEnum):
-    """The requirement on a new certificate's validity period, by this node's wall clock."""
+    """What a request demands of the new certificate's dates, from weakest to strictest.
+
+    ANY accepts all dates. VALID needs a certificate that is valid now, according to this node's
+    wall clock.
+    """
 
     ANY = 0
     VALID = 1
@@ -72,10 +76,10 @@ class _Demand(IntEnum):
 
 
 _ASKED_SHARES: Final = {_Demand.VALID: LATEST, _Demand.YOUNG: 0.35}
-"""For each `_Demand`, the maximum age of a requested certificate, as a fraction of its lifetime.
+"""How old a requested certificate may look on this node's clock, for each `_Demand`.
 
-The node accepts a somewhat older certificate than it requests, because the response takes time to
-arrive.
+The age is a fraction of the certificate's lifetime. The node accepts a somewhat older certificate
+than it requests, because the response takes time to arrive.
 """
 
 
@@ -124,7 +128,7 @@ class _Renewal:
     key: ec.EllipticCurvePrivateKey | None = field(default=None, repr=False)
     asked_s: float | None = None
     demand: _Demand = _Demand.ANY
-    """The requirement on the validity period that was sent in the last certificate request."""
+    """What the last request demanded of the new certificate's dates."""
     failures: int = 0
     reason: str = ""
     retry_s: float = 0.0
@@ -133,7 +137,7 @@ class _Renewal:
     insist_again_s: float = 0.0
     """The earliest time to retry a certificate request that failed because of clock skew.
 
-    A request with a weaker `_Demand` than the field `unmet` may be sent sooner.
+    A request that is less strict about the certificate's dates may be sent sooner.
     """
     clock_pause_s: float = 0.0
 
@@ -236,12 +240,14 @@ class Certificates:
         return requests
 
     def _choose_demand(self, renewal: _Renewal, now_s: float) -> _Demand:
-        """Choose the requirement on the validity period for the next certificate request.
+        """Choose how strict the next request is about the new certificate's dates.
 
-        If this node's wall clock is wrong, no new certificate looks valid here, but peers on other
-        nodes still need the regular renewals. The requirement is therefore relaxed after the other
-        managers have been tried. However, a certificate that looks valid is replaced by a
-        certificate that looks invalid only if there is evidence that this node's clock is wrong.
+        Normally the certificate must look fresh on this node's wall clock. If that clock is wrong,
+        no certificate does, but the service still needs renewals to talk to other nodes. So the
+        node demands less once a renewal is due and it has tried the other managers.
+
+        If the installed certificate looks valid, the new one must at least look valid too, unless
+        there is evidence that this node's clock is wrong.
         """
         if now_s < renewal.due_s or not self.dispute.has_searched(now_s):
             return _Demand.YOUNG if self._date else _Demand.ANY
@@ -256,11 +262,14 @@ class Certificates:
     def accept(self, message: wire.ServiceCertificate, now_s: float) -> CertificateFiles | None:
         """Verify a certificate from a manager, and return the service's new certificate files.
 
-        Returns None if no request is pending for the service. Raises PermissionDenied or
-        MalformedMessage unless the certificate is for the requested key, chains to a CA certificate
-        in `message`, and names the service in the node's trust domain. Raises WrongDates if the
-        validity period does not meet the request's requirement, which managers of older releases
-        ignore.
+        Returns None if no request is pending for the service.
+
+        The certificate must match the requested key and chain to a CA certificate in `message`. It
+        must also name the service and the node's trust domain. Otherwise this raises
+        PermissionDenied or MalformedMessage.
+
+        Raises WrongDates if the certificate's dates are not what the request demanded. Managers of
+        older releases ignore that demand.
         """
         renewal = self._renewals.get(message.service_id)
         if renewal is None or renewal.key is None or renewal.asked_s is None:
