@@ -58,7 +58,7 @@ class Growth:
     audit_record_count: int = 0
     size_bytes: int = 0
     epochs: set[int] = field(default_factory=set)
-    """The key epochs that encrypt the audit records written since the last checkpoint."""
+    """The epochs (serial numbers) of the keys that encrypt the counted audit records."""
 
 
 class AuditTrim:
@@ -82,7 +82,7 @@ class AuditTrim:
         self._counted: dict[str, bytes] = {}
         """The engine key of the last counted audit record of each audit chain, by chain id."""
         self._counted_from = ""
-        """The `summary` id of the audit checkpoint at which the counts in `_growth` start."""
+        """The summary id of the checkpoint from which `measure` counts new audit records."""
         self._cleaned: str | None = None
         """The summary id of the last checkpoint for which `clean` has finished."""
 
@@ -143,9 +143,9 @@ class AuditTrim:
     async def clean(self, guards: Guards) -> None:
         """Delete the data that the last trim of the audit log has made obsolete.
 
-        This data is the exported audit records, the registrations of finished audit chains, and
-        outdated `AuditSummaryRecord`s. The call completes any cleanup that another manager left
-        unfinished.
+        This deletes the exported audit records and the pieces of older summaries. It also
+        unregisters audit chains that will never grow again. If another manager was interrupted
+        during this work, the call completes it.
         """
         checkpoint = checkpoint_of(self.store)
         summary = "" if checkpoint is None else checkpoint.summary
@@ -201,7 +201,7 @@ class AuditTrim:
         )
 
     async def _write_summary(self, summary: str, chains: ChainSummary, guards: Guards) -> int:
-        """Store the list of existing records as `AuditSummaryRecord`s, and return their count."""
+        """Store the summary in pieces, under the id `summary`. Return the number of pieces."""
         present = sorted((key, generation) for key, (_, generation) in chains.present.items())
         starts = range(0, len(present), PAIRS_PER_PIECE)
         for number, start in enumerate(starts):
@@ -296,8 +296,9 @@ def _build_trimmed_heads(
     """Yield the end position of every audit chain, to be stored in a new checkpoint.
 
     A chain is marked as finished if it has not grown since the previous checkpoint, and its manager
-    was removed or has restarted. A restart is detected without a clock: the manager has another
-    chain that first appeared in a later checkpoint.
+    has restarted or is in `removed`. A manager begins new chains each time it starts. So a manager
+    counts as restarted if it has a newer chain. The age of a chain is measured in checkpoints,
+    which needs no clock.
     """
     number = 1 if chains.checkpoint is None else chains.checkpoint.number + 1
     before = {} if chains.checkpoint is None else {h.stream: h for h in chains.checkpoint.heads}

@@ -100,9 +100,10 @@ class OwnCommits:
 
 
 def report_rollback(view: View) -> StoreRolledBack:
-    """Report an engine that was restored from an older copy, and return the error to raise.
+    """Report that the engine's revision went backwards, and return the error to raise.
 
-    Without this, the manager would wait silently for revisions that do not exist yet.
+    This happens if the engine's data is replaced by an older copy. Without the report, the manager
+    would wait silently for revisions that the engine has not reached.
     """
     view.report_fault(ALL_KINDS, "the engine's revision went back")
     return StoreRolledBack()
@@ -185,8 +186,9 @@ class Barrier:
     async def _wait_for_view(self, revision: int) -> None:
         """Wait until the view has reached `revision`, sending a dummy write if necessary.
 
-        The engine does not report revisions that change no watched key, such as the election for a
-        duty or the expiry of a request id. The dummy write moves the view past such a revision.
+        The view advances only when an engine key that it watches changes. Some writes, such as the
+        election for a duty, create a revision without changing any watched key. The dummy write
+        moves the view past such a revision.
         """
         try:
             await self._view.wait_for(revision, GRACE_S)

@@ -54,9 +54,10 @@ OWN_OPERATIONS: Final = 3
 The bookkeeping stores the request id, appends the audit record, and registers a new audit chain.
 """
 AUDIT_BYTES: Final = 16 * 1024
-"""The number of bytes reserved for bookkeeping in each transaction.
+"""The number of bytes reserved in each transaction for data besides the callers' writes.
 
-This covers the engine keys of `OWN_OPERATIONS`, the registration of an audit chain, and padding.
+This data is the engine keys of the request id and the audit record, the record that registers a new
+audit chain, and padding.
 """
 AUDIT_GROWTH = 1.2
 """The factor by which the size of audit entries is multiplied to allow for padding."""
@@ -96,7 +97,7 @@ class Pending:
     Records that an entry in `audit` already lists are left out.
     """
     audit_bytes: int
-    """The most bytes that `audit` and `writes` add to the audit record."""
+    """The maximum number of bytes that this write adds to the transaction's audit record."""
     size: int = field(init=False)
     """The bytes that the write adds to a transaction, including its part of the audit record."""
     written: frozenset[bytes] = field(init=False)
@@ -202,10 +203,11 @@ class Pending:
 def take_batch(queue: deque[Pending]) -> list[Pending]:
     """Remove the writes of the next batch from `queue`, and return them in order.
 
-    Writes whose caller no longer waits are discarded. If a write uses an engine key that the batch
-    already changes, the batch ends before that write. The engine would miss the conflict, because
-    it checks all conditions before it applies any change. A transaction also allows only one
-    operation per key.
+    Writes whose caller no longer waits are discarded.
+
+    If one write changes an engine key and a later write uses that key, they go into separate
+    batches. In a single transaction, the engine would miss their conflict, because it checks all
+    conditions before it applies any change. A transaction also allows only one operation per key.
     """
     batch: list[Pending] = []
     written: set[bytes] = set()

@@ -294,17 +294,22 @@ class _Lane:
         self._batcher.merge_again(again)
 
     async def _await_keyring(self, batch: list[Pending], before: interface.Compare) -> None:
-        """Wait until this manager has received the newly stored keyring, then requeue `batch`."""
+        """Wait for the new keyring (the store's encryption keys), then requeue `batch`.
+
+        The engine refused `batch` because the keyring had been replaced. `before` is the failed
+        condition, which identifies the old keyring.
+        """
         await self._batcher.cell.wait_changed(before, KEYRING_S)
         self._batcher.merge_again(batch)
 
     async def _resolve_outcome(
         self, batch: list[Pending], audit_record: AuditRecord, request_id: bytes
     ) -> None:
-        """Find out whether a transaction was applied, by trying to cancel its request id.
+        """Find out whether the transaction for `batch` was applied, by trying to cancel it.
 
-        This sender retries until the outcome is known, and sends no batch meanwhile. The writes in
-        `batch` fail with OutcomeUnknown as soon as one attempt is inconclusive, or after
+        The engine either cancels the transaction or reports that it is already committed. This lane
+        retries until it gets one of these results, and sends nothing else meanwhile. The writers do
+        not wait that long: they get OutcomeUnknown after the first failed attempt, or after
         `RESOLVE_S` seconds.
         """
         loop = asyncio.get_running_loop()

@@ -91,7 +91,7 @@ class History:
         return 0 if past is None else past.generation
 
     def floor(self, key: bytes) -> int:
-        """Return the last generation of the record removed from `key`, or 0 if none is known."""
+        """Return the last generation of a removed record, or 0 if none is known for `key`."""
         past = self._removed.get(key)
         return 0 if past is None else past.generation
 
