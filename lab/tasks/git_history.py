@@ -101,8 +101,8 @@ def _read(file: Path) -> bytes:
 def _judge_search(lab: Lab, facts: Facts) -> Iterator[str]:
     """Yield an error message if the learner revoked an API key that never leaked.
 
-    A revocation cannot be undone. The learner can therefore make up for this mistake by writing the
-    keys that did leak to the file `found`.
+    A revocation cannot be undone, so the learner gets a second chance. The mistake is forgiven if
+    the file `found` lists all the leaked keys.
     """
     public = _STRANGER.read(lab.layout)
     private = set(facts["others"]) - set(decoding.find_keys(public, facts["others"]))

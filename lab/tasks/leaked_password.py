@@ -114,9 +114,9 @@ def _read_guesses(lab: Lab) -> set[str]:
 def _judge_place(index: int, lab: Lab, facts: Facts) -> Iterator[str]:
     """Yield an error message unless the learner found the password hidden in `_PLACES[index]`.
 
-    The learner writes guesses to the file `found`. Up to three wrong guesses fail only the
-    exercise's last step. More wrong guesses fail every step, so that copying whole files into
-    `found` does not work.
+    The exercise has one step for each password. The learner writes guesses to the file `found`. If
+    any guess is wrong, the last step fails. If more than three are wrong, every step fails. This
+    stops the learner from copying whole files into `found`.
     """
     guesses = _read_guesses(lab)
     wrong = guesses - set(facts["sha256"])

@@ -58,11 +58,13 @@ def _membership_file(student: Path) -> Path:
 
 
 def join(file: Path, address: str, code: str, name: str) -> str:
-    """Join the class at the scoreboard `address` as `name`, and save the student's key in `file`.
+    """Join a class as `name`, and save the student's key in `file`.
 
-    Joining again under the same name preserves the student's key and results. If `file` belonged to
-    a different name, the old key is backed up so that the student can switch back, and the old name
-    is returned. Otherwise an empty string is returned. Raises LabError if joining fails.
+    `address` is the address of the class's scoreboard. A student who joins again under the same
+    name keeps their key and results.
+
+    Normally, return an empty string. If `file` held the key of another student, back up that key
+    and return that student's name. Raises LabError if joining fails.
     """
     check_name(name)
     if name == "NAME":

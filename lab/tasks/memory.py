@@ -22,7 +22,7 @@ class Memory:
     task: str
     facts: dict[str, Any]
     student: str = ""
-    """The path of the student's key file; empty without one."""
+    """The path of the key file that identifies the learner in a class; empty if there is none."""
     started_s: float = field(default_factory=time.monotonic)
     hints: int = 0
     """The number of hints that the learner has read."""

@@ -52,9 +52,12 @@ def _find_copies(places: Iterator[tuple[str, bytes]], passwords: set[bytes]) -> 
 def _find_passwords(lab: Lab, original: bytes) -> list[bytes]:
     """Return the values that may be the current password of the service `shop`.
 
-    If a secret file of the service contains `original`, return only `original`. Otherwise, if
-    `original` was rotated or has leaked, return the values of all the service's secret files. In
-    all other cases, return an empty list.
+    `original` is the password that was in the `.env` file. If the service still has it, the result
+    is `[original]`.
+
+    The learner may have replaced the password, in a rotation or after a leak. The new password is
+    then unknown, so the result lists all of the service's secret values. If the service has no
+    password yet, the result is empty.
     """
     mounts = [lab.mount_of(Service(_SERVICE, node, 0, "", "")) for node in NODES]
     values = [value for mount in mounts for value in deliveries.read_values(mount)]
@@ -66,10 +69,10 @@ def _find_passwords(lab: Lab, original: bytes) -> list[bytes]:
 
 
 def _is_rotated(lab: Lab, original: bytes) -> bool:
-    """Return whether the learner has rotated the password `original` of the service `shop`.
+    """Return whether the learner has rotated the password of the service `shop`.
 
-    The service must once have received `original`, and must now have version 2 or later of any
-    secret.
+    This is assumed if the service once received `original`, and one of its secrets is now at
+    version 2 or later.
     """
     return deliveries.to_service(_SERVICE).knows(lab.layout, original) and any(
         receipt["service"] == _SERVICE and receipt["held"] and receipt["version"] > 1

@@ -29,7 +29,10 @@ def _load_decoys(lab: Lab) -> dict[str, str]:
 
 
 def create_decoy(lab: Lab, label: str) -> str:
-    """Create and return a decoy API key, whose use the third party records but always refuses."""
+    """Create and return a decoy API key.
+
+    The third party refuses every call with this key, but records the attempt.
+    """
     decoy = provider.issue(lab)
     third_party_api.ask(str(lab.layout.third_party_socket), do="drop", credential=decoy)
     with files.locked(_decoys_file(lab)):

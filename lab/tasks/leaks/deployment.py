@@ -42,10 +42,10 @@ class Deployment:
     faults: list[str] = field(default_factory=list)
     """The problems to report to the learner."""
     revoked: list[str] = field(default_factory=list)
-    """Revoked API keys that still count as leaks if they appear in the deployment's output.
+    """Revoked API keys to search for in the deployment's output.
 
-    They count because a new key would leak in the same place. The list is empty if the deployment
-    uses a valid key.
+    The learner may deploy with a key that is already revoked. If that key leaks, a new key would
+    leak too, so this must be reported. The list is empty if the deployment uses a valid key.
     """
 
     @property

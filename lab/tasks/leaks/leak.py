@@ -8,9 +8,11 @@ Each step is complete when the following is true:
     renew    the secret store has a valid key that has not leaked
     revoke   every key that has leaked is revoked
 
-The learner can do the steps in any order. To allow this, the directory `leaked/` is recreated if it
-was deleted, a refund request counts even with a revoked key, and failed payments are tolerated
-until a new key is stored.
+The learner can do the steps in any order. Three rules make this possible:
+
+- The directory `leaked/`, which holds the leaked files, is recreated if it was deleted.
+- A refund request counts even if its key is already revoked.
+- The application's payments may fail until the learner stores a new key.
 """
 
 import base64
@@ -108,7 +110,7 @@ class Leak:
         return {"module": self.module, "stolen": stolen, "variant": variant, "files": originals}
 
     def load_files(self, keys: list[str]) -> dict[str, str]:
-        """Return the exercise's files by name, with placeholders replaced by the API keys `keys`.
+        """Return the exercise's files by name, with the given API keys filled in.
 
         The files are read from the exercise's `.txtar` archive, in which a line `-- NAME --` starts
         each file.
@@ -161,7 +163,10 @@ class Leak:
         return "the file `found` does not contain a key from `leaked/` in clear text"
 
     def publish(self, lab: Lab, facts: Facts) -> Deployment:
-        """Deploy the learner's application, and record API keys exposed in its output or source."""
+        """Deploy the learner's application, and record which API keys it leaks.
+
+        Both the source files and the published files are searched for keys.
+        """
         deployment = Deployment(lab, facts["variant"])
         if deployment.key not in provider.list_valid(lab):
             deployment.revoked = [deployment.key, *facts["stolen"]]

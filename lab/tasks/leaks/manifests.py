@@ -54,10 +54,12 @@ class _Pod(TypedDict):
 
 
 def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> None:
-    """Run the workloads in the learner's Kubernetes manifests whose `kind` is in `kinds`.
+    """Simulate `kubectl apply` for the learner's Kubernetes manifests.
 
-    If the workloads of one kind make no payment at the third party, a problem is recorded in
-    `deployment`. A Secret in the manifests overrides the entry of the same name in `secrets`.
+    Only workloads whose `kind` is in `kinds` are run. Each kind of workload is expected to make a
+    payment through the third party's API. If it does not, a problem is recorded in `deployment`.
+
+    `secrets` holds the Secrets that already exist. A manifest can override them.
     """
     try:
         manifests = _load(deployment)

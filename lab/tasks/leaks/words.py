@@ -67,7 +67,7 @@ def _deploy(lab: Lab, facts: Facts) -> None:
 
 
 def main(layout: Layout, words: list[str]) -> None:
-    """Run the learner's command line `words`, such as `deploy` or `refund FILE`."""
+    """Run the command that the learner typed, such as `deploy` or `refund FILE`."""
     lab, facts = learner.lab_of(layout, ()), Memory.load(layout).facts
     match words:
         case ["refund", file] if file != "--help":
