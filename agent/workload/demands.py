@@ -1,9 +1,10 @@
 """Checks that a service has the labels required by a volume's options or by `--label`.
 
-Service names are global, and any team can take an unused name. But a label that gives a team access
-can be set only by operators who have that access. So the label proves which team the service
-belongs to. If a service's labels are unknown, the check fails. Standard library only, because
-`exec` imports this module.
+A service's name does not prove which team owns it, because any team can take an unused name. A
+label such as `team=shop` does: if a grant uses the label, only operators with that access can set
+it. The check fails if the service's labels are unknown.
+
+This module uses only the standard library, because the `exec` command imports it.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -66,7 +67,10 @@ def explain_unmet(service: str, labels: Collection[str], demanded: Iterable[str]
 def check_description(
     service: str, description: Mapping[str, object], demanded: Iterable[str]
 ) -> None:
-    """Raise Refused unless the agent's description of a service has the demanded labels."""
+    """Raise Refused unless a service has all the labels in `demanded`.
+
+    `description` is the agent's response to a query about the service, and lists its labels.
+    """
     labels = description.get("labels")
     if unmet := explain_unmet(service, labels if isinstance(labels, list) else (), demanded):
         raise Refused("permission_denied", unmet)

@@ -6,11 +6,6 @@ mount, and no request is forwarded to a manager. A file whose lease has expired 
 before it is wiped. A service with an image signing policy is refused entirely, because the agent
 cannot verify the container image of a socket's client.
 
-Besides reading its files, a program can ask the agent for them over a socket. That must give it
-nothing that its mount would not. So every response is read from the service's mount at that moment,
-and no request reaches a manager. A file whose lease has ended is refused even before it is wiped,
-and a service under a signing policy gets nothing, because a caller shows no image.
-
 `agent.workload.socket` has the sockets, and passes the id of the service that a socket belongs to.
 Source: docs/reference/formats.md#workload-socket.
 """
@@ -84,10 +79,16 @@ class LocalApi:
     table: MountTable
     may_serve: MayServe
     has_policy: Callable[[str], bool] = lambda _name: False
-    """Returns whether the named service has an image signing policy, even if not yet applied."""
+    """A function that returns whether the named service requires signed container images.
+
+    It also counts a signing policy that the agent has received but not yet applied.
+    """
 
     def explain_refusal(self, service: str) -> str:
-        """Return why the service with the id `service` may not use its socket, or "" if it may."""
+        """Return why a service is forbidden to use its socket, or "" if it is allowed.
+
+        `service` is the service's id.
+        """
         mounted = self.table.get_mounted(service)
         if mounted is None or (mounted.signing is None and not self.has_policy(mounted.name)):
             return ""
@@ -105,7 +106,7 @@ class LocalApi:
         ]
 
     def get(self, service: str, name: str) -> SecretBytes:
-        """Return the content of one file of the service with the id `service`.
+        """Return the content of one of a service's files. `service` is the service's id.
 
         `name` is tried first as a file name, and then as the name of a secret or config. Raises
         PermissionDenied if nothing matches, so that the service cannot learn whether the secret
@@ -119,7 +120,7 @@ class LocalApi:
     def find(self, service: str, name: str) -> FileSpec:
         """Return the service's file whose file name, secret name or config name is `name`.
 
-        Raises PermissionDenied if the service has no such file, or may not read it.
+        Raises PermissionDenied if the service has no such file, or is not allowed to read it.
         """
         files = self._mounted_files(service)
         for file in files:

@@ -45,11 +45,13 @@ class Peer:
 
 @contextmanager
 def attested(connection: socket.socket, allowed: frozenset[int] | None) -> Iterator[Peer]:
-    """Yield the peer of a connected unix socket if its uid is `allowed` (None: any).
+    """Identify and yield the client process of a unix socket connection.
 
-    Raises PermissionDenied for another uid, and for a process that has ended. Raises
-    TooManyRequests if the agent has too many files open. The pid of SO_PEERCRED is never looked up,
-    because it may have been reused; a pidfd from SO_PEERPIDFD has no such race.
+    `allowed` holds the uids that may connect; None allows all. Raises PermissionDenied if the uid
+    is not allowed or the process has exited. Raises TooManyRequests if the agent has too many open
+    files.
+
+    The process is tracked by a pidfd (SO_PEERPIDFD), because its pid could be reused.
     """
     raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     pid, uid, gid = _CREDENTIALS.unpack(raw)

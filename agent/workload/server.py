@@ -5,9 +5,8 @@ A service that floods its socket, or never reads its responses, must not delay a
 limits confine the effect to the service's own socket:
 
 - Clients beyond MAX_CONNECTIONS wait in the kernel's queue, where they cost the agent nothing.
-- Only MAX_PERSISTENT connections stay open after a response, for pipelined requests or with
-  `keep_alive`. So the queue always moves, and no idle connection has to be closed while its client
-  begins a request.
+- At most MAX_PERSISTENT connections stay open after a response. That leaves room for waiting
+  clients. So the server never has to close an idle connection, which a client could still use.
 - Each socket has its own epoll set, whose connections are served round-robin. The event loop spends
   TURN_S at a time on a socket, however many clients the socket has.
 - While unsent responses total MAX_UNSENT_BYTES or more, further requests wait.
@@ -42,7 +41,7 @@ TURN_S = 0.001
 """How long one socket is served before the event loop goes on to other work."""
 _TIMEOUT_CHECK_S: Final = 0.1
 _IDLE_DESCRIPTOR_SHARE: Final = 4
-"""Idle connections together may use at most 1/N of the agent's file descriptor limit."""
+"""The agent's file descriptor limit is divided by this number to limit idle connections."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -138,7 +138,7 @@ class WorkloadServer:
 
 
 def handle_request(source: LocalApi, service: str, request: Mapping[str, object]) -> SecretBytes:
-    """Return the response to an `ls` or `get` request from the service with the id `service`."""
+    """Return the response to a service's `ls` or `get` request. `service` is its id."""
     match request:
         case {"op": "ls"}:
             return _as_json(list(source.ls(service)))
@@ -213,7 +213,7 @@ class ControlServer:
 
 
 def _make_passable(directory: Path) -> None:
-    """Create a directory that services can pass through but not list, for any umask."""
+    """Create `directory` with mode 0711, so that services can enter it but not list it."""
     if not directory.exists():
         directory.mkdir(parents=True)
         directory.chmod(0o711)
@@ -224,11 +224,11 @@ def _as_json(value: object) -> SecretBytes:
 
 
 class ServiceSockets:
-    """Creates and removes the workload sockets of mounted services, with their directories.
+    """Creates and removes each mounted service's socket and socket directory.
 
-    Each directory belongs to one service id, and is removed before the service's mount. So even if
-    the agent is killed in between, a new service never gets the directory of an earlier service
-    with the same name.
+    A new service must never inherit the directory of a removed service with the same name. So the
+    directory is deleted first, and the service's files are unmounted second. This order is safe
+    even if the agent is killed between the two steps.
     """
 
     def __init__(
