@@ -36,12 +36,12 @@ class Renewals:
         self.own_serials = {serial} if serial else set()
         """The serial numbers of the agent's certificate and of its renewals in this session."""
         self.is_from_other_incarnation = False
-        """Whether the agent last got its files from another incarnation, as before a restore.
+        """Whether the agent's files are from another incarnation, for example after a restore.
 
         The certificates of its services may then come from a CA that this store lacks.
         """
         self._renewing: frozenset[str] = frozenset()
-        """The ids of the services for which a requested early certificate renewal is pending."""
+        """The ids of the services whose certificates the agent still has to renew early."""
         self._renews_in = ""
         """The CA rotation step in which the agent was told to renew its certificate, or ""."""
         self._renewals = 0
@@ -87,9 +87,10 @@ class Renewals:
     async def request_due(self, renews_early: bool) -> None:
         """Ask the agent to renew the certificates that a CA rotation is waiting for.
 
-        After a restore, the agent is asked to renew the certificates of all its services. Nothing
-        is sent if `renews_early` is false: agents of earlier releases renew only on their own
-        schedule.
+        After a restore, the agent is asked to renew the certificates of all its services.
+
+        `renews_early` says whether the agent understands such a request. Agents of earlier releases
+        do not, so nothing is sent to them.
         """
         late = self._services.to_renew(self._node_id)
         new, self._renewing = late - self._renewing, late

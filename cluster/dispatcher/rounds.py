@@ -29,7 +29,10 @@ ROUND_BYTES: Final = 4 * 1024 * 1024
 Services are added to a round until this size is reached, so the last service may exceed it.
 """
 _MANIFEST_BYTES: Final = wire.MAX_MESSAGE_BYTES - 16 * 1024
-"""The size limit for a manifest's services, which leaves room for revisions and request ids."""
+"""The maximum total size of the assignments in one message to an agent.
+
+The rest of the message is reserved for revisions and request ids.
+"""
 _SHORTEST_INSERT: Final = len('{{secret "a"}}')
 _LARGEST_RENDERED: Final = 1024 * 1024
 
@@ -60,9 +63,11 @@ class Rounds:
         sent: Assignments | None,
         held: AbstractSet[wire.VersionKey],
     ) -> Round:
-        """Return the next round of the delivery that takes the node from `sent` to `desired`.
+        """Choose which changes to send to the node in the next round.
 
-        `sent` is None if the round is sent as a Snapshot, which lists all services.
+        `desired` has the assignments that the node should end up with. `sent` has the assignments
+        sent so far, or is None if this round is a Snapshot. `held` lists the versions that the
+        agent already has.
         """
         if sent is None:
             changed, allowed = tuple(desired.values()), ROUND_BYTES
@@ -111,7 +116,7 @@ def _files_bytes(view: View, service: wire.ServiceAssignment) -> int:
 def _file_bytes(view: View, file: wire.FileSpec) -> int:
     """Return the size of a file in bytes.
 
-    For a template, the size is estimated from the template's length and the largest inserted value.
+    For a template, the result is an estimate of the size after the secrets are filled in.
     """
     size = value_bytes(view, wire.VersionKey(file.secret_id, file.version))
     inserted = {wire.VersionKey(insert.secret_id, insert.version) for insert in file.template or ()}

@@ -1,8 +1,8 @@
 """Adds signing policies to a node's assignments, for the agent to enforce.
 
-A service's effective policy includes the policies of its assigned secrets, and also the policies of
-secrets that the node may still have. Otherwise, if an update that removes a secret failed on the
-node, the secret's file would stay there unprotected.
+A signing policy names the teams that must have signed a container's image. A service must satisfy
+the policies of its secrets. This includes a secret that was removed from the service, as long as
+the node may still have the file. Otherwise a failed removal would leave that file unprotected.
 
 If a policy's record is damaged, the service gets no new files but keeps its existing files.
 """
@@ -66,7 +66,8 @@ class SigningAssignments:
     ) -> SigningPolicy | None:
         """Return the combined signing policy of a service on a node, or None if none applies.
 
-        `may_hold`: whether the node may have files of an earlier assignment.
+        Pass `may_hold` if the node may still have secrets that the service no longer uses. The
+        policies of those secrets are then included.
         """
         if not signing.has_policies(view):
             return None

@@ -27,7 +27,7 @@ from strongroom.cluster.store.view import View
 OVERDUE_S: Final = 15.0
 """The seconds that a node's ack may be outstanding before `strongroom status` reports the node."""
 ELSEWHERE_S: Final = 30.0
-"""The seconds after a node disconnects from this manager until its pending ack is forgotten."""
+"""How long this manager keeps waiting for the ack of a node that has disconnected."""
 NAMED: Final = 10
 """The maximum number of nodes with overdue acks that `strongroom status` lists by name."""
 
@@ -58,7 +58,11 @@ class AckWatch:
         self._waits.setdefault(node_id, _Wait(self.clock.now_s(), now_s, now_s)).active_s = now_s
 
     def note_ack(self, node_id: NodeId, *, is_last: bool) -> None:
-        """Stop the timer for a node's ack, or restart it if a later manifest still needs an ack."""
+        """Stop a node's timer, because the node has sent an ack.
+
+        `is_last` says whether the ack is for the latest manifest. If it is not, the timer starts
+        again.
+        """
         self._waits.pop(node_id, None)
         self._acked.add(node_id)
         if not is_last:

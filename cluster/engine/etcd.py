@@ -34,7 +34,7 @@ GIVE_UP_S: Final = 10.0
 STATUS_S: Final = 2.0
 MAINTENANCE_S: Final = 120.0
 CHUNK_ENTRIES: Final = 100
-"""The number of keys in the first request to etcd for a page of a listing.
+"""The number of keys to request from etcd at first, when reading a page of entries.
 
 Later requests can ask for more keys, once the size of the values is known.
 """
@@ -42,9 +42,9 @@ CHUNK_GROWTH: Final = 10
 CHUNK_BYTES: Final = 4 << 20
 """The total size of values at which a page of a listing ends, even if more keys were requested."""
 CHEAP_COUNT: Final = 10_000
-"""The number of keys up to which a listing is fast enough without narrowing each request's range.
+"""The maximum number of keys that are listed without splitting them into smaller ranges.
 
-For every request, etcd counts all keys in the range, which is slow for larger numbers.
+For every request, etcd counts all keys in the requested range, so larger ranges are slow.
 """
 _WIDTH: Final = 8
 """How many bytes after a key's prefix are read as a number, to compute distances between keys."""
