@@ -85,10 +85,10 @@ class ExposedValues:
         return msgspec.structs.replace(secret, versions=versions), steps
 
     def _former_digests(self, value: SecretBytes) -> Iterator[bytes]:
-        """Yield the keyed digests of `value` under each index key that the cluster used before.
+        """Yield the digests that `value` had under the cluster's earlier hashing keys.
 
-        Stored digests may still use an old key, because the digest of a destroyed value cannot be
-        recomputed.
+        The hashing key (`index_key`) can be replaced. A stored digest may still use an old key,
+        because it cannot be recomputed after the value was destroyed.
         """
         for former in self.store.cluster.former_authorities:
             if former.index_key:
@@ -108,8 +108,8 @@ class ExposedValues:
     async def record(self, held: Versions, node: str, now_s: float) -> None:
         """Store the digests of the secret values that an evicted node held.
 
-        Destroyed versions are skipped. So call this before the versions are marked as exposed and
-        the secrets are rotated, which may destroy the values.
+        Call this before marking the versions as exposed or rotating the secrets. Those steps may
+        destroy a value, and its digest can then no longer be computed.
         """
         left = sorted(held, reverse=True)
         complete = 0
@@ -147,7 +147,11 @@ class ExposedValues:
         return {secret_id: frozenset(numbers) for secret_id, numbers in found.items()}
 
     def reused(self, held: Versions) -> set[tuple[SecretId, VersionNumber]]:
-        """Return the versions in `held` whose value is still in use by a version outside `held`."""
+        """Return the versions in `held` whose value was reused and is still in use.
+
+        `held` contains the versions that a node received. For example, version 1 is returned if the
+        node received only that version, and the current version 3 has the same value.
+        """
 
         def is_in_use(secret_id: SecretId, numbers: Collection[VersionNumber]) -> bool:
             return any(
@@ -168,7 +172,7 @@ class ExposedValues:
     def _equal_versions(
         self, secret_id: SecretId, numbers: Collection[VersionNumber]
     ) -> Iterator[tuple[SecretId, VersionNumber]]:
-        """Yield the versions that have the same value as one of the versions `numbers`.
+        """Yield the versions that have the same value as any version in `numbers`.
 
         Versions of other secrets are found only if they are already marked as exposed.
         """
@@ -278,7 +282,8 @@ def _records_with(view: View, digest: bytes) -> tuple[Stored[ExposedValueRecord]
 def _may_set_value(view: View, principal: Principal, exposed: ExposedValueRecord) -> bool:
     """Return whether `principal` may set the value of the secret that `exposed` refers to.
 
-    If the secret was removed, the check uses the labels and hook flag saved in `exposed`.
+    This depends on the secret's labels and on whether it has a hook. For a removed secret, both
+    facts are read from `exposed`.
     """
     stored = view.secrets.get(exposed.secret_id)
     if stored is None and exposed.inherited:
@@ -295,8 +300,8 @@ def _select_obsolete(
 ) -> Iterator[Stored[ExposedValueRecord]]:
     """Yield the digest records in `records` that can be deleted.
 
-    A record can be deleted if its version is destroyed and had only reused a value that was already
-    exposed. Such duplicates would otherwise accumulate.
+    Each version that reuses an exposed value adds another record with the same digest. Such a
+    duplicate is no longer needed once that version is destroyed.
     """
     for exposed in records:
         stored = view.secrets.get(exposed.record.secret_id)

@@ -41,7 +41,7 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View
 
 ROWS: Final = 10_000
-"""The most receipts that a response lists for one secret.
+"""The maximum number of receipts that a response lists for one secret.
 
 The totals in the response still count all receipts.
 """
@@ -133,9 +133,9 @@ class Exposure:
     ) -> api.NodeExposure:
         """Return each version that a node may have received, and whether it is still in use.
 
-        `name` is the id or name of a node, which may have been evicted. For an evicted node, the
-        response's `secrets` field is an up-to-date eviction report, which says for example whether
-        each secret has been rotated. Raises NodeNotFound.
+        `name` is the node's id or name. If the node was evicted, the response's `secrets` field
+        also gives the current state of each secret, such as whether it has been rotated since.
+        Raises NodeNotFound.
         """
         resource = Resource(Kind.NODE.value, name[:64])
         self._requests.check(principal, Action.NODE_EXPOSURE, resource)
@@ -171,8 +171,8 @@ def _shorten_response(
 ) -> api.SecretExposure:
     """Shorten `response` to `max_bytes` by omitting rows.
 
-    A version's row stays only if the version is in use or has a receipt in `listed`. The remaining
-    space is filled with receipts from `listed`.
+    `listed` holds the receipts that the full response would show. The result has as many of them as
+    fit. It omits versions that are neither in use nor mentioned in `listed`.
     """
     numbers = {receipt.version for receipt in listed}
     versions = [row for row in response["versions"] if row["live"] or row["version"] in numbers]
@@ -238,7 +238,8 @@ def _summary(
 ) -> api.NodeExposure:
     """Return the totals of the versions that a node received, without listing the receipts.
 
-    The versions in `reused` count as still in use, because a version in use has the same value.
+    `reused` holds versions whose value was stored again and is still in use. They are counted among
+    the versions in use.
     """
     stored = view.nodes.get(node_id)
     if stored is not None:

@@ -278,9 +278,10 @@ def _decide_acceptance(
     after: ImageSignatureRecord,
     key: Require,
 ) -> Decision[api.Signature]:
-    """Return the `Decision` that stores the image signature `after`.
+    """Prepare the transaction that stores an image signature.
 
-    If the same signature is already stored and valid (`before`), only the new teams are added.
+    `after` is the submitted signature. `before` is its existing record, if it was submitted
+    earlier. If that record is still valid, the teams of `after` are added to it.
     """
     counted: tuple[str, ...] = ()
     if before is not None and before.record.counts:

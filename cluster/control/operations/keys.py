@@ -116,10 +116,11 @@ class RootKey:
     ) -> Result[api.RootKeyRotation]:
         """Start a rotation of the root key.
 
-        Nothing is started if a rotation is in progress. Unless `again` is true, nothing is started
-        either if the request looks like an accidental repeat of the last rotation. In both cases
-        the response has `started` set to False. Raises Conflict if the store has not been upgraded
-        to format 2.
+        If a rotation is already running, nothing starts and the response's `started` field is
+        False. The same happens if the request looks like an accidental repeat; `again` turns that
+        check off.
+
+        Raises Conflict if the store has not been upgraded to format 2.
         """
 
         def decide(view: View) -> Decision[api.RootKeyRotation]:
@@ -194,7 +195,7 @@ def _root_key_response(view: View) -> api.RootKeyState:
 
 
 def get_public_part(key: UnlockKeyEntry) -> UnlockKeyHalf:
-    """Return the unlock key's public key and verifier."""
+    """Return an unlock key's public key and its verifier, a one-way hash of the key."""
     return UnlockKeyHalf(key.public_key, key.verifier)
 
 
@@ -354,10 +355,10 @@ class UnlockKeys:
 
 
 def _with_unlock_keys(cluster: ClusterRecord, keys: tuple[UnlockKeyEntry, ...]) -> ClusterRecord:
-    """Return a copy of the cluster record whose unlock keys are `keys`.
+    """Return a copy of the cluster record with `keys` as its list of unlock keys.
 
-    An unlock key that awaits admission after a restore is dropped if `keys` has a key with the same
-    name.
+    After a restore, the record can also hold unlock keys that an admin has yet to approve. Such a
+    key is dropped if its name is now used in `keys`.
     """
     is_fresh = cluster.root_key_fresh and all(key in keys for key in cluster.unlock_keys)
     waiting = waiting_rights_format2.without_superseded(cluster.waiting_unlock_keys, keys)

@@ -58,16 +58,17 @@ class ManagerRemoval:
         self._requests = requests
 
     def check(self, principal: Principal, name: str) -> None:
-        """Raise PermissionDenied if the caller may not remove managers."""
+        """Raise PermissionDenied unless the caller is allowed to remove managers."""
         self._requests.check(principal, Action.MANAGER_REMOVE, _resource(name))
 
     async def begin(
         self, context: RequestContext, name: str, alive: AbstractSet[ManagerId]
     ) -> Result[api.RemovedManager]:
-        """Mark the manager with the name or id `name` as being removed. This is idempotent.
+        """Mark a manager, given by name or id, as being removed. This is idempotent.
 
-        `alive` holds the ids of the managers that are known to be running. Raises NotFound, or
-        Conflict unless a majority of the remaining managers is running.
+        `alive` holds the ids of the managers that are known to be running. Raises Conflict if too
+        few of the remaining managers are running to form a majority. Raises NotFound for an unknown
+        manager.
         """
 
         def decide(view: View) -> Decision[api.RemovedManager]:
