@@ -49,9 +49,10 @@ def fetch_status(choices: Choices) -> admin.LocalStatus:
 
 
 def list_own_addresses(choices: Choices) -> list[str]:
-    """Return the local manager's join addresses: the advertised address, then loopback.
+    """Return the addresses at which a node on this machine can join the local manager.
 
-    Loopback still works after the machine's address has changed.
+    The advertised address comes first, then loopback, which still works after the machine's address
+    has changed.
     """
     advertised = [choices.settings.join_address]
     return [*advertised, *list_loopback_addresses(advertised)]
@@ -165,7 +166,7 @@ class LocalManager:
         warn_if_in_checkout(self._choices.unlock_key_file)
 
     def create_cluster(self) -> None:
-        """Create the cluster, using the unlock key read back from its saved file."""
+        """Create the cluster with the unlock key from the key file, and wait until it serves."""
         body = admin.InitRequest(
             unlock_key=self._key_text(),
             engine=self._choices.engine,
@@ -248,7 +249,7 @@ class LocalManager:
     def stop_loading_credential(self) -> None:
         """Remove the drop-in file that makes systemd pass the unlock key to the manager.
 
-        With that file, the manager cannot start unless systemd can decrypt the stored key.
+        As long as that file exists, the manager starts only if systemd can decrypt the stored key.
         """
         units.require_restart(self._record, units.MANAGER)
         units.remove_file(units.UNLOCK_DROP_IN, self._record)

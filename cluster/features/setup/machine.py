@@ -187,7 +187,10 @@ def require_free(address: Address, setting: str, file: Path) -> None:
 
 
 def require_reachable(host: str, listener: Address) -> None:
-    """Raise Conflict unless a connection to the host would reach a listener on this machine."""
+    """Raise Conflict unless `host` leads to this machine.
+
+    The check listens at the address in `listener`, and connects to the same port on `host`.
+    """
     with _listen(listener) as server:
         server.settimeout(_CONNECT_S)
         try:

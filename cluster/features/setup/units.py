@@ -73,7 +73,8 @@ def find_outdated(files: Mapping[Path, bytes], record: Record) -> dict[Path, byt
 def install(files: Mapping[Path, bytes], record: Record) -> None:
     """Install `files`, a mapping of path to content.
 
-    If `remove_file` saved a user-edited copy of a file, that copy is restored instead.
+    When setup uninstalls a file that the user has edited, it saves a copy. If such a copy exists,
+    it is restored instead of writing the given content.
     """
     record.digests |= {hashlib.sha256(content).hexdigest() for content in files.values()}
     require_restart(record, *(FILES[path] for path in files if path in FILES))

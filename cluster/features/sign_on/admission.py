@@ -152,9 +152,9 @@ def choose_role(sign_on: cluster.SignOnRecord, groups: Collection[str]) -> membe
 
 
 def has_required_group(sign_on: cluster.SignOnRecord, groups: Collection[str]) -> bool:
-    """Return whether membership of `groups` satisfies the sign-on settings' group requirement.
+    """Return whether a person in `groups` is allowed to sign on.
 
-    Members of the admin group always satisfy it.
+    If the settings list required groups, the person must be in one of them or in the admin group.
     """
     allowed = sign_on.required_groups
     return not allowed or any(group in groups for group in (*allowed, sign_on.admin_group))
