@@ -55,7 +55,7 @@ class VolumeDriver:
         """Update each Docker volume so that it contains the current files of its service."""
 
     async def wait_for_image_checks(self) -> None:
-        """Wait briefly for containers' images to be checked against changed signing policies."""
+        """Wait briefly for the image signature checks that follow a change of signing policy."""
 
     def sweep(self, now_s: float) -> None:
         """Do the periodic maintenance of the Docker volumes. `now_s` is a monotonic time."""
@@ -63,7 +63,10 @@ class VolumeDriver:
     def reports(
         self, _connection_id: int, _moved: Collection[str], /
     ) -> tuple[wire.VolumeReport, ...]:
-        """Return the volume status reports not yet sent on the given connection to a manager."""
+        """Return the status reports about Docker volumes that the manager still needs.
+
+        Reports that were already sent on the given connection are left out.
+        """
         return ()
 
     def report_engine(self, _connection_id: int, /) -> wire.EngineReport | None:

@@ -32,7 +32,7 @@ def succeeds_in_child(attempt: Callable[[], None]) -> bool:
 def can_enter_user_namespace() -> bool:
     """Return whether `enter_user_namespace` succeeds, by trying it in a child process.
 
-    The whole function is tried, because Ubuntu allows creating a user namespace but not using it.
+    It is not enough to test creating a user namespace: Ubuntu allows that, but forbids using it.
     """
     return succeeds_in_child(enter_user_namespace)
 
