@@ -78,11 +78,10 @@ def list_valid(lab: Lab) -> list[str]:
 
 
 def describe_key_in(lab: Lab, data: bytes, revoked: Collection[str] = ()) -> str:
-    """Return a phrase such as "a valid key" that describes the API key leaked in `data`.
+    """Search `data` for an API key, and return a description such as "a valid key".
 
-    Return an empty string if `data` contains no API key. The search covers all valid keys and the
-    keys in `revoked`. Finding a revoked key warns the learner that a new key would leak in the same
-    place.
+    Return an empty string if no key is found. The search covers all valid keys and the keys in
+    `revoked`. Revoked keys matter because a new key would leak in the same place.
     """
     for words, keys in (("a valid key", list_valid(lab)), ("the revoked key", revoked)):
         if found := decoding.find_keys(data, keys):

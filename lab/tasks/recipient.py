@@ -15,7 +15,7 @@ from strongroom.lab.tasks import decoding, provider
 
 _PREFIX = "received by "
 DISTINCT_LENGTH = 12
-"""The minimum length at which a secret value is searched for as a substring of other data.
+"""The minimum length of a secret value for a substring search to be reliable.
 
 A shorter value could match by chance.
 """
@@ -40,7 +40,10 @@ class Recipient:
             inbox.write(data + b"\n")
 
     def write_sender(self, layout: Layout, name: str) -> Path:
-        """Write a script like `tee -a` that also copies its input to this recipient."""
+        """Create a script that sends its standard input to this recipient, and return its path.
+
+        Like `tee -a`, the script also appends the input to the files given as arguments.
+        """
         program = layout.apps / name
         inbox = shlex.quote(str(self.inbox(layout)))
         program.write_text(f'#!/bin/sh\nexec tee -a "$@" >> {inbox}\n')
@@ -53,10 +56,9 @@ class Recipient:
         return inbox.read_bytes() if inbox.exists() else b""
 
     def knows(self, layout: Layout, password: bytes) -> bool:
-        """Return whether the data that this recipient has received reveals `password`.
+        """Return whether this recipient has received `password`.
 
-        This is also true if the recipient received a line of at least 12 bytes that is a part of
-        `password`.
+        A part of the password also counts, if it arrived as a separate line of at least 12 bytes.
         """
         if len(password) < DISTINCT_LENGTH:
             return self._has_lines(layout, password)

@@ -33,7 +33,7 @@ from strongroom.lab.terminal.shell import LabError
 
 NAME_LIMIT = 64
 JOIN_LIMIT = 200
-"""The class size at which students can no longer join by themselves."""
+"""The maximum number of students who can join a class. Only the trainer can add more."""
 _CODE_LETTERS = "23456789abcdefghjkmnpqrstuvwxyz"
 """The characters of the code with which students join a class, excluding look-alikes.
 

@@ -14,8 +14,8 @@ def _set_up(lab: Lab) -> Facts:
 def _was_interrupted(lab: Lab, since: float) -> bool:
     """Return whether the `twitter` service's API calls were interrupted after Unix time `since`.
 
-    The service writes to its log only when the outcome of its calls changes. A later modification
-    time of the log therefore indicates an interruption.
+    The service writes to its log only when the outcome of its calls changes, for example from
+    accepted to refused. Any write to the log therefore counts as an interruption.
     """
     return (lab.layout.logs / f"{TWITTER.name}.log").stat().st_mtime > since
 

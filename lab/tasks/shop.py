@@ -84,7 +84,7 @@ def order(lab: Lab, item: str = "tea") -> int:
 
 
 def list_keys_in_use(lab: Lab) -> set[str]:
-    """Return the SHA-256 of each API key that the third party accepts during a test order."""
+    """Place a test order, and return the SHA-256 of each valid API key that the shop used."""
     before = provider.list_credentials(lab.layout)
     order(lab)
     return {key.sha256 for key in provider.list_used(lab, before)}

@@ -51,9 +51,10 @@ def _many_labels(file: Path) -> list[str]:
 
 
 ENLARGEMENTS = {"secret-value": _large_value, "secret": _many_labels}
-"""Maps a store record type to a function that prepares an oversized record of that type.
+"""For each type of store record, a function that helps to create a very large record.
 
-Each function writes a secret value to the given file, and returns flags for `secret create`.
+The exercise's setup needs a large record because it finds the encrypted record by size. Each
+function writes a secret value to the given file, and returns flags for `secret create`.
 """
 
 

@@ -44,7 +44,8 @@ class Step:
     can_leak: bool = False
     """Whether checking this step runs the learner's application, which may leak an API key.
 
-    Such a step is checked only when the learner runs `check`, and not to choose a hint.
+    The lab normally also checks steps silently, to decide which hint to show. This flag prevents
+    that, so the step is checked only when the learner runs `check`.
     """
 
 
