@@ -73,13 +73,12 @@ class ReceiptChange(NamedTuple):
 class ReceiptTable(Table[ReceiptRecord]):
     """All receipts by id, whether they are stored separately or inside a `DeliveryRecord`.
 
-    A receipt has several copies if its version was sent again, or was sent by two managers at once.
-    The table returns only one copy, in this order of preference:
+    A receipt has several copies if its version was sent again, or by two managers at once. A copy
+    is *open* until the node reports that it has dropped the version. A lookup returns one copy. It
+    prefers open copies, among those the acknowledged copies, and among those the newest.
 
-    - An acknowledged copy whose `dropped_at` is not set. Age alone would mislead, because the
-      node's former manager may write its copy after the node's only acknowledgement.
-    - Any other copy whose `dropped_at` is not set.
-    - The most recently issued copy.
+    The newest copy is not always the best. A node acknowledges a version only once, and a slow
+    manager may store another copy afterwards.
     """
 
     def __init__(self) -> None:
@@ -111,10 +110,10 @@ class ReceiptTable(Table[ReceiptRecord]):
             yield self._set_copy(stored)
 
     def open_copies(self, shown: Stored[ReceiptRecord]) -> Iterator[Stored[ReceiptRecord]]:
-        """Yield the receipt `shown`, and each duplicate of it whose `dropped_at` is not set.
+        """Yield the receipt in `shown`, and its duplicates that are not marked as dropped.
 
-        A node sends each report only once, so the report must be applied to all these copies. A
-        copy that was skipped would never be updated.
+        A node reports only once that it has received or dropped a version. The caller must apply
+        that report to all these copies, because a skipped copy would never be updated.
         """
         yield shown
         for copy in self._several.get(shown.record.id, {}).values():
@@ -179,9 +178,9 @@ class Steps:
 def mounted_versions(receipts: Iterable[Stored[ReceiptRecord]]) -> tuple[MountedVersion, ...]:
     """Return the versions that a task has mounted, according to its acknowledged receipts.
 
-    Deriving the versions from a shared `DeliveryRecord` avoids writing every task's status. If no
-    acknowledged receipt is in a `DeliveryRecord`, the result is empty, and the caller should use
-    the task's stored status.
+    Thanks to this, a rotation need not rewrite the status record of every task. The result is empty
+    if none of the acknowledged receipts is stored in a `DeliveryRecord`, as in store format 1. The
+    caller should then read the versions from the task's status record.
     """
     acked = [stored for stored in receipts if stored.record.acked_at is not None]
     if not any(isinstance(stored, StoredReceipt) for stored in acked):
@@ -259,7 +258,7 @@ def _rank_of(stored: Stored[ReceiptRecord]) -> tuple[bool, bool, float, str]:
 
 
 def is_holding(rollout: RolloutRecord) -> bool:
-    """Return whether a rollout may still keep some tasks on their earlier version or spec."""
+    """Return whether a rollout is in a state in which it can delay the change for tasks."""
     return rollout.finished_at is None and rollout.policy is not None and rollout.state in HOLDING
 
 
@@ -408,10 +407,10 @@ def nodes_moved(
 def _find_changed_targets(
     before: RolloutRecord | None, after: RolloutRecord | None
 ) -> tuple[Sequence[RolloutTarget], Sequence[RolloutTarget]]:
-    """Return the `targets` of a rollout before and after a change, as a pair.
+    """Return a pair: the rollout's `targets` before a change, and its `targets` afterwards.
 
-    If the change came from the rollout's journal (see `rollout_journal`), unchanged targets are
-    left out.
+    A rollout stores its progress as small steps (see `rollout_journal`). If the change consists of
+    such steps, both lists contain only the targets that differ.
     """
     old, new = () if before is None else before.targets, () if after is None else after.targets
     if before is None or after is None or before.steps >= after.steps or before.id != after.id:
@@ -423,7 +422,7 @@ def _find_changed_targets(
 def _earlier_numbers_of(
     rollout: RolloutRecord | None, targets: Iterable[RolloutTarget]
 ) -> dict[tuple[ServiceId, NodeId], int]:
-    """Return the version or spec number of each task in `targets` that awaits the change."""
+    """Map each task that still awaits the change to the number of its earlier version or spec."""
     return {
         (target.service_id, target.node_id): number
         for target in targets

@@ -101,9 +101,10 @@ class KeyringCell:
         """Decrypt the keyring in `entry`, and make it the current keyring.
 
         Raises OpenFailed if decryption fails, and StoreRolledBack if that keyring is older than the
-        current keyring. Without a root key nothing can be decrypted: the first entry is then
-        assumed to be the keyring that was passed to the constructor, and a later entry raises
-        Locked.
+        current keyring.
+
+        A cell that was created without a root key cannot decrypt. It assumes that the first entry
+        contains the keyring that it already has, and raises Locked for any newer entry.
         """
         if entry.mod_revision == self.revision:
             return

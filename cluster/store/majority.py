@@ -27,13 +27,13 @@ log = structlog.get_logger(__name__)
 
 TICK_S: Final = 1.0
 CUT_OFF_S: Final = 10.0
-"""How long quorum reads must fail before a manager considers itself cut off from the majority.
+"""How long a manager must get no response from the majority before it counts as cut off.
 
-This limit applies only if the manager's etcd member has known no leader for `LEADERLESS_S`.
+This limit applies once the manager's etcd has had no leader for `LEADERLESS_S` seconds.
 """
 LEADERLESS_S: Final = 5.0
 CUT_OFF_WITH_LEADER_S: Final = 30.0
-"""How long quorum reads must fail before a manager that still knows a leader counts as cut off."""
+"""The longer limit that replaces `CUT_OFF_S` while the manager's etcd still has a leader."""
 RETRY_S: Final = 0.1
 
 
