@@ -40,9 +40,8 @@ CAMPAIGN = b"c"
 RECEIVE_BYTES = 256 << 20
 """The size limit of a gRPC message to or from etcd.
 
-The limit is high because two kinds of reply can be large. After a failed transaction, the values of
-all compared keys are read. And a page of a listing may contain a hundred or more values of the
-maximum size, because the page's length is chosen from the sizes of earlier values.
+The limit is high because one reply can contain a hundred or more values of the maximum size. This
+happens when keys are listed, or when the keys of a failed transaction are read.
 """
 
 OPTIONS: tuple[tuple[str, int], ...] = (

@@ -40,8 +40,8 @@ FEW_IDS: Final = 100
 IDLE_ROLL_S: Final = 600
 """For how many seconds an etcd lease is reused while it has fewer than `FEW_IDS` request ids.
 
-This is longer than `ROLL_S` to let an idle cluster stop writing. Granting a lease is a write, its
-expiry is another, and after an expiry the next barrier must write too.
+Each lease causes disk writes, both when it is created and when it expires. So an idle cluster
+replaces its lease less often than a busy cluster does.
 """
 MARGIN_S = 60
 CALL_S = 2.0
@@ -135,7 +135,7 @@ class EtcdDuty:
         self._keeping = asyncio.create_task(self._keep_lease_alive(), name="etcd-duty")
 
     def confirm(self, revision: int) -> None:
-        """Update `guard` with the revision of the write by which this process won the duty."""
+        """Store in `guard` the `revision` at which this process won the duty."""
         self.guard = StillElected(self.guard.key, revision)
 
     @property

@@ -29,7 +29,7 @@ log = structlog.get_logger(__name__)
 
 CONNECT_S: Final = 2.0
 RETRY_S: Final = 0.5
-"""How long the relay waits before closing etcd's connection when the target member is not found.
+"""The delay before the relay closes a connection that it could not forward.
 
 Without this delay, etcd would reconnect in a tight loop.
 """

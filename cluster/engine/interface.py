@@ -77,10 +77,10 @@ class Unchanged(msgspec.Struct, frozen=True, gc=False):
 
 
 class StillElected(Unchanged, frozen=True):
-    """A transaction condition that is true while a duty has the same holder as at `mod_revision`.
+    """A transaction condition that requires the sender to still hold a duty.
 
-    Instances come only from `Leadership.guard`. `key` is the duty's name. Duties are stored
-    separately from ordinary keys.
+    `key` is the duty's name, and `mod_revision` is the revision at which the sender won the duty.
+    Duties are stored separately from ordinary keys. Get an instance from `Leadership.guard`.
     """
 
 
@@ -302,11 +302,11 @@ class Engine(Protocol):
     ) -> Leadership:
         """Wait until this process wins the duty `name`, and return its `Leadership`.
 
-        The engine renews the duty until it is resigned or lost. `holder` is the name under which
-        `holders` lists this process.
+        `holder` is a name that identifies this process. The engine keeps renewing the duty until it
+        is given up or lost.
 
         If `take_over` is true, the current holder is replaced at once and is not notified. Use this
-        only if the current holder can only be an earlier run of this process.
+        only when that holder is certain to be an earlier run of this process.
         """
         ...
 
@@ -364,7 +364,10 @@ def check_transaction(
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
-    """Return the smallest key after all keys under `prefix`; None if there is none."""
+    """Return the exclusive upper bound of the keys that start with `prefix`, if there is one.
+
+    For example, the bound for `b'ab'` is `b'ac'`.
+    """
     # The byte 0xff has no successor, so the last byte before such a run is increased.
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
