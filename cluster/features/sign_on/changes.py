@@ -21,9 +21,10 @@ _LONGEST_SUBJECT: Final = 255
 
 
 def list_demotions(view: View, sign_on: SignOnRecord) -> list[Step]:
-    """Return the writes that demote sign-on admins who are not in `sign_on`'s admin group.
+    """Return the writes that demote admins who are not in the new admin group.
 
-    These operators get the role `member`.
+    `sign_on` holds the new settings. Only operators who use sign-on are affected, and they get the
+    role `member`.
     """
     return [
         Replace(stored, replace(stored.record, role=OperatorRole.MEMBER))
@@ -72,13 +73,14 @@ def list_warnings(view: View, before: SignOnRecord | None, after: SignOnRecord) 
 def hand_over(
     view: View, stored: Stored[OperatorRecord], subject: str
 ) -> Decision[AdmittedOperator]:
-    """Plan the write that assigns an operator account, with its teams, to another identity.
+    """Plan the write that gives an operator account, with its teams, to a new owner.
 
-    `subject` is the new owner's id at the identity provider. If it is empty, the account is given
-    to the next person who signs on with the account's user name or email address, even if the
-    provider has not verified that value.
+    `subject` is the new owner's id at the identity provider. After a change of provider, `subject`
+    can be empty. The account then goes to the next person who signs on with the same user name or
+    email address, even an unverified one.
 
-    Raises Conflict if the account needs no transfer, or if no login could match its name.
+    Raises Conflict if the transfer is unnecessary or impossible, for example because the new owner
+    already has an account.
     """
     operator, name = stored.record, stored.record.id
     if operator.person is None:
@@ -119,9 +121,10 @@ def hand_over(
 
 
 def _warn_of_requirements(people: Sequence[OperatorRecord], after: SignOnRecord) -> Iterator[str]:
-    """Yield a warning that names the operators whom the new settings `after` would refuse.
+    """Yield a warning that names the operators who could no longer sign on.
 
-    The check uses the groups and the email domain that each operator had at their last login.
+    `after` holds the new settings. They are compared with the groups and the email domain that each
+    operator had at their last login.
     """
 
     def is_refused(operator: OperatorRecord) -> bool:
@@ -157,9 +160,10 @@ def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterato
 
 
 def _can_claim_match(operator: OperatorRecord, sign_on: SignOnRecord) -> bool:
-    """Return whether a login under `sign_on` could have the operator's stored user name.
+    """Return whether anybody could sign on with the user name stored for `operator`.
 
-    The result is False if logins are identified by email address and the stored name has no `@`.
+    That is impossible if the settings identify people by email address, but the stored name has no
+    `@`.
     """
     names_by_email = sign_on.directory is None and sign_on.name_claim == "email"
     return not names_by_email or operator.claim is None or "@" in operator.claim.value

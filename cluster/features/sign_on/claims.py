@@ -61,8 +61,9 @@ def lacks_claims(token: IdToken, sign_on: SignOnRecord) -> bool:
 def is_issued_with(token: IdToken, access_token: str) -> bool:
     """Return whether `access_token` matches the ID token's `at_hash` claim.
 
-    The result is True if that claim is absent. The check stops an attacker from substituting the
-    access token of their own OAuth client, whose userinfo claims they could choose.
+    The access token is used to fetch more claims from the userinfo endpoint. Without this check, an
+    attacker could supply a token from their own OAuth client, and so choose those claims. The
+    result is True if the ID token has no `at_hash`.
     """
     stated = token.claims.get("at_hash")
     if stated is None:

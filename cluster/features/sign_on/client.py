@@ -1,8 +1,10 @@
 """The OAuth client: sends requests to the identity provider and interprets error responses.
 
-This code runs on an operator's machine without a client secret, or on a manager with a client
-secret. The nonce in the request binds the ID token to the public key of the operator's machine. All
-calls block. Source: RFC 6749, RFC 7636, RFC 8628.
+If the client has a secret, a manager sends the requests that need it. Otherwise this code runs on
+the operator's machine. All calls block.
+
+The request's nonce is a digest of the operator's public key, so the ID token is valid only for that
+key. Source: RFC 6749, RFC 7636, RFC 8628.
 """
 
 import json

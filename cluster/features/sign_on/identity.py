@@ -49,7 +49,10 @@ class SignedOn:
     It is never derived from a password.
     """
     until_s: float
-    """The Unix time after which this login cannot be replayed, allowing for clock skew."""
+    """The Unix time until which `digest` must be remembered to prevent replay.
+
+    It includes a margin for clock skew.
+    """
     domain: str = ""
     """The lower-case domain of the person's verified email address, or "" if there is none."""
 
@@ -107,11 +110,12 @@ def _name_with_suffix(who: SignedOn) -> str:
 
 
 def _is_from_former_provider(operator: OperatorRecord, who: SignedOn) -> bool:
-    """Return whether `operator` last signed on with a different provider or client than `who`.
+    """Return whether the provider or OAuth client has changed since `operator` signed on.
 
-    If so, the two may be the same person although their subjects (user ids) differ. The OAuth
-    client matters because some providers give a person a different subject for each client. The
-    result is also True if the operator's subject is the wildcard `ANY_SUBJECT`.
+    After such a change, the same person may have a new subject (user id), so `who` may still be
+    this operator. Some providers give a person a different subject for each client.
+
+    The result is also True if the operator's subject is the wildcard `ANY_SUBJECT`.
     """
     if operator.person is None:
         return False

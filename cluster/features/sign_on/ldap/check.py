@@ -99,7 +99,10 @@ def apply_verdict(
     verdict: Verdict,
     spellings: Mapping[str, str | None],
 ) -> OperatorRecord:
-    """Return the operator's record, updated with the result of the directory lookup."""
+    """Return the operator's record, updated with the result of the directory lookup.
+
+    `spellings` maps each group name that a team uses to its normalised DN.
+    """
     if not verdict.entry or operator.claim is None:
         return operator
     why_ended = verdict.why_ended
@@ -226,7 +229,8 @@ class DirectoryDuty:
 class _DirectoryFailed(Exception):  # noqa: N818  # as the errors of the cluster
     """Raised when the LDAP directory is unavailable during the periodic check of operators.
 
-    The check survives this error, whereas an Unavailable error from the store must stop the check.
+    It is a separate type so that the check can catch it without also catching the store's
+    Unavailable errors.
     """
 
 
