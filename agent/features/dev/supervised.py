@@ -24,7 +24,8 @@ _POLL_S: Final = 0.05
 def run_supervised(become_program: Callable[[], int], watches: Sequence[Watch]) -> int:
     """Run a program in a child process, and return the program's exit code.
 
-    Any processes that the program leaves behind are terminated first.
+    The child calls `become_program` to execute the program. When the program exits, any processes
+    that it left behind are terminated.
     """
     with suppress(OSError):  # an emulator may refuse it; `strongroom dev` has warned of that
         linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)

@@ -45,7 +45,7 @@ class MetricsListener:
         self._open: dict[asyncio.Task[None], None] = {}
         self._log_timer: asyncio.TimerHandle | None = None
         self._dropped = 0
-        """The number of connections dropped without a response that are not logged yet."""
+        """How many connections were dropped since the last log line about dropped connections."""
 
     async def start(self) -> None:
         """Listen. Raises Unavailable if the address is in use."""

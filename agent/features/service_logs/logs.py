@@ -118,7 +118,11 @@ class ServiceLogs:
 
 
 def _read(directory: Path, files: int, request: LogRequest, clock: Clock) -> LogChunk:
-    """Return the log lines that `request` asks for, and close the file descriptor `files`."""
+    """Return the log lines that `request` asks for, with secret values redacted.
+
+    `files` is a file descriptor of the service's tmpfs, which has the values to redact. This
+    function closes it.
+    """
     with linux.closing(files):
         return _collect_lines(directory, Path(f"/proc/self/fd/{files}"), request, clock)
 
@@ -162,10 +166,11 @@ def _collect_lines(directory: Path, mount: Path, request: LogRequest, clock: Clo
 
 
 def _limit_lines(lines: list[Line], limit: int, *, last: bool) -> tuple[list[Line], float | None]:
-    """Limit log lines to `limit` lines and `LOG_BYTES` bytes, keeping the newest if `last`.
+    """Select at most `limit` log lines, with a total size of at most `LOG_BYTES`.
 
-    Returns the selected lines and a cursor. The cursor is the time of the last selected line if
-    newer lines were left out, and otherwise None.
+    The newest lines are selected if `last` is true, and otherwise the oldest. Returns the lines and
+    the timestamp after which the next request should continue. The timestamp is None if no newer
+    lines were left out.
     """
     selected: list[Line] = []
     size = 0

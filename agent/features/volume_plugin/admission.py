@@ -62,7 +62,8 @@ class Admission:
     def awaits_files(self, volume: Volume) -> bool:
         """Return whether Docker's request to mount `volume` should wait for missing files.
 
-        Files that are withheld only because of an image check are not waited for.
+        The request does not wait if the node has the files, and only a signing policy keeps them
+        out of the volume.
         """
         if self.gate.is_restricted(volume.name):
             return bool(self._explain_undelivered(volume))
@@ -71,10 +72,12 @@ class Admission:
     def get_wait_s(self, volume: Volume) -> float:
         """Return how many seconds Docker's request to mount `volume` may wait for the files.
 
-        While the Docker daemon starts, it serves no API request until all volume mounts have
-        finished. A long wait would thus block the command that unlocks a manager running in a
-        container. So by default there is no waiting for an unreachable manager, provided that the
-        agent can start the container later.
+        By default, the request does not wait if no manager is reachable and the agent can start the
+        container later.
+
+        Waiting could block the manager itself. A starting Docker daemon serves no commands until
+        all mounts have finished. If the manager runs in a container, nobody could unlock it during
+        that time.
         """
         starts_later = self.engine is not None and not self._allows_empty(volume)
         if self.deliveries.is_in_session or volume.has_own_wait or not starts_later:

@@ -88,11 +88,11 @@ class BlockedContainers:
         self._holds: dict[str, _Hold] = {}
         """The state of each blocked container, keyed by container id."""
         self._refused: set[str] = set()
-        """The volumes whose latest mount request was refused, since Docker was last polled."""
+        """The names of the volumes that the agent refused to mount since it last polled Docker."""
         self._replaced: dict[str, list[BlockedContainer]] = {}
-        """The containers affected by each volume that Docker has replaced with a local volume.
+        """Error reports about volumes that Docker has replaced, keyed by volume name.
 
-        The keys are volume names.
+        If Docker cannot reach the plugin, it may create an empty local volume with the same name.
         """
         self._wake = asyncio.Event()
         self._poll_fast_until_s = 0.0
@@ -106,7 +106,7 @@ class BlockedContainers:
         self._wake.set()
 
     def note_mount(self, volume_name: str) -> None:
-        """Record that a container starts with a volume."""
+        """Record that Docker was allowed to mount the volume, and recheck blocked containers."""
         self._refused.discard(volume_name)
         self.note_change()
 
@@ -244,8 +244,9 @@ class BlockedContainers:
     async def _renew_error(self, engine: Engine, container: ListedContainer, hold: _Hold) -> None:
         """Try once to start a blocked container, only to update the error that Docker stores.
 
-        The stored error still says that the plugin is missing. While no manager is reachable, that
-        error is the only place where a user can see why the container is blocked.
+        If the container first failed while the agent was down, its error says that the plugin is
+        missing. Another failed start replaces that with the current reason. This matters while no
+        manager is reachable, because users then cannot see the reason anywhere else.
         """
         deliveries = self._admission.deliveries
         if hold.has_renewed_error or deliveries.is_in_session or deliveries.is_connecting:
@@ -276,9 +277,10 @@ class BlockedContainers:
         hold.causes = ()  # the next check removes it; those that use its network follow before
 
     def _find_failed_subpaths(self, error: str, volumes: Iterable[Volume]) -> dict[str, str]:
-        """Return the missing file that Docker's message `error` names, keyed by volume name.
+        """Return {volume name: file name} for the files that Docker's `error` calls missing.
 
-        This error occurs when a container mounts a `subpath` that the volume does not contain.
+        A container can mount a single file of a volume with Docker's `subpath` option. The
+        container fails to start if the volume lacks that file.
         """
         files = {}
         for volume in volumes:
