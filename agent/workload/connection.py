@@ -78,7 +78,7 @@ class Connection:
         self.deadline = self._now() + REQUEST_TIMEOUT_S
         self.is_finished = False
         self.is_idle = False
-        """Whether the connection is between a response and the next request's first byte."""
+        """Whether a response has been sent and the next request has not begun yet."""
         self.peer: Peer | None = None
         """The connected process. It is set only if the connection stays open after a response."""
         self.response_bytes = 0

@@ -52,14 +52,14 @@ async def long_poll(
     wait_s: float,
     rest_s: Callable[[T], float] = lambda _found: 0.0,
 ) -> T:
-    """Call `look` until `is_over` accepts its result or `wait_s` has passed; return the result.
+    """Call `look` until `is_over(result)` is true, and return the last result.
 
-    If `wait_s` is 0, `look` is called once. Otherwise `look` is called again after each change of
-    `view`. That call is delayed by `rest_s(previous result)` seconds, so that a burst of changes
-    causes only one call.
+    `look` is called at once, and again whenever `view` changes. The wait ends after `wait_s`
+    seconds; 0 means no waiting. `rest_s` takes the previous result, and returns how long to pause
+    before the next call. The pause combines a burst of changes into one call.
 
-    `look` must check the client's rights each time, using `Edge.current`, so that the wait ends if
-    the client loses them.
+    The client could lose its rights during the wait. So `look` must check them each time, with
+    `Edge.current`.
     """
     changed = asyncio.Event()
 
@@ -102,8 +102,8 @@ class Edge:
     async def principal(self, request: Request) -> Principal:
         """Authenticate a request, and return the caller with their current rights.
 
-        First waits for the revision that the client has seen. Raises NoQuorum for an operator if
-        this manager has lost the majority.
+        If the request carries a revision, first wait until this manager has caught up with it.
+        Raises NoQuorum if the caller is an operator and this manager cannot reach a majority.
         """
         if self.store.majority.is_lost:
             self._refuse_operator(request)
@@ -189,10 +189,11 @@ class Edge:
 
     @asynccontextmanager
     async def waiting(self, principal: Principal, wait_s: float) -> AsyncIterator[None]:
-        """Occupy one of the limited long-poll slots during the block, unless `wait_s` is 0.
+        """Reserve a slot for a long poll while the `async with` block runs.
 
-        The block is interrupted with NoQuorum if this manager loses the majority, so that the
-        client tries another manager.
+        If `wait_s` is 0, the request does not wait and needs no slot. Otherwise the block is
+        interrupted with NoQuorum if this manager loses the majority. The client then tries another
+        manager.
         """
         busy = "too many requests are waiting on this manager; try again later, or without `wait`"
         if not wait_s:
@@ -248,7 +249,7 @@ class LocalEdge(Edge):
     """The `Edge` for the admin socket, which authenticates every request as `local-root`."""
 
     async def last_known_principal(self, request: Request) -> Principal:
-        """Wait for the revision that the client has seen, and return the `local-root` principal."""
+        """Return the `local-root` principal, after catching up with the request's revision."""
         await self.catch_up(request)
         self.store.view.cluster.check()  # no response can be given without the incarnation
         error_map.add_revision_header(request, self.revision)
@@ -256,9 +257,10 @@ class LocalEdge(Edge):
 
 
 def with_cluster(admin: ASGIApp, cluster: Callable[[], ASGIApp]) -> ASGIApp:
-    """Return an ASGI application that routes `/v1/` to the cluster API, and the rest to `admin`.
+    """Return an ASGI application that combines the admin API and the cluster API.
 
-    Calling `cluster` returns the cluster API's application, or raises while the manager is locked.
+    Requests under `/v1/` go to the application that `cluster()` returns. That call raises an error
+    while the manager is locked. All other requests go to `admin`.
     """
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:

@@ -25,9 +25,9 @@ log = structlog.get_logger(__name__)
 CLIENT_GONE: Final = 400
 REVISION_HEADER: Final = "strongroom-revision"
 _REVISION: Final = "strongroom.revision"
-"""The ASGI scope key for a function that returns the store's revision for error responses.
+"""The ASGI scope key of a function that returns the store's revision.
 
-The key is set only for authenticated requests.
+Error responses put that revision in a header. Only authenticated requests have this key.
 """
 
 

@@ -59,7 +59,7 @@ class RateLimiter:
     _buckets: OrderedDict[str, _Bucket] = field(default_factory=OrderedDict)
 
     def allow(self, key: str) -> bool:
-        """Take a token from the bucket of the client `key`; return False if the bucket is empty."""
+        """Take a token from a client's bucket, or return False if the bucket is empty."""
         now = self.clock.monotonic_s()
         bucket = self._buckets.pop(key, None) or _Bucket(self.rate.burst, now)
         bucket.tokens = min(self.rate.burst, bucket.tokens + (now - bucket.at) * self.rate.per_s)
@@ -77,9 +77,8 @@ class RateLimiter:
 class Limits:
     """ASGI middleware that limits each client's rate, the total concurrency, and body sizes.
 
-    There are two pools of `concurrency` slots: for requests whose body is arriving, and for
-    requests that are being handled. So slow uploads do not block other requests. `FairSlots` shares
-    the slots between callers.
+    Up to `concurrency` requests may upload their bodies at once, and as many again may run their
+    handlers. The two counts are separate so that slow uploads do not block other requests.
     """
 
     app: ASGIApp
@@ -127,7 +126,11 @@ class Limits:
     async def _pass_on(
         self, key: str, preferred: bool, scope: Scope, receive: Receive, send: Send
     ) -> Refused | None:
-        """Pass an HTTP request to the wrapped application, or return the limit that it exceeds."""
+        """Pass an HTTP request to the wrapped application, unless it exceeds a limit.
+
+        Return the reason if the request is refused, or else None. `key` identifies the client. If
+        `preferred` is true, the client may use the slots reserved for operators and managers.
+        """
         if not self.limiter.allow(key):
             return Refused.RATE
         limit = self.body_bytes(scope["path"])
@@ -153,7 +156,7 @@ class Limits:
         return None
 
     def _holds_slots(self, key: str) -> bool:
-        """Return whether the client `key` has requests in progress, and so adds to the load."""
+        """Return whether the client identified by `key` has requests in progress."""
         return bool(self._arriving.of(key) or self._handling.of(key))
 
     def _note(self, scope: Scope, why: Refused, *, named: bool = True) -> None:

@@ -26,7 +26,10 @@ do not count as misspellings of `confine`.
 
 
 def restrictions_of(operation: Operation[..., object]) -> list[str]:
-    """Return which of `confine` and `canary` the `operation` accepts, in its query or body."""
+    """Return the restricting parameters (`confine`, `canary`) that `operation` accepts.
+
+    Both query parameters and body fields count.
+    """
     return [name for name in _STEMS if name in operation.types or hasattr(operation.body, name)]
 
 

@@ -45,12 +45,12 @@ CONNECTIONS_PER_PEER: Final = 128
 Without this limit, one peer could take all file descriptors.
 """
 OTHER_DESCRIPTORS: Final = 2_048
-"""The number of file descriptors that authenticated connections may not use.
+"""The number of file descriptors that authenticated connections cannot use.
 
 They are reserved for TLS handshakes, anonymous connections, the storage engine and files.
 """
 RESERVED_CONNECTIONS: Final = 256
-"""How many connection slots nodes may not use, so that operators can always connect.
+"""The number of connection slots that are reserved for operators and managers.
 
 An operator can then still remove a node that floods the manager.
 """

@@ -37,7 +37,7 @@ RENEW: Final = "strongroom.renew"
 """The ASGI scope key of the flag that tells an operator to renew their certificate early."""
 _RENEW_HEADER: Final = b"strongroom-renew"
 MANAGERS: Final = "strongroom.managers"
-"""The ASGI scope key of the managers' API addresses, which responses to operators include."""
+"""The ASGI scope key of the managers' API addresses. They are sent to operators in a header."""
 _MANAGERS_HEADER: Final = b"strongroom-managers"
 
 
@@ -51,7 +51,10 @@ class RequestCounters:
         """
 
     def refusing(self, _listener: str, _reasons: Iterable[str], /) -> Callable[[str], None]:
-        """Return a callback that takes a reason, and counts one request refused by a listener."""
+        """Return a callback that counts the refusals of one HTTP server.
+
+        The server calls it with the reason for each refusal.
+        """
         return lambda _reason: None
 
 

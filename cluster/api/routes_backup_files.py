@@ -1,4 +1,4 @@
-"""Routes that send files: backups (`/v1/backup`), and audit exports that other managers copy."""
+"""Routes for downloading backups (`/v1/backup`) and exported audit logs."""
 
 from collections.abc import AsyncGenerator
 from typing import Final

@@ -1,8 +1,10 @@
 """The API routes for administering the cluster.
 
 They cover nodes, evictions, join tokens, operators, managers, status, encryption keys, certificate
-authorities and upgrades. These routes never receive an unlock key itself, but only the derived data
-that the cluster needs to encrypt for that key.
+authorities and upgrades.
+
+These routes never receive an unlock key. The client sends only data derived from the key, which
+lets the cluster encrypt but not decrypt.
 """
 
 from strongroom.cluster.api.edge import Edge, long_poll
