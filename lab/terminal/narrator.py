@@ -37,7 +37,10 @@ _INDENT = 12
 """The column at which a check's description starts, to the right of a result such as OK."""
 _OUTPUT_INDENT = "    "
 _CONTROL = "control: "
-"""The prefix that marks a check as a control experiment."""
+"""The prefix of a check's description if the check is a control experiment.
+
+A control shows that the method works, for example that a search does find a planted password.
+"""
 
 
 class Verdict(StrEnum):
@@ -204,7 +207,7 @@ class Narrator:
         self.say(f"Look at: {text}")
 
     def observe(self, check: str, *, seen: object, expected: object = True) -> bool:
-        """Check that `seen` equals `expected`; record the result as `check`, and return it."""
+        """Record and return whether `seen` equals `expected`; `check` describes the check."""
         agrees = seen == expected
         text = "" if expected is True else repr(seen)
         if not agrees:

@@ -48,12 +48,13 @@ END $do$;
 
 
 def read_hook(description: Path) -> tuple[Server, dict[str, bytes], str]:
-    """Read and validate the hook configuration file `description`, and the files that it names.
+    """Read and validate a hook's configuration file, and the files that it refers to.
 
-    Return the database server's settings, the contents of the hook's files by name, and the name of
-    the password file if its password was generated (otherwise an empty string). A temporary copy of
-    the files is validated with the same rules that the manager applies. Raises ClusterError and
-    OSError.
+    `description` is the path of the configuration file. Validation uses the same rules as the
+    manager. Raises ClusterError and OSError.
+
+    Return (database settings, file contents by name, name of the generated password file). The last
+    item is empty if no password was generated.
     """
     if description.suffix != ".toml":
         raise HookFailed("name a description, such as shop.toml")
@@ -91,8 +92,9 @@ def _check_file_name(field: str, name: str) -> None:
 def plan_files(description: Path, directory: Path) -> tuple[Server, dict[str, bytes], str]:
     """Read a hook as `read_hook` does, and check that it can be installed in `directory`.
 
-    If a password for the same database server is already installed, it is reused instead of a newly
-    generated password. Raises HookFailed if a file of another secret's hook would be overwritten.
+    If `directory` already has a password for the same database server, that password replaces the
+    generated one. Raises HookFailed if installing would overwrite a file that belongs to another
+    secret's hook.
     """
     server, files, generated = read_hook(description)
     installed = {
@@ -136,11 +138,13 @@ def _list_files(fields: Fields) -> set[str]:
 def _is_password_for_same_server(
     name: str, fields: Fields, installed: Mapping[str, Fields]
 ) -> bool:
-    """Return whether the installed file `name` is a password for the database server in `fields`.
+    """Return whether a new hook may reuse the password file called `name`.
 
-    At least one installed hook must use the file. Every such hook must use it as `password_file`,
-    with the same server address. The file name alone proves nothing, because all compose projects
-    share the hook directory, and names such as `db.password` are common.
+    `fields` holds the new hook's settings, and `installed` holds those of each existing hook. Reuse
+    is safe if the file is in use, and only as the password for the same server address.
+
+    The file name alone proves nothing. All compose projects share the hook directory, and names
+    such as `db.password` are common.
     """
     users = [other for other in installed.values() if name in _list_files(other)]
     keys = ("address", "password_file")

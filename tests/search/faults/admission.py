@@ -26,8 +26,8 @@ def repeat(attempt: Callable[[], bool], admin: AdminShell) -> None:
 def admit(admin: AdminShell, agent: FaultAgent, counts: Counter[str]) -> None:
     """Admit the node of `agent` to a restored cluster.
 
-    This uses `node admit`, or a trust token if a CA rotation has left the node and the cluster
-    unable to verify each other's certificates.
+    This normally runs `node admit`. After a CA rotation, the node and the restored cluster may no
+    longer trust each other's certificates. The node then gets a trust token instead.
     """
     node, operator = Credential.of_node(agent.data_dir), admin.cluster.operator
     assert operator is not None

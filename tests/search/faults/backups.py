@@ -34,12 +34,17 @@ class Content:
     """The state of one secret, service or node in a backup."""
 
     number: int | None
-    """A secret's highest version number, a service's spec number, or 0 for a node.
+    """The object's version in the backup, or None if the backup lacks the object.
 
-    It is None if the object is not in the backup.
+    For a secret, this is the highest version number. For a service, it is the spec number. For a
+    node, it is always 0.
     """
     value: str = ""
-    """A service's or node's `tag` label, or the first line of a secret's primary value."""
+    """The text that identifies which write produced this state.
+
+    For a secret, it is the first line of the primary value. For a service or node, it is the label
+    `tag`.
+    """
 
 
 @dataclass(slots=True)
@@ -70,7 +75,8 @@ class Backup:
     def inheritance(self, now: float) -> Iterator[Operation]:
         """Yield an `inherit` operation for each object in the backup.
 
-        These operations define the initial state in the operation history of a restored cluster.
+        An `inherit` operation is not a real request. It tells the linearizability checker in which
+        state the object starts after a restore.
         """
         for key, content in self.contents.items():
             what = {"start": now, "end": now, "outcome": "ok", "result": content.number}
@@ -127,10 +133,10 @@ def _restore_and_read(backup: Backup, admin: AdminShell, workload: Workload) -> 
 
 
 def _export_marks(shell: CommandLine, opened: Sequence[str]) -> dict[str, str]:
-    """Export the `CHAIN_SECRETS` from a backup, and return each primary value's first line.
+    """Export the secrets in `CHAIN_SECRETS` from a backup; return each value's first line.
 
-    The first line identifies a test value. `opened` holds the command-line arguments that name the
-    backup and its unlock key.
+    Every value that the test writes has a unique first line. `opened` holds the command-line
+    arguments that specify the backup and its unlock key.
     """
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
         chosen = [f"--secret={name}" for name in CHAIN_SECRETS]

@@ -2,8 +2,8 @@
 
 An agent must never replace a valid certificate with an invalid certificate. However, a certificate
 may expire while its node cannot reach a manager. Expiry is therefore checked only in the pauses
-between injected faults. A manager's clock may still be wrong during these pauses, which does not
-excuse an expired certificate.
+between injected faults. Certificates must be valid then, even if the test has set a manager's clock
+to the wrong time.
 """
 
 import itertools
@@ -166,10 +166,11 @@ class CertificateObserver:
             self.faults.append(f"{agent.name} {self.service}: gave up a valid certificate")
 
     def require_valid(self, all_serve: Callable[[], None], patience_s: float = RENEWAL_S) -> None:
-        """Wait until every agent has a currently valid certificate; record a failure on timeout.
+        """Wait until every agent has a valid certificate; record a failure on timeout.
 
-        The timeout `patience_s` starts only after `all_serve` has waited for the managers, which
-        may still be restarting after an injected fault.
+        The managers may still be restarting after an injected fault. This method therefore first
+        calls `all_serve`, which waits for them. It then waits up to `patience_s` for the
+        certificates.
         """
         self.judged_under_skew += 1
         if not self._list_invalid():
