@@ -31,7 +31,7 @@ from strongroom.cluster.store.steps import Create, Remove, Step
 from strongroom.cluster.store.view import View
 
 MAX_TOKENS: Final = 64
-"""The most join tokens that can be deleted in the transaction that replaces the root CA."""
+"""The maximum number of join tokens that replacing the root CA can delete."""
 _VERSIONS_WITH_FIXED_ROOT: Final = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.", "0.6.")
 
 
@@ -66,17 +66,19 @@ def replace_root(view: View, clock: Clock, entropy: Entropy) -> Decision[Authori
 
 
 def is_unfinished(view: View, root: AuthorityRecord) -> bool:
-    """Return whether an intermediate CA rotation that began with `root` is still running."""
+    """Return whether the switch to the new root CA in `root` is still in progress.
+
+    The switch starts a rotation of each intermediate CA, and ends when both have finished.
+    """
     rotations = (authorities.find_rotation(view, role) for role in authorities.INTERMEDIATES)
     return any(new.record.id == _derive_id(new.record.role, root) for new in rotations if new)
 
 
 def _derive_id(role: str, root: AuthorityRecord) -> str:
-    """Return the id for the intermediate CA that is created together with `root`.
+    """Return the id for an intermediate CA that is created together with a new root CA.
 
-    The id contains the root's serial number, which shows that the intermediate's rotation is part
-    of replacing the root. Earlier releases preserve this information, because they do not change
-    ids.
+    The id contains the root's serial number, so that `is_unfinished` can tell that the two belong
+    together. The id is used for this because managers of earlier releases leave it unchanged.
     """
     return role + root.id.removeprefix("root")
 

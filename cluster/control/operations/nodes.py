@@ -54,7 +54,7 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
 
 TASKS_PER_WRITE: Final = 30
-"""The most tasks that are removed in the same transaction as their node.
+"""The maximum number of tasks that are removed in the same transaction as their node.
 
 The placement duty removes the node's other tasks later. Those tasks receive no secrets meanwhile.
 """
@@ -279,7 +279,10 @@ class Evictions:
         return eviction_damage.with_damaged_secrets(view, node_id, outcomes)
 
     async def _store_reported(self, node_id: ids.NodeId) -> None:
-        """Store as many receipts for the node's lost versions as fit into one transaction."""
+        """Store receipts for versions that the node has but a restored backup lacks.
+
+        Only as many receipts are stored as fit into one transaction.
+        """
 
         def decide(view: View) -> Write | None:
             receipts = lost_exposure.unstored_receipts(view, node_id, self.reported)[
@@ -363,10 +366,13 @@ class Evictions:
         context: RequestContext,
         held: dict[ids.SecretId, frozenset[ids.VersionNumber]],
     ) -> dict[ids.SecretId, str]:
-        """Start an urgent rotation of each scheduled secret whose primary version is in `held`.
+        """Start urgent rotations of the secrets whose current value an evicted node knew.
 
-        Returns an error message for each secret whose rotation could not start. A running rotation
-        is reused if no node has its new value yet, so a retry does not rotate a secret twice.
+        `held` contains the versions that the node knew. Secrets without a rotation schedule are
+        skipped. Returns an error message for each secret whose rotation could not start.
+
+        A retry does not rotate a secret twice: a running rotation is reused, as long as no node has
+        received the new value.
         """
         failed: dict[ids.SecretId, str] = {}
         if self.scheduled is None:

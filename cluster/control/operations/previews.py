@@ -117,7 +117,10 @@ def _find_written(steps: Sequence[Step], kind: type[R]) -> R:
 
 
 def _excluded_services(view: View, node: NodeRecord) -> Iterator[ServiceRecord]:
-    """Yield the services whose tasks would have to leave a node if it were updated to `node`."""
+    """Yield the services whose tasks would have to leave a node after a planned update.
+
+    `node` is the node's record as it would be after the update.
+    """
     tasks = {
         str(task.record.service_id): task.record for task in view.tasks_of_node(NodeId(node.id))
     }
