@@ -6,7 +6,7 @@ from strongroom.cluster.features.sign_on.ldap.searches import ANY_ENTRY, Match
 
 
 async def fetch_by_login_name(reader: Reader, typed: str) -> tuple[str, list[Account]]:
-    r"""Look up the login name `typed` in LDAP, and return `(name, matching accounts)`.
+    r"""Look up the name that a person typed at login, and return `(name, matching accounts)`.
 
     With Active Directory, the directory's own domain may be stripped from the returned name, so
     that `EXAMPLE\bob` becomes `bob`.

@@ -42,7 +42,8 @@ def unknown_name_key(name: str) -> str:
     """Return the id of the record that counts failed logins for an unknown user name.
 
     Unknown names are rate-limited like real accounts. People sometimes type their password as the
-    name, so the id contains only a few digits of the name's hash, too few to confirm a guess.
+    name. The id therefore contains only a few digits of the name's hash, so that it cannot be used
+    to verify a guessed password.
     """
     return f"name/{hashlib.sha256(name.strip().lower().encode()).hexdigest()[:_NAME_DIGITS]}"
 

@@ -17,10 +17,10 @@ from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.view import View
 
 UNREAD: Final = "people whom the settings miss: "
-"""The prefix of the warnings in `Directory.doubts` that concern the LDAP settings.
+"""The prefix that marks a stored warning as being about the LDAP settings.
 
-The other items in that list concern individual operators. A prefix is used instead of a new stored
-field so that `strongroom status` can show these warnings in a partly upgraded cluster.
+The list `Directory.doubts` stores both these warnings and warnings about individual operators. With
+a prefix, no new field is needed, so the warnings also work in a partly upgraded cluster.
 """
 _MAX_NAMED: Final = 10
 

@@ -48,9 +48,10 @@ class Memberships:
     async def fetch_above(
         self, known: Iterable[str], first: Sequence[_Search] = ()
     ) -> frozenset[str]:
-        """Return the DNs of some initial LDAP groups and of all groups that contain them.
+        """Follow nested LDAP groups upwards, and return the DNs of all groups reached.
 
-        The initial groups are the DNs in `known` and the results of the searches in `first`.
+        The walk starts at the groups in `known`, and at the groups that the searches in `first`
+        find. The result includes these starting groups.
         """
         is_full, groups = self._settings.full_schema, set(known)
         searches = [*first, *self._plan_by_dn(groups)]

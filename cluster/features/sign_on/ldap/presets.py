@@ -17,9 +17,10 @@ class Preset(NamedTuple):
     has_binary_id: bool
     member_attributes: tuple[str, ...]
     person_keys: tuple[str, ...]
-    """The attributes of a person, besides the DN, that can make the person a group member.
+    """The attributes that can make a person a group member, apart from the person's DN.
 
-    They are compared with the group's attributes in `group_keys`, such as `uid` with `memberUid`.
+    For example, a person is a member if their `uid` appears in the group's `memberUid`.
+    `group_keys` lists the corresponding attributes of groups.
     """
     group_keys: tuple[str, ...]
 

@@ -77,7 +77,10 @@ class Reader:
 
     @cached_property
     def full(self) -> "Reader":
-        """A reader on the same connection, with `--full-schema` enabled."""
+        """A reader on the same connection that behaves as if `--full-schema` were set.
+
+        For example, it also finds POSIX groups and primary groups.
+        """
         return self.vary(full_schema=True)
 
     async def fetch_by_name(self, name: str) -> list[Account]:
@@ -102,11 +105,13 @@ class Reader:
         return found[0] if len(found) == 1 else None
 
     async def _add_twins(self, found: list[Account]) -> list[Account]:
-        """If `found` is a single LDAP account, also return any second account with its id.
+        """Check whether another LDAP account has the same id as the one that was found.
 
-        This reveals duplicate values of a custom `--id-attribute`. The search ignores
-        `--person-filter`, because an entry that the filter excludes may still belong to an existing
-        operator.
+        That can happen with a custom `--id-attribute`. If `found` holds exactly one account, up to
+        two accounts with that id are returned. Otherwise `found` is returned unchanged.
+
+        The search ignores `--person-filter`, because an excluded entry may still belong to an
+        existing operator.
         """
         if not self.settings.id_attribute or len(found) != 1:
             return found
@@ -220,10 +225,10 @@ class Reader:
         return all([await self.proves_group_left(group) for group in groups])
 
     async def _has_listing_group(self, groups: Collection[str]) -> bool:
-        """Return whether a member of all `groups` must be listed by DN in at least one group.
+        """Return whether at least one of a person's `groups` is sure to list their DN.
 
-        The result is False if POSIX groups or a primary group, which do not list their members'
-        DNs, could explain all of the memberships.
+        Most groups list their members by DN, but POSIX groups and primary groups do not. The result
+        is False if all of the person's memberships could come from such groups.
         """
         posix = [group for group in groups if await self.sees(group, [POSIX_GROUP])]
         # In Active Directory, any one group may have been the primary group.

@@ -29,7 +29,7 @@ class Problem(NamedTuple):
 
     message: str
     locks_members_out: bool = False
-    """Whether the problem is that the LDAP settings miss all members of a non-empty group."""
+    """True if the group has members, but none of them is found with the current settings."""
 
 
 _Check = Callable[[Reader], Awaitable[Problem | None]]

@@ -49,10 +49,10 @@ async def fetch_sample(reader: Reader, group: str) -> Sample:
 
 
 async def _add_members(reader: Reader, group: Entry, sample: Sample) -> list[str]:
-    """Add to `sample` the people who are in `group` via `memberUid` or their primary group.
+    """Add some members of `group` to `sample`, and return the DNs of further members.
 
-    Members that the group lists by DN are not added. Up to `SAMPLE_SIZE` of those DNs are returned
-    instead.
+    A person is added if the group lists their `uid`, or is their primary group. Members that the
+    group lists by DN are left for the caller to look up. At most `SAMPLE_SIZE` DNs are returned.
     """
     matches = [Match("gidNumber", number) for number in group.get_values("gidNumber")]
     rids = (int.from_bytes(sid[-RID_BYTES:], "little") for sid in group.get_values("objectSid"))
