@@ -35,6 +35,21 @@ def run(tmp_path, home):
     return run
 
 
+@pytest.mark.parametrize(
+    ("module", "private", "name"),
+    [
+        ("cluster.client.caller", "_thread", "RLock"),
+        ("agent.programs.restart", "_blake2", "blake2b"),
+    ],
+)
+def test_public_name_replaces_a_missing_private_one(module, private, name):
+    remove = f"import hashlib, threading, {private}; del {private}.{name}"
+    subprocess.run(
+        [sys.executable, "-c", f"{remove}; from strongroom.{module} import {name}; {name}()"],
+        check=True,
+    )
+
+
 def test_a_command_runs(run):
     done = run("cluster", "context", "ls", "--format", "json")
     assert (done.returncode, done.stderr) == (0, "")
