@@ -1,8 +1,9 @@
 """Copies a service's files into a Docker volume, and erases files that the service no longer has.
 
-Each set of files in the volume has a manifest that says which secrets each file contains. When a
-secret is removed from the service, the manifests let the agent erase it from older sets as well.
-Every user in a container can read the manifests, so they omit the service's settings.
+Each update writes a new set of files, and the previous set remains for a short time. Each set has a
+manifest that says which secrets are in which file. When a secret is removed from the service, the
+agent uses the manifests to erase it from every set. Every user in a container can read the
+manifests, so they omit the service's settings.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -49,10 +50,11 @@ class Copy(NamedTuple):
     def reduce(self, service: ServiceAssignment | None, swapped: frozenset[str]) -> bool:
         """Erase the files that `service` no longer has from the volume, including old copies.
 
-        Returns whether any current file was erased. `swapped` contains the ids of secrets that were
-        replaced by other secrets, but remain in the service's tmpfs for a one-minute grace period.
-        The volume must not retain them longer, because leases are enforced only on the service's
-        tmpfs.
+        Returns whether any current file was erased.
+
+        When a service switches from secret A to secret B, its tmpfs retains A for one more minute.
+        `swapped` has the ids of such secrets, which may stay in the volume too. They must not stay
+        longer than in the tmpfs, because the agent enforces leases only there.
         """
         service = service or _NOTHING
         generations, held = self.mount.generations, set(self.mount.held())
@@ -73,9 +75,10 @@ class Copy(NamedTuple):
     def _find_lost(
         self, name: str | None, service: ServiceAssignment, swapped: frozenset[str]
     ) -> set[str]:
-        """Return the names of the volume's files that `service` may no longer have.
+        """Return the names of the volume's files that `service` is no longer allowed to have.
 
-        `name` is the directory of the file set to examine, or None for the current files.
+        `name` is the directory of an older set of files to examine, or None for the current set.
+        For `swapped`, see `reduce`.
         """
         earlier, held = (
             removal.load_contents(self.mount, name),
@@ -111,9 +114,10 @@ class Copy(NamedTuple):
 
 
 def _has_other_sources(earlier: ServiceAssignment, service: ServiceAssignment) -> bool:
-    """Return whether `service` has a different id than `earlier`, or has lost any file.
+    """Return whether a service was recreated or has lost a file since the last copy.
 
-    The volume's manifest must then be rewritten, even if the files' contents are unchanged.
+    `earlier` describes the service at that time. If the result is True, the volume's manifest must
+    be rewritten, even if the files' contents are unchanged.
     """
     return earlier.service_id != service.service_id or detached.loses_files(earlier, service)
 
