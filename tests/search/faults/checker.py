@@ -106,10 +106,11 @@ def linearizable(operations: Sequence[Operation], initial: State = None) -> bool
 def _list_candidates(head: _Node, state: State) -> Iterator[_Node]:
     """Return the operations that could be linearized next, in the order in which to try them.
 
-    The candidates are the remaining operations that started before any remaining operation ended.
-    If a candidate changes nothing and is consistent with `state`, only that candidate is returned,
-    because applying it first is always safe. Otherwise the candidates are sorted by end time,
-    because an operation that ran for minutes usually took effect near its end.
+    An operation can come next unless another remaining operation ended before it started. The
+    candidates are sorted by end time, because a slow operation usually took effect near its end.
+
+    There is one shortcut. If a candidate changes nothing and agrees with `state`, it is always safe
+    to apply first. Only that candidate is then returned.
     """
     calls = []
     node = head.after
@@ -131,10 +132,10 @@ _BEGINNINGS = frozenset({"create", "inherit", "remove", "assign"})
 
 
 def _claimed_numbers(operations: Sequence[Operation]) -> frozenset[int]:
-    """Return the version or spec numbers that were assigned to one object's acknowledged writes.
+    """Return the version or spec numbers that successful writes to one object produced.
 
-    Return an empty set unless the object was created exactly once and never removed. A recreated
-    object can reuse numbers.
+    The set is empty unless the object was created exactly once and never removed. This is because a
+    recreated object can use the same number twice.
     """
     creations = [operation for operation in operations if operation.action in _BEGINNINGS]
     if len(creations) != 1:

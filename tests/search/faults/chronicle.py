@@ -60,10 +60,11 @@ async def fetch_keyring(socket: Path, root_key: SecretBytes) -> Keyring:
 
 
 def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: SecretBytes) -> Keyring:
-    """Return `keyring`, extended with the old record encryption keys that were since destroyed.
+    """Return `keyring` plus the encryption keys that were destroyed during the test.
 
-    The old keys come from earlier versions of the keyring in `lines`, the recorded etcd changes.
-    These versions can be decrypted because the store retains its former root keys.
+    The destroyed keys are needed to decrypt old records. They are recovered from `lines`, the
+    recorded etcd changes, which include every earlier version of the keyring. The root keys that
+    decrypt those versions are also in the store.
     """
     root_keys, wrapped = [root_key], []
     kind = Kind.ROOT_KEY
@@ -112,7 +113,8 @@ class _Opener:
     def records(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
         """Decrypt `changes`, and yield (kind, id, record) for each; a deleted record is None.
 
-        New audit chains are not yielded, but remembered so that `duty` can decrypt their entries.
+        A record that starts an audit chain is not yielded. It is remembered for the method `duty`,
+        which needs it to decrypt the chain's entries.
         """
         for key, sealed in changes:
             kind = self._kinds.get(key[:PREFIX_SIZE])
@@ -140,9 +142,9 @@ class _Opener:
             yield kind.value, record.id, plain(record)
 
     def _apply_step(self, step: RolloutStepRecord) -> Iterator[OpenedChange]:
-        """Apply the progress record `step` to its rollout, and yield the updated rollout.
+        """Update a rollout with the progress recorded in `step`, and yield the rollout.
 
-        Yield nothing if `step` was already applied, and was written again only to re-encrypt it.
+        The same step appears a second time when the store is re-encrypted. Nothing is yielded then.
         """
         rollout = self._rollouts.get(step.rollout_id)
         if rollout is not None and step.number > rollout.steps:
@@ -150,10 +152,10 @@ class _Opener:
             yield Kind.ROLLOUT.value, after.id, plain(after)
 
     def duty(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
-        """Yield the events in `changes` that concern the managers' duties.
+        """Yield the events in `changes` that show which manager runs the duties.
 
-        Such an event is either a change of the manager that holds the duties, or an audit record of
-        actions that only that manager may perform.
+        There are two kinds of event: the elected manager changes, or an audit record shows that a
+        manager performed a duty.
         """
         for key, value in changes:
             stream = self._streams.get(key[:PREFIX_SIZE])

@@ -120,9 +120,11 @@ def held_file_faults(
 ) -> Iterator[str]:
     """Yield a message for each secret file that changed too early after a backup was restored.
 
-    No file may change before its node is admitted. The files in `lacking` have values that the
-    backup lacks, and must not change even then, because the operator has not yet discarded those
-    values. `sights` lists the file changes observed since the original managers were destroyed.
+    `sights` lists the file changes observed since the test destroyed the original managers. A
+    node's files must not change until the node is admitted.
+
+    `lacking` lists the files that contain a lost version. These files must not change even after
+    admission, because the operator has not yet agreed to discard them.
     """
     for sight in sights:
         what = f"{sight.agent} {sight.service}/{sight.target} became {sight.mark or 'no file'}"
@@ -139,8 +141,9 @@ def lost_list_faults(
 ) -> Iterator[str]:
     """Yield a message for each missing or wrong entry in `rows`, the output of `backup lost`.
 
-    The output must list every file in `lacking`: the files on nodes whose values are not in the
-    backup. It may also list files whose values are in the backup, but are not assigned to the node.
+    `lacking` lists the files that contain a lost version. Each of them must be in the output. An
+    extra entry is allowed if its version is in the backup, because the command also lists versions
+    that are no longer assigned to a node.
     """
     expected = {(node, service, *version) for (node, service, _), version in lacking.items()}
     watched = {service for _, service, _ in lacking}
@@ -166,9 +169,9 @@ def probe_faults(
 ) -> Iterator[str]:
     """Yield a description of each protocol violation in the messages that the probe received.
 
-    The probe is a simulated agent. `receipts` maps (secret id, version, service id) to the etcd
-    keys of the records that contain the probe's receipt. `first_written` maps each etcd key to the
-    revision that created the key.
+    The probe is a simulated agent. One rule is that a receipt must be stored before a version is
+    sent. To check this, `receipts` gives the receipts' etcd keys for each (secret id, version,
+    service id). `first_written` gives the revision at which each etcd key was created.
     """
     seen = sorted(
         (began + operation.end, int(operation.revision))

@@ -87,7 +87,7 @@ class Disaster:
     commands: Counter[str] = field(default_factory=Counter)
     faults: Counter[str] = field(default_factory=Counter)
     held: Mapping[Place, str] = field(default_factory=dict)
-    """The identifying first line of each secret file, as of the destruction of all managers."""
+    """The first line of each secret file at the time when the managers were destroyed."""
 
     def __post_init__(self) -> None:
         self.cluster = self.nemesis.cluster
@@ -132,9 +132,9 @@ class Disaster:
     def _remove_other_nodes(self) -> None:
         """Make the set of running agents match the set of nodes in the restored cluster.
 
-        Agents whose nodes are not in the backup are stopped. Restored nodes without a running agent
-        are evicted: these are the probe (a simulated agent), and nodes that were evicted after the
-        backup was made.
+        If an agent's node is not in the backup, the agent is stopped. If a restored node has no
+        running agent, the node is evicted. An example is a node that the test had already evicted
+        after making the backup.
         """
         cluster = self.cluster
         for agent in list(cluster.agents):
@@ -206,7 +206,8 @@ class Disaster:
     def judge(self, verdict: Verdict) -> None:
         """Check the restored cluster, and record violated guarantees in `verdict`.
 
-        A secret file that still contains a lost version is reported as containing an unknown value.
+        By now, no secret file should contain a lost version. If a file does, the violation calls
+        its value unknown.
         """
         self.workload.learn()
         after = Verdict(await_rotations(self.admin, self.nemesis.rest))

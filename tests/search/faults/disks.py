@@ -24,8 +24,9 @@ NO_LOG_FLUSH: Final = 2
 PATIENCE_S: Final = 90.0
 """The timeout for unmounting a disk.
 
-It must exceed the timeout of the commands that agents run for services, such as health checks. Such
-a command's mount namespace has a copy of every mount, which keeps the disk in use.
+An agent runs commands such as health checks in their own mount namespaces. Each namespace keeps the
+disk in use until its command ends. This timeout must therefore be longer than the commands'
+timeout.
 """
 
 
