@@ -33,9 +33,9 @@ from strongroom.cluster.store.steps import Replace, Require, Step, Write
 from strongroom.cluster.store.view import Stored, View
 
 PER_LIFE: Final = 20
-"""The most certificates that a manager issues for a task within one certificate lifetime.
+"""How many certificates a manager may issue for a task within one certificate lifetime.
 
-A task normally needs two certificates in that time, plus one whenever its agent starts. The limit
+In that time, a task normally needs two certificates, plus one whenever its agent starts. The limit
 exists because each certificate adds an entry to the audit log.
 """
 
@@ -49,17 +49,18 @@ class ServiceCertificates:
         self._issued_at_s: dict[TaskId, tuple[float, ...]] = {}
         """For each task, the times at which its last `PER_LIFE` certificates were issued."""
         self._counted_ttl_s = 0.0
-        """The certificate lifetime at the last rate limit check. A change resets the counts."""
+        """The last seen certificate lifetime. If that setting changes, the rate limit is reset."""
 
     async def issue(
         self, node_id: NodeId, service_id: ServiceId, csr: bytes, agent: AgentFacts | None = None
     ) -> ServiceCertificate:
         """Issue a service certificate for the public key in `csr` (DER), and audit the issuance.
 
-        Raises PermissionDenied if the service does not exist, has no task on the node, is not
-        configured to get a certificate, or may not be delivered to the node. All four cases have
-        the same message. Also raises InvalidRequest, TooManyRequests, and Unavailable if the audit
-        entry cannot be written.
+        The service must exist, be configured to get a certificate, have a task on the node, and be
+        allowed there. Otherwise this raises PermissionDenied, always with the same message.
+
+        Raises Unavailable if the audit entry cannot be written. Also raises InvalidRequest and
+        TooManyRequests.
         """
         request, agent = issuing.Request.of(csr), agent or AgentFacts(checks_images=False)
         store = self._requests.store
@@ -87,8 +88,8 @@ class ServiceCertificates:
     def would_fit(self, node_time_s: float, share: float) -> bool:
         """Return whether a certificate issued now would be usable despite a node's clock skew.
 
-        At the node's time `node_time_s`, the certificate must already be valid, and at most the
-        fraction `share` of its lifetime may have passed.
+        `node_time_s` is the time on the node's clock. By that clock, the certificate must be valid
+        and not too old. With a `share` of 0.5, at most half of its lifetime may have passed.
         """
         age_s = node_time_s - self._requests.clock.now_s()
         life_s = issuing.get_cluster(self._requests.store.view).service_ttl_s

@@ -50,7 +50,7 @@ MAX_NAMES: Final = 5_000
 """The maximum number of service names per operator, including names reserved after a removal."""
 _CLUSTER = Resource("cluster")
 TASKS_PER_WRITE: Final = 80
-"""The most tasks that are removed in the same transaction as their service.
+"""The maximum number of tasks that are removed in the same transaction as their service.
 
 The placement duty removes the service's other tasks later. Those tasks receive no secrets
 meanwhile.
@@ -392,7 +392,10 @@ class Services:
         return responses.describe_tasks(view, get_service(view, name).record)
 
     def list_tasks(self, principal: Principal, name: str) -> api.TaskList:
-        """Return a service's current and ended tasks, unplaced replicas and blocked containers."""
+        """Return a service's current and ended tasks.
+
+        The response also reports tasks for which no node was found, and blocked containers.
+        """
         tasks = self.tasks(principal, name)  # authorises the caller
         view = self._requests.store.view
         service = get_service(view, name).record
@@ -491,7 +494,7 @@ def service_resource(view: View, name: str) -> Resource:
 
 
 def _owner_labels(view: View, service: ServiceRecord) -> list[str]:
-    """Return the keys of the service's labels through which operators get access rights.
+    """Return the keys of the labels that determine who has access to the service.
 
     If a team, operator or project record is damaged, these labels cannot be determined, and all
     label keys are returned.
@@ -527,7 +530,7 @@ def _usable(view: View, principal: Principal, named: ReferenceDraft) -> Versione
 def check_reach(
     view: View, principal: Principal, spec: ServiceSpec, *, is_previous: bool = False
 ) -> None:
-    """Raise PermissionDenied if `spec` has a secret or config that `principal` may not use."""
+    """Raise PermissionDenied unless `principal` may use every secret and config in `spec`."""
     for reference in spec.references:
         stored = view.source(reference.secret_id)
         if stored is not None and not in_reach(principal, stored.record.labels, Level.USE):
@@ -546,10 +549,11 @@ def check_reach(
 def _reserve_references(
     view: View, before: ServiceSpec | None, after: ServiceSpec
 ) -> Iterable[Step]:
-    """Yield a no-op write for each secret or config that `after` uses but `before` did not.
+    """Yield a no-op write for each secret or config that a service starts to use.
 
-    Using another version also counts. The write makes a concurrent removal or rotation of the
-    secret conflict with this transaction.
+    `before` and `after` are the service's old and new settings. A switch to another version counts
+    as a new use. If someone removes or rotates the secret at the same time, the write makes the two
+    transactions conflict.
     """
     before_versions = (
         {(r.secret_id, r.version) for r in before.references} if before is not None else set()

@@ -25,7 +25,7 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 MAX_KEYS: Final = 8
-"""The most signing keys that one operator can register."""
+"""The maximum number of signing keys that one operator can register."""
 
 
 class SigningKeys:

@@ -32,7 +32,7 @@ from strongroom.cluster.store.view import Stored, View
 MOST_MEMBERS: Final = 1_000
 MOST_GRANTS: Final = 32
 MAX_GROUP: Final = 256
-"""The most characters in the name of an identity provider's group."""
+"""The maximum length of a group name from an identity provider."""
 
 Levels = Mapping[str, Level]
 
@@ -76,9 +76,9 @@ class Teams:
     ) -> Result[api.UpdatedTeam]:
         """Change a team's members, groups and grants.
 
-        Raises Conflict if the operators of a service would all lose access to a secret that the
-        service uses. `body.keep_services` skips that check. Also raises NotFound and
-        InvalidRequest.
+        The change could leave a service with a secret that none of the service's operators is
+        allowed to use. That raises Conflict, unless `body.keep_services` is true. Also raises
+        NotFound and InvalidRequest.
         """
         change = _checked_change(body)
 
@@ -102,8 +102,8 @@ class Teams:
     ) -> Result[api.RemovedTeam]:
         """Remove a team. Raises NotFound.
 
-        Raises Conflict if the operators of a service would all lose access to a secret that the
-        service uses. `keep_services` skips that check.
+        The removal could leave a service with a secret that none of the service's operators is
+        allowed to use. That raises Conflict, unless `keep_services` is true.
         """
 
         def decide(view: View) -> Decision[api.RemovedTeam]:
@@ -196,7 +196,8 @@ def _levels(names: Mapping[str, api.LevelName]) -> Levels:
 def changed_team(view: View, team: TeamRecord, change: TeamChange) -> TeamRecord:
     """Return a copy of `team` with `change` applied.
 
-    Members and groups named in `change` no longer await admission after a restore.
+    After a restore, memberships can be waiting for an admin's approval. A member or group that
+    `change` names is taken off that waiting list.
     """
     for name, level in change.members.items():
         if level:

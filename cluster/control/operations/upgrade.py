@@ -20,7 +20,7 @@ from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.view import View
 
 ALIVE_PREFIX: Final = "manager/"
-"""The name prefix of liveness records, which is followed by a manager's id.
+"""The start of a liveness record's name. The rest of the name is a manager's id.
 
 A liveness record is a key in the storage engine that a manager holds for as long as it runs.
 """
@@ -36,7 +36,7 @@ def liveness_value(manager_id: ManagerId) -> str:
 
 
 def campaigning_managers(holders: Mapping[str, str], prefix: str) -> frozenset[ManagerId]:
-    """Return the manager ids from the keys of `holders` that have the form `<prefix><id>`."""
+    """Return the manager id from each key in `holders` that looks like `<prefix><id>`."""
     names = (name for name in holders if name.startswith(prefix))
     return frozenset(ManagerId(name.removeprefix(prefix)) for name in names)
 
@@ -47,7 +47,7 @@ def live_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
 
 
 def outdated_managers(view: View, holders: Mapping[str, str]) -> list[str]:
-    """Return the names of the managers that may not support the newest store format.
+    """Return the names of the managers that might not support the newest store format.
 
     Managers that are down or locked are included, because their release is unknown.
     """
@@ -70,7 +70,7 @@ class Upgrade:
         """Switch the store to the newest format.
 
         The response's `changed` field is false if the store already had that format. Raises
-        Conflict if a manager may not support the format, and StaleVersion if the keyring was
+        Conflict if a manager might not support the format, and StaleVersion if the keyring was
         changed concurrently.
         """
         store = self._requests.store
