@@ -1,8 +1,8 @@
 """`strongroom operator login`: gets a short-lived certificate through single sign-on.
 
 The private key is generated on this machine and never leaves it. The cluster is authenticated by
-the digest of its root certificate. The first login takes that digest from the address that an admin
-gave, and later logins from the context.
+the digest of its root certificate. At the first login, that digest is part of the address that an
+admin has supplied. Later logins read it from the saved context.
 """
 
 import shlex

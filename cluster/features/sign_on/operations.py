@@ -100,10 +100,10 @@ class SignOn:
         return result
 
     async def _finish_demotions(self, principal: Principal) -> None:
-        """Demote any remaining sign-on admins who are not in the newly set admin group.
+        """After a change of the admin group, demote the remaining admins who are not in it.
 
-        The transaction that changes the admin group demotes only a limited number of admins, and
-        can miss an admin who signs on at the same moment.
+        The change itself demotes only a limited number of admins, and can miss somebody who signs
+        on at the same moment. Only operators who use sign-on are affected.
         """
 
         def decide(view: View) -> Decision[dict[str, bool]]:

@@ -1,11 +1,11 @@
 """Converts between an LDAP entry's id and the *subject*, the string that identifies a person.
 
-By default the subject is simply the entry's UUID. A custom `--id-attribute` is less safe: after an
-admin changes that attribute or the search base, the same value could belong to a different person.
-The subject then also includes the attribute's name and, unless the value is a UUID, a digest of the
-search base. As a result, changing the settings never gives anybody another person's subject.
+By default, the subject is the entry's UUID. With `--id-attribute`, an admin can choose another id,
+such as an employee number. If the admin later changes that flag or the search base, the same value
+could belong to a different person.
 
-This module does no I/O.
+To prevent such a mix-up, a custom subject also includes the attribute's name. Unless the value is a
+UUID, it includes a digest of the search base too. This module does no I/O.
 """
 
 import hashlib

@@ -63,7 +63,10 @@ class OpenLdap:
         self._defaults: list[str] | None = None
 
     async def fetch_why_ended(self, entry: Entry) -> str:
-        """Return a message if the account is past its policy's inactivity limit, or ""."""
+        """Return a message if the account has been inactive for too long, otherwise "".
+
+        The limit comes from the account's password policy.
+        """
         await self._entries.check_complete(entry, (*marks.PPOLICY, *ATTRIBUTES))
         return await self._apply(_why_idle, entry) if entry.get_values("pwdLastSuccess") else ""
 
@@ -104,9 +107,9 @@ class OpenLdap:
     async def _fetch_defaults(self) -> list[str]:
         """Return the DNs of the password policies that could be OpenLDAP's default policy.
 
-        The default is set in the server's configuration, which is usually not readable. In that
-        case, the candidates are the policies that no entry refers to, since such a policy is useful
-        only as the default.
+        The server's configuration names the default, but is usually not readable. The method then
+        returns every policy that is not assigned to any account. Such a policy would have no
+        purpose unless it were the default.
         """
         if self._defaults is None:
             policies = await self._fetch_policies()

@@ -1,8 +1,10 @@
 """Determines whether an LDAP account is usable, with the rules of the detected server product.
 
-A login only needs to check the account's own attributes (`why_ended`), because the server enforces
-its policies during the bind. The periodic account check and `sign-on test` have no password to bind
-with, so they evaluate the server's policies themselves.
+At a login, the server applies its own policies when it verifies the password. Only the account's
+attributes are then left to check (`why_ended`).
+
+The periodic account check and `sign-on test` do not have the person's password. For them, this
+module also evaluates the server's policies.
 """
 
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -84,7 +86,7 @@ class StateReader:
         return AccountState()
 
     async def fetch_refusal(self, entry: Entry) -> AccountState:
-        """Check whether and why a login to this account would fail with the right password."""
+        """Check whether the server would refuse this account despite a correct password."""
         end = await self.fetch_end(entry)
         if end.reason or self._policies is None:
             return end
