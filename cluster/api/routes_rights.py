@@ -15,8 +15,9 @@ from strongroom.cluster.protocol.api import teams as team_api
 def routes(edge: Edge, requests: Requests) -> Router:
     """Return the routes with which an admin reviews access rights.
 
-    They cover rights that were suspended after a restore, and access that removed operators left
-    behind, such as join tokens.
+    A review is needed in two cases. A restore can bring back rights that had been withdrawn, so
+    restored rights are disabled until an admin confirms them. And a removed operator may have
+    created things that still give access, such as join tokens.
     """
     waiting, leftovers = WaitingRights(requests), Leftovers(requests)
     router = Router(edge)

@@ -17,9 +17,9 @@ from strongroom.cluster.protocol.api import rollouts as rollouts_api
 from strongroom.cluster.protocol.api import services as api
 
 PAUSE_PER_TASK_S: Final = 1e-4
-"""The delay between a long poll's checks of a rollout, per task in the rollout.
+"""How long a long poll pauses between two checks of a rollout, for each task.
 
-This is about six times as long as it takes to read one task's state.
+With 1,000 tasks, the pause is 0.1 s. That is about six times as long as the check takes.
 """
 
 

@@ -1,10 +1,11 @@
 """Predicts which new files a node would get if admitted after a restore or quorum recovery.
 
-The restored store may have lost recent restrictions, such as a secret's confinement, a node's
-reservation or a service's removal. A delivery cannot be undone, so the operator should see a
-preview first. The files that the node reports are compared with the files needed by its current
-tasks, and by any tasks that could be placed on it. Uncertain files are included in the result. This
-module does no I/O.
+A restored store lacks the latest changes. For example, it might not know that a secret was confined
+to certain nodes. Admitting a node could then deliver that secret by mistake, which cannot be
+undone. So the operator sees a preview first.
+
+The preview lists the files that a node's tasks need and that the node does not have yet. Tasks that
+could be placed on the node count too. In case of doubt, a file is listed. This module does no I/O.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

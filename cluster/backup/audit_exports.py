@@ -31,7 +31,7 @@ class Export(msgspec.Struct, frozen=True):
 
     @property
     def number(self) -> int:
-        """The number of the audit checkpoint that ends this export, counted from 1."""
+        """The export's sequence number: the Nth trim of the audit log writes export N."""
         return int(self.name.partition("-")[0])
 
 
@@ -52,7 +52,10 @@ def list_exports(directory: Path) -> list[Export]:
 
 
 def find_first_gap(exports: Iterable[Export], after: int = 0) -> int:
-    """Return the first checkpoint number above `after` that has no audit file in `exports`."""
+    """Return the lowest export number above `after` that is missing from `exports`.
+
+    Exports are numbered consecutively. Given exports 1, 2 and 4, the result is 3.
+    """
     numbers = {export.number for export in exports}
     number = after + 1
     while number in numbers:
@@ -61,7 +64,7 @@ def find_first_gap(exports: Iterable[Export], after: int = 0) -> int:
 
 
 def read_pieces(directory: Path, exports: Iterable[Export]) -> Generator[ExportPiece, None, None]:
-    """Yield the content of the audit files `exports` in chunks. Blocks, and raises OSError."""
+    """Yield the content of the files in `exports`, in chunks. Blocks, and raises OSError."""
     for export in exports:
         with (directory / export.name).open("rb") as file:
             while content := file.read(PIECE_BYTES):

@@ -69,9 +69,9 @@ class Base:
     digest: str
     """The SHA-256 at the end of the base backup, in hex."""
     exported: int | None = None
-    """The audit checkpoint number up to which the base backup has the exported audit files.
+    """The number of the last audit export file that is already backed up.
 
-    This is the base's `Head.exported`, or None if the client did not send it.
+    The client reads it from the base backup's header. It is None if the client did not send it.
     """
 
 
@@ -87,7 +87,7 @@ class _Snapshot:
     records: list[Stored[Record]]
     values: list[tuple[bytes, SealedRow]]
     chains: dict[str, int]
-    """For each audit chain, the sequence number of its last trimmed record, or 0 if none."""
+    """For each audit chain, the number of the last record deleted by trimming, or 0."""
     checkpoint: AuditCheckpointRecord | None
     trimmed_in: int
     """The revision at which the audit log was last trimmed, or 0 if it never was."""
@@ -119,8 +119,9 @@ class _Snapshot:
     def find_last_write(self) -> int:
         """Return the revision at which the snapshot's newest record was written.
 
-        The snapshot's own revision can be misleading: a temporary copy of the storage engine adds
-        revisions that the real cluster never had.
+        Without a quorum, a backup may be made from a temporary copy of the manager's data. That
+        copy adds revisions that the real cluster never had, so its current revision would be too
+        high.
         """
         return max(stored.mod_revision for stored in self.records)
 
@@ -210,10 +211,13 @@ class Backups:
         return await self._start(self.requests.clock.now_s(), None, is_confirmed=False)
 
     async def record_stored(self, principal: Principal, body: StoredBackup) -> BackupsDue:
-        """Record that a client has saved a backup, so that key changes count as backed up.
+        """Record that a client has saved a backup.
 
-        `body.keys` is the digest of the cluster's keys from the backup's header. Return the key
-        types, such as "root key", that still need a backup. Raises PermissionDenied.
+        After the cluster's keys change, `strongroom status` asks for a new backup. This call ends
+        that warning if the backup has the current keys. `body.keys` is the digest of the backup's
+        keys.
+
+        Return the key types, such as "root key", that still need a backup. Raises PermissionDenied.
         """
         entry = self.requests.check(principal, Action.BACKUP_CREATE, _STORE)
         store = self.requests.store
@@ -243,7 +247,11 @@ class Backups:
     async def _start(
         self, at: float, base: Base | None, *, is_confirmed: bool
     ) -> AsyncGenerator[bytes, None]:
-        """Take a snapshot of the store and its keys, and return the backup file as a stream."""
+        """Take a snapshot of the store and its keys, and return the backup file as a stream.
+
+        `at` is the backup's timestamp. `is_confirmed` says whether a majority of managers has
+        confirmed that this manager's data is up to date.
+        """
         store = self.requests.store
         if base is not None:
             # Again, with no wait before the snapshot: the root key may have been replaced since.
@@ -284,9 +292,10 @@ class Backups:
     async def _select_exports(
         self, snapshot: _Snapshot, base: Base | None
     ) -> tuple[list[Export], int]:
-        """Return the exported audit log files to include in a backup, and `Head.exported`.
+        """Choose the exported audit log files to include in a backup.
 
-        `Head.exported` is the checkpoint number up to which no available file is left out.
+        The files are numbered consecutively. Return the chosen files, and the number after which
+        the next incremental backup must continue.
         """
         if snapshot.keyring.format < FORMAT_3 or not snapshot.trimmed:
             return [], 0
@@ -343,11 +352,11 @@ class Backups:
 
 
 def require_local_caller(principal: Principal, error: errors.Unavailable) -> None:
-    """Raise Unavailable unless `principal` is local root or a manager.
+    """Raise Unavailable unless `principal` is a manager, or root on this machine.
 
-    Only these two may create a backup while the audit log cannot be written. An operator may not,
-    because the other managers might have removed the operator and their unlock key without this
-    manager knowing. Local root can read the manager's memory anyway.
+    Call this function when a backup request could not be written to the audit log; `error` says
+    why. This manager may then be out of date, and unaware that an operator was removed. So all
+    operators are refused. Root is allowed, because root can read the manager's memory anyway.
     """
     if principal.role not in {Role.LOCAL_ROOT, Role.MANAGER}:
         is_full = isinstance(error, errors.StorageFull)

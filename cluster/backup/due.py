@@ -57,7 +57,7 @@ def digest_keys(store: SealedStore) -> str:
 
 
 def is_replacing_root_key(store: SealedStore) -> bool:
-    """Return whether a root key rotation in progress would soon make a new backup outdated."""
+    """Return whether the root key is being replaced, so that a backup should wait."""
     rotation = store.cluster.root_rotation
     return rotation is not None and rotation.step is not RootKeyStep.SHARE
 

@@ -80,15 +80,18 @@ class ExportCopies:
     A file is not copied if it is older than the newest file by more than this period.
     """
     complete_through: int = field(default=0, init=False)
-    """The audit checkpoint number up to which all available export files have been copied."""
+    """The number of the last export file that this manager has caught up with.
+
+    Export files are numbered consecutively. All available files up to this one have been copied.
+    """
     _damaged: set[tuple[str, Export]] = field(default_factory=set, init=False)
-    """The audit files found damaged, as (manager address, file), to avoid fetching them again."""
+    """The (manager address, file) pairs of damaged exports, which are not downloaded again."""
     _fetching: asyncio.Task[None] | None = field(default=None, init=False)
 
     async def list_for(self, principal: Principal) -> api.AuditExportList:
         """List this manager's exported audit log files, in response to another manager.
 
-        Raises PermissionDenied if `principal` may not copy them.
+        Raises PermissionDenied if `principal` is not allowed to copy them.
         """
         return {
             "exports": [
@@ -152,7 +155,10 @@ class ExportCopies:
             self.complete_through = through
 
     async def _fetch_from(self, manager: ManagerRecord, through: int) -> bool:
-        """Copy missing audit export files from `manager`, and return whether that succeeded."""
+        """Copy missing export files from `manager`, and return whether that succeeded.
+
+        Export files are numbered, and `through` is the highest number to copy.
+        """
         store = self.requests.store
         try:
             own = await asyncio.to_thread(list_exports, self.directory)
@@ -171,10 +177,10 @@ class ExportCopies:
         return True
 
     def _has_newest(self, own: list[Export]) -> bool:
-        """Return whether `own` includes the export file named in the latest audit checkpoint.
+        """Return whether this manager has the file written by the latest trim of the audit log.
 
-        Comparing checkpoint numbers is not enough, because an interrupted trim of the audit log
-        leaves a different file with the same number.
+        `own` lists this manager's export files. They are compared by name, not by sequence number,
+        because an interrupted trim can leave another file with the same number.
         """
         checkpoint = checkpoint_of(self.requests.store)
         return checkpoint is not None and checkpoint.export in {export.name for export in own}
@@ -205,7 +211,7 @@ class ExportCopies:
 async def stream_pieces(
     directory: Path, exports: Iterable[Export]
 ) -> AsyncGenerator[ExportPiece, None]:
-    """Yield the content of the audit files `exports` in chunks, reading them in a thread.
+    """Yield the content of the files in `exports` in chunks, reading them in a thread.
 
     Raises Unavailable if a file cannot be read.
     """

@@ -120,9 +120,10 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     trimmed: int = 0
     """How many times the audit log has been trimmed. Each trim produced one export file."""
     exported: int = 0
-    """The audit checkpoint number up to which the exported audit log files are backed up.
+    """The number of the last audit export file that is backed up.
 
-    Every available file up to this number is in this backup or in one of its base backups.
+    Each trim of the audit log writes one numbered export file. All available files up to this
+    number are in this backup, or in the backups that it builds on.
     """
     exports: int = 0
     """The number of exported audit log files in this backup."""
@@ -144,8 +145,8 @@ class KeySlot(msgspec.Struct, frozen=True):
     key_id: str
     """Identifies the unlock key or recovery key that decrypts this slot.
 
-    The value is "unlock-ID" for an unlock key, or the plain id for a recovery key. It is empty for
-    the unlock key of an older cluster, which supports only one such key.
+    An unlock key appears as "unlock-ID", and a recovery key as "ID". Older clusters have a single
+    unlock key without an id, which appears as "".
     """
     sealed: bytes
 
@@ -177,7 +178,8 @@ class BackupWriter:
     ) -> bytes:
         """Encode the start of the backup file: magic, header, key slots and keyring.
 
-        `head` is the JSON-encoded `Head`, exactly as it was used to encrypt `slots`.
+        `head` is the JSON-encoded `Head`. Pass the same bytes that served as associated data when
+        the slots were encrypted.
         """
         return (
             self._add(MAGIC + file_format.to_bytes(2))
@@ -187,7 +189,10 @@ class BackupWriter:
         )
 
     def listed(self, records: Iterable[tuple[bytes, int]]) -> bytes:
-        """Encode (storage key, generation) pairs as a LIST part of an incremental backup."""
+        """Encode a LIST part, in which an incremental backup lists the existing records.
+
+        Each item of `records` is a record's storage key and its generation (write counter).
+        """
         return self._part(PartType.LIST, b"".join(_LISTED.pack(*pair) for pair in records))
 
     def record(self, key: bytes, sealed: bytes) -> bytes:
@@ -292,7 +297,7 @@ def entry_of(part: Part) -> tuple[bytes, bytes]:
 
 
 def listed_in(part: Part) -> Iterator[tuple[bytes, int]]:
-    """Yield (storage key, generation) for each record in an incremental backup's LIST part.
+    """Yield the storage key and generation (write counter) of each record in a LIST part.
 
     Raises IntegrityError if the part is malformed.
     """
