@@ -64,7 +64,7 @@ class ReceiptAges:
     def to_mark(
         self, versions_of: Callable[[SecretId], frozenset[VersionNumber]]
     ) -> Iterator[Stored[Record]]:
-        """Yield the records with a receipt whose version is gone but whose `orphaned_at` is unset.
+        """Yield the records that contain a receipt which must now be marked as orphaned.
 
         `versions_of` returns the versions that a secret has. A record may be yielded more than
         once. Consume or drop the iterator before any record changes.
@@ -85,10 +85,10 @@ class ReceiptAges:
                 del self._unchecked[secret_id]
 
     def marked_until(self, at: float) -> Iterator[Stored[Record]]:
-        """Yield the records with a receipt whose `orphaned_at` is in the hour of `at` or earlier.
+        """Yield the records that contain a receipt which was marked as orphaned by the time `at`.
 
-        A record may be yielded more than once. Consume or drop the iterator before any record
-        changes.
+        `at` is rounded up to the end of its hour. A record may be yielded more than once. Consume
+        or drop the iterator before any record changes.
         """
         for hour, group in self._marked.items():
             if hour <= at:

@@ -30,7 +30,8 @@ class RequestRecord(Record, frozen=True, kw_only=True):
     digest: str
     """A keyed SHA-256 digest of the request's method, path and body.
 
-    The digest is keyed (with the keyring's index key) because the body may contain a secret value.
+    The body may contain a secret value. An unkeyed digest would let anyone test guesses of that
+    value.
     """
     status: int
     answer: bytes
@@ -53,18 +54,18 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     request_id: str = ""
     """The id of the request that caused the audited action.
 
-    For a step of a secret's rotation, this is the id of the request that started the rotation, or
-    the rotation's id if a schedule started it. Empty for refused requests, and for the other
-    actions that managers take automatically.
+    It is empty for refused requests and for most automatic actions. A secret's rotation is the
+    exception: all its entries have the id of the request that started it. A scheduled rotation has
+    no request, and uses its own id.
     """
     node: str = ""
     """The name of the receiving node, if this entry records a delivery. Added in store format 3."""
     delivered: tuple[str, ...] = ()
     """The secrets and configs sent to a node, if this entry records a delivery.
 
-    There is one `secret/NAME` or `config/NAME` for each id in `detail`. This field and `node` need
-    store format 3, because an older release would drop them and compute a different digest of the
-    audit record.
+    Each item is `secret/NAME` or `config/NAME`. The field `detail` lists their ids in the same
+    order. This field and `node` need store format 3, because an older release would drop them and
+    then compute a wrong digest of the audit record.
     """
     writes: tuple[tuple[bytes, int], ...] = ()
     """The engine key and generation (write counter) of each record that the action changed.
@@ -124,14 +125,15 @@ class TrimmedHead(msgspec.Struct, frozen=True):
     since: int
     """The number of the first checkpoint that lists this audit chain.
 
-    Comparing these numbers shows which of a manager's chains began after a later restart.
+    A manager begins new chains each time it starts. This number tells its newer chains from its
+    older chains.
     """
     finished: bool = False
     """Whether the audit chain will never grow again, so its `AuditStreamRecord` can be deleted."""
 
 
 class AuditCheckpointRecord(Record, frozen=True, kw_only=True):
-    """Records up to where the audit chains have been exported and deleted (trimmed).
+    """The point up to which the audit chains have been exported and deleted (trimmed).
 
     The store has at most one checkpoint, with the id `CHECKPOINT_ID`. The checkpoint refers to a
     *summary*, a list of all records that existed at `revision`. Integrity checks use the summary in

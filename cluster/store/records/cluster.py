@@ -51,7 +51,7 @@ class RootKeyStep(StrEnum):
     SHARE = "share"
     """Every manager saves the new root key beside the old key."""
     RESEAL = "reseal"
-    """The keyring is encrypted with the new root key, and all records with a new record key."""
+    """Records are re-encrypted with a new key, which only the new root key can decrypt."""
     DROP = "drop"
     """The keys that encrypted records before the root key rotation are destroyed."""
 
@@ -63,7 +63,10 @@ class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
     key_id: str = ""
     """The id of the new root key; empty until a manager has made it."""
     epoch: int = 0
-    """The first key epoch that the old root key cannot decrypt; 0 during the `SHARE` step."""
+    """The epoch (serial number) of the new key with which this rotation re-encrypts records.
+
+    The old root key cannot decrypt that key. The field is 0 during the `SHARE` step.
+    """
 
 
 class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,10 +77,7 @@ class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
 
     replaced_at: float
     as_of: float
-    """When the restored backup was made.
-
-    The incarnation and audit fields of this struct describe the same backup.
-    """
+    """When the restored backup was made."""
     incarnation_counter: int
     incarnation_unique: str
     last_links: dict[str, int]
@@ -89,10 +89,11 @@ class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
     """The certificates of the replaced control authorities, without their private keys."""
     root_key_ids: tuple[str, ...]
     index_key: SecretBytes
-    """The old keyring's key for computing digests, or empty if that key is no longer needed.
+    """The key that computed digests of secret values before the restore; empty if unneeded.
 
-    The key is needed if exposed secret values were destroyed before the restore. Only their digests
-    remain, and these were computed with the old key.
+    The cluster stores a digest of each exposed value, to notice if someone reuses that value. The
+    restore recomputes these digests with a new key. That is impossible for a value that was already
+    destroyed, so its digest still needs the old key.
     """
 
 
@@ -144,14 +145,15 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     root_key_at: float = 0.0
     """When the last rotation of the root key ended."""
     root_key_since: int = 0
-    """A store revision from which on only the current root key is needed.
+    """The revision at which the last root key rotation finished re-encrypting the records.
 
-    It is 0 if this is true of all revisions.
+    Reading the store at an earlier revision may need the old root key. The field is 0 if this
+    incarnation has had no such rotation.
     """
     backed_up_keys: dict[str, str] = msgspec.field(default_factory=dict)
-    """A digest of each type of cluster key at the time of the last saved backup.
+    """Digests of the keys that the cluster had at the last saved backup, by type of key.
 
-    `cluster.backup.due` compares these digests to decide whether a new backup is needed.
+    If the keys have changed since then, a new backup is due (see `cluster.backup.due`).
     """
     root_key_fresh: bool = False
     """Whether the root key was rotated after the last removal of a key, operator or manager.
@@ -165,9 +167,10 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """
     former_authorities: tuple[FormerAuthorities, ...] = ()
     longer_certificates_end_at: float = 0.0
-    """When the last service certificate issued before `service_ttl_s` was reduced will expire.
+    """When the last service certificate with an earlier, longer lifetime expires.
 
-    Added in store format 6.
+    This is set when an operator reduces `service_ttl_s`, the lifetime of new certificates. Added in
+    store format 6.
     """
 
     @property

@@ -61,7 +61,10 @@ class ReceiptRecord(Record, frozen=True, kw_only=True, gc=False):
     error: str = ""
     """The agent's last error, for `service ps`."""
     first_issued_at: float | None = None
-    """When the version was first sent, if the node later removed it and was sent it again."""
+    """When the version was first sent to the node.
+
+    This is set only if the node removed the version and later got it again.
+    """
     secret_name: str = ""
     node_name: str = ""
     service_name: str = ""
@@ -296,8 +299,8 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     healthy_since: float | None = None
     """The time since which the task has been healthy with the new version or spec.
 
-    In a rollout without an update policy, this is instead the time at which the task got the new
-    files. It is then set only if the task's programs had not loaded those files yet.
+    A rollout without an update policy ignores health, and waits only until the task's programs have
+    been restarted or notified. Such a rollout stores the start of that wait here.
     """
 
 
@@ -344,7 +347,7 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     rested_since: float | None = None
     """When the last group of tasks finished; the delay before the next group counts from then."""
     back_spec_number: int | None = None
-    """The new spec number under which a rollback restored the service's previous spec."""
+    """The service's spec number after a rollback, which stores the old spec under a new number."""
     steps: int = 0
     """The number of the last `RolloutStepRecord` that has been applied to this record."""
     patience_s: float | None = None

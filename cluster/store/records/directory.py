@@ -22,7 +22,10 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The account with which managers search the LDAP directory."""
     reader_password: SecretBytes
     max_failures: int
-    """How many wrong passwords per person reach the LDAP server in one rate-limit period."""
+    """The maximum number of wrong passwords that one person may try per rate-limit period.
+
+    Further attempts are not passed on to the LDAP server.
+    """
     full_schema: bool = False
     """Whether LDAP searches cover more types of accounts and group memberships.
 

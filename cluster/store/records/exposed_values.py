@@ -18,7 +18,8 @@ class ExposedValueRecord(Record, frozen=True, kw_only=True):
     labels: dict[str, str]
     """A copy of the secret's labels, for access checks after the secret is removed.
 
-    The labels and `has_hook` determine who may learn that a new value equals the exposed value.
+    An operator may later submit the exposed value again. These labels and `has_hook` decide whether
+    that operator is allowed to learn of the match.
     """
     has_hook: bool
     exposed_at: float

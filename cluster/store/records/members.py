@@ -38,7 +38,7 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     labels: dict[str, str] = msgspec.field(default_factory=dict)
     availability: Availability = Availability.ACTIVE
     availability_by: str = ""
-    """The operator who last set `availability`, named in the message that says why a task moved."""
+    """The operator who last set `availability`. Messages about moved tasks show this name."""
     revoked_at: float | None = None
     """When `node rm` removed the node; None if the node is still a member.
 
@@ -108,7 +108,7 @@ class BlockedStart(msgspec.Struct, frozen=True):
     `container` describes that program.
     """
     service: str
-    """The service name from the volume's options. A service with that name may not exist."""
+    """The service name from the volume's options. There might be no such service."""
     reason: str
 
 
@@ -203,7 +203,10 @@ class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     client_id: str = ""
     """The id of the OAuth client for which the person's `sub` claim was issued."""
     account: str = ""
-    """The person's account id at an identity provider whose `sub` claim differs by OAuth client."""
+    """The person's account id at the identity provider.
+
+    Some providers send a different `sub` claim to each OAuth client, but the same account id.
+    """
     entry: str = ""
     """For LDAP: the normalised DN at which the person was last found."""
     why_ended: str = ""
@@ -232,7 +235,7 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     kind = Kind.OPERATOR
     role: OperatorRole
     labels: dict[str, str] = msgspec.field(default_factory=dict)
-    """The labels that an object must all have for this operator to access it, as a deployer."""
+    """The labels that limit a deployer: it may access only objects that have all of them."""
     created_at: float
     serials: tuple[str, ...] = ()
     not_after: float = 0.0
@@ -281,8 +284,9 @@ class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     name_reused_at: float | None = None
     """When a new operator was added under the removed operator's name.
 
-    This time is normally read from the new operator's record. It is copied here before that record
-    is replaced after a restore. Added in store format 5.
+    Usually this is None, because `created_at` of the new operator's record gives the time. If the
+    new operator is added again after a restore, that record is overwritten, so the time is saved
+    here first. Added in store format 5.
     """
 
 
@@ -342,8 +346,9 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     owner: str
     """The id of the object that has this name, or that last had it.
 
-    Name records of the kind `cluster` use this field for other data, which may include
-    cryptographic keys (see `control.rules.rights.waiting_rights_format2`).
+    Do not log this field. Store format 2 also uses name records to store keys and rights that await
+    admission after a restore, and puts them here (see
+    `control.rules.rights.waiting_rights_format2`).
     """
     taken_by: str = ""
     """The operator who took this service name; empty if an older release stored the name.
@@ -353,10 +358,11 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     kept: ReservedName | None = None
     """The reservation of the name after its service was removed; None while the service exists."""
     former_labels: tuple[str, ...] = ()
-    """The labels (`KEY=VALUE`) that were removed from the named object.
+    """The labels (`KEY=VALUE`) that team members have removed from the named object.
 
-    A label is listed only if the operator who removed it had a grant for that label. Added in store
-    format 3.
+    A team could relabel an object in order to keep access after losing its grant. This list lets
+    the cluster report such objects. It has only labels for which the member had a grant. Added in
+    store format 3.
     """
 
     @property

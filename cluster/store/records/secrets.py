@@ -45,9 +45,9 @@ class Revoked(msgspec.Struct, frozen=True):
     at: float
     check: HookCheck
     open_sessions: int | None = None
-    """How many sessions that may have used the revoked version were open at the third party.
+    """The number of connections that were still open at the third party; None if unknown.
 
-    None if the number is unknown.
+    These connections may have logged in with the revoked version.
     """
 
 
@@ -59,10 +59,7 @@ class OwedRevocation(msgspec.Struct, frozen=True):
     operation: str
     """The operation id that is passed to the hook; it is the same in every attempt."""
     successor: VersionNumber | None = None
-    """The version that replaces the version to be revoked at the third party.
-
-    None if the hook has not confirmed a replacement yet.
-    """
+    """The version that takes over at the third party; None until the hook has confirmed it."""
     is_rollback: bool = False
     """Whether the version comes from a failed rotation, so the hook is called with `rollback`."""
     attempts: int = 0
@@ -139,7 +136,8 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     exposed_by: str = ""
     """The name of the evicted node that had this version.
 
-    After `backup restore --new-authorities`, the value is `FORMER_MANAGER` instead.
+    `backup restore --new-authorities` also marks versions as exposed, and stores the constant
+    `FORMER_MANAGER` here.
     """
     request_id: str = ""
     """The id of the request that created this version or made it primary again.
@@ -197,7 +195,8 @@ class VersionedRecord(Record, frozen=True, kw_only=True):
     def before(self, version: SecretVersion) -> SecretVersion | None:
         """Return the version that was primary before `version`, even if it is retired now.
 
-        Versions with a higher number than `version`, which a rollback has undone, are ignored.
+        Only lower version numbers count. For example, after a rollback from version 3 to 2, the
+        version before 2 is 1.
         """
         earlier = (
             candidate
@@ -283,9 +282,9 @@ class RotationStep(StrEnum):
 class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The progress of one automatic rotation of a secret.
 
-    The id is passed to hooks as the operation id, and stays the same across retries. Until the
-    `PUSH` step, the secret does not list the new version, so no service can refer to that version
-    or receive it.
+    Hooks get the record's id as their operation id, which stays the same across retries. The new
+    version is added to the `SecretRecord` only in the step `RotationStep.PUSH`. Before that, no
+    service can refer to the version or receive it.
     """
 
     kind = Kind.ROTATION
@@ -328,5 +327,6 @@ class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     exposed_at: float | None = None
     """When the rotation's new value was marked as exposed; None if it was not.
 
-    The value is marked if it was already stored when all of the cluster's keys were replaced.
+    `backup restore --new-authorities` treats every stored value as stolen, including the value of
+    an unfinished rotation.
     """

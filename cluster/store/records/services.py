@@ -60,7 +60,10 @@ class SecretReference(msgspec.Struct, frozen=True):
     This applies only if `on_lease_loss` is "wipe". None means the node's default lease.
     """
     previous: bool = False
-    """Whether the service also gets the previous version, while active, as `TARGET.previous`."""
+    """Whether the service also gets the previous version, in the file `TARGET.previous`.
+
+    That version is delivered only while it is active.
+    """
     config: bool = False
     """Whether this reference is to a config. Configs and secrets have separate namespaces."""
 
@@ -133,7 +136,7 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     references: tuple[SecretReference, ...] = ()
     constraints: tuple[str, ...] = ()
-    """The conditions that a node must all meet to get a task, such as `node.labels.KEY==VALUE`."""
+    """The conditions that a node must meet to get a task, such as `node.labels.KEY==VALUE`."""
     placement_prefs: tuple[str, ...] = ()
     """The preferences for placing new tasks.
 
@@ -156,8 +159,8 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     own_ids: bool = False
     """Whether `uid` and `gid` come from the cluster's range of ids for services.
 
-    If so, a node on which another account has these ids refuses the service, unless the service's
-    files are already mounted.
+    If so, each node checks that no other Unix account uses these ids, and otherwise refuses the
+    service. A service whose files are already mounted is not refused.
     """
 
 
@@ -300,10 +303,11 @@ class EndedState(StrEnum):
 
 
 class FormerTaskState(StrEnum):
-    """The state of the files of a task that ended because its node was down.
+    """Whether a node still needs the files of a task that ended while the node was down.
 
-    The state is stored as the suffix of the text in `EndedTask.reason`, a field that every release
-    stores and shows. So the enum's values are part of the store's format (ADR 0030).
+    The state has no field of its own. It is stored as the end of the sentence in
+    `EndedTask.reason`, such as "node n1 is down", because every release preserves that field. So
+    the enum's values must never change (ADR 0030).
     """
 
     ABSENT = "is down"
@@ -338,11 +342,14 @@ class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
     @property
     def files_state(self) -> FormerTaskState | None:
-        """The state of the ended task's files, or None if the node no longer needs them."""
+        """Why the node may still need this ended task's files, or None if it does not need them."""
         return _OPEN.get(self.reason.removeprefix(f"node {self.node_name} "))
 
     def with_files_state(self, state: FormerTaskState) -> "EndedTask":
-        """Return a copy of this ended task whose `reason` text encodes `state`."""
+        """Return a copy of this ended task with `state` as the state of its files.
+
+        The state is stored as a sentence in `reason`, such as "node n1 is down".
+        """
         return msgspec.structs.replace(self, reason=state.reason(self.node_name))
 
 

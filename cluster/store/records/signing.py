@@ -56,7 +56,9 @@ class ImageSignatureRecord(Record, frozen=True, kw_only=True):
 
     @property
     def counts(self) -> bool:
-        """Whether the signature is in force: neither withdrawn nor suspended."""
+        """Whether the signature is valid: not withdrawn, and not awaiting admission after a
+        restore.
+        """
         return self.withdrawn_at is None and not self.waiting
 
 
@@ -69,11 +71,11 @@ class SigningPolicyRecord(Record, frozen=True, kw_only=True):
     kind = Kind.SIGNING_POLICY
     name: str
     teams: dict[str, int]
-    """The teams that must sign an image.
+    """The teams that must sign an image, each with a number that reveals later restores.
 
-    Each team maps to the value that `ClusterRecord.first_version` had when the team was added. A
-    restore increases `first_version`, so an outdated number means that a restore may have lost the
-    team's signatures.
+    The number is a copy of `ClusterRecord.first_version` from when the team was added. Every
+    restore increases `first_version`. So if the two differ, there has been a restore since, which
+    may have lost some of the team's signatures.
     """
 
     @property
