@@ -35,7 +35,7 @@ class Admission:
     gate: ImageGate
 
     async def find_refusal(self, volume: Volume) -> str:
-        """Return why containers may not start with `volume` now, and what the user can do.
+        """Return why containers must not start with `volume` now, and what the user can do.
 
         Returns an empty string if containers may start.
         """

@@ -69,7 +69,7 @@ class Restarts:
         return self._owed.get(name, set())
 
     def add(self, name: str, runs: Collection[Run]) -> None:
-        """Schedule a restart of the containers `runs`, because volume `name` has changed."""
+        """Schedule a restart of the containers in `runs`, because volume `name` has changed."""
         self._retries.pop(name, None)
         self._set_owed(name, self.get_owed(name).union(runs))
         self.start_due()
@@ -153,10 +153,11 @@ class Restarts:
         self._on_change()
 
     async def _reach_engine(self, run: Run) -> Engine:
-        """Confirm with Docker that the container `run` is running; return the Docker client.
+        """Confirm with Docker that the container is running, and return the Docker client.
 
-        Raises ClusterError otherwise. The check avoids sending a restart request to a hung Docker
-        daemon, which would execute it later, when the container may have been stopped.
+        Raises ClusterError if the container is not running, or Docker does not respond. Call this
+        before a restart. A hung Docker daemon would carry out the restart much later, even if a
+        user had stopped the container by then.
         """
         if self._engine is None:
             raise Unavailable(_NO_ENGINE_SOCKET)

@@ -108,8 +108,8 @@ def find_sidecars(container_id: str) -> list[str]:
 def _is_inherited(mount: linux.MountEntry, volume: Path) -> bool:
     """Return whether a container has `mount` only because it bind-mounts a parent directory.
 
-    For example, `-v /:/hostfs` brings in all of the host's mounts, including `volume`. Such a mount
-    point is recognised by its name, which is the same hash as on the host.
+    For example, `-v /:/hostfs` gives a container all of the host's mounts, including `volume`. The
+    mount point's path then ends with the same directory name as on the host.
     """
     place = mount.mount_point
     return place.endswith(f"/{volume.name}") or _ENGINE_PLACE.search(place) is not None

@@ -225,7 +225,7 @@ class PluginServer:
     async def _mount(self, name: str, writer: asyncio.StreamWriter) -> _Response:
         """Handle Docker's request to mount volume `name`, and respond with the volume's path.
 
-        Raises Unavailable if containers may not start with the volume now.
+        Raises Unavailable if containers are not allowed to start with the volume now.
         """
         _require_visible(self._run_dir, writer)
         volume, path = self._volumes.find(name), self._volumes.mount(name, _first_ids(writer))

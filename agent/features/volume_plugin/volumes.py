@@ -67,10 +67,11 @@ _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
 _BOOLEANS: Final = {"true": True, "false": False}
 _DEMANDS: Final = "?"
-"""A suffix added to the saved service name of a volume that has the option `label`.
+"""A suffix that stops older agents from filling a volume that has the option `label`.
 
-The suffix makes a downgrade safe. An older agent would skip the label check, but finds no service
-with the suffixed name, and so delivers no files.
+The option requires the service to have certain labels, which older agents do not check. So the
+volume is saved with a service name such as "web?". After a downgrade, the agent finds no such
+service, and delivers no files.
 """
 
 
@@ -246,7 +247,7 @@ class Volumes:
         self._must_retry = False
         self._retry_at_s = 0.0
         self._eraser = Eraser()
-        """Retries erasing the files that a program had locked when their volume was removed."""
+        """Keeps trying to erase a removed volume's files if a program has locked them."""
         self.faults: dict[str, str] = {}
         """For each volume name, the reason why the volume lacks its service's current files."""
 
@@ -367,7 +368,10 @@ class Volumes:
         return os.open(self._mounts[name].files, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
 
     def find_copied_service(self, name: str) -> str | None:
-        """Return the id of the service of volume `name`, or None unless the volume is current."""
+        """Return the id of the service whose files are in volume `name`.
+
+        Returns None if the volume lacks the service's current files.
+        """
         if name not in self._copied or name in self.faults:
             return None
         service, copied, published = self._copied[name]
