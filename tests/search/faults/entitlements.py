@@ -162,8 +162,8 @@ class Timeline:
     )
     """Maps (service, node, secret, version) to the history of that delivery's receipts.
 
-    Each entry is (revision, record id, is_open). A receipt is open until it is deleted, or records
-    that the node has dropped the version.
+    Each entry is (revision, record id, is_open). `is_open` becomes False when the node drops the
+    version, or when the receipt is deleted.
     """
     service_names: dict[str, str] = field(default_factory=dict)
     node_names: dict[str, str] = field(default_factory=dict)

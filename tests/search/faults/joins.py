@@ -129,10 +129,11 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
 
 
 def _create_own_service(nemesis: "Nemesis", node: str) -> str:
-    """Create a secret and a service that uses it only on `node`; return the name that both have.
+    """Create a secret and a service that exist only for `node`; return their shared name.
 
-    This secret is never rotated, so the end of the test can check that the node's eviction marked
-    it as exposed. By then, the versions of other secrets that the node had are already retired.
+    The test evicts the node, and at the end checks that this secret is marked as exposed. The other
+    secrets are unsuitable for this check: the test keeps rotating them, which retires the exposed
+    versions.
     """
     name = f"only-{node}"
     draft = {"name": name, "constraints": [f"node.name=={node}"], "references": [{"source": name}]}

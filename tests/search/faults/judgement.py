@@ -187,7 +187,7 @@ def _list_hooked_versions(events: Sequence[Event]) -> Iterator[tuple[int, float]
 
 
 def _where_faults(workload: Workload, sights: Sequence[Sight]) -> Iterator[str]:
-    """Yield a message for each version seen on an agent that `strongroom secret where` omits."""
+    """Yield a message if an agent had a version that `strongroom secret where` does not list."""
     rows: dict[str, set[tuple[int, str, str]] | None] = {}
     for sight in sights:
         secret, version = workload.values.get(sight.mark, ("", None))

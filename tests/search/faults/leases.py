@@ -26,22 +26,25 @@ if TYPE_CHECKING:
 
 CONTROL_S: Final = 30.0
 BEYOND_S: Final = (1.2 * DUTY_TTL_S, 2.5 * DUTY_TTL_S)
-"""The shortest and longest duration of a fault that must let the duties' lease expire."""
+"""The range of durations for pausing or isolating the manager that runs the duties.
+
+Even the minimum is long enough for that manager's etcd lease to expire.
+"""
 BETWEEN_S: Final = (0.3, 4.0)
 RELEASE_S: Final = 20.0
 """How long a rollout may take to release its next tasks."""
 POLL_S: Final = 0.03
 STOPPED: Final = 0.5
-"""The probability that a cut-off agent is also paused until a file's lease has expired."""
+"""The probability that `node_lease_lost` pauses the agent as well as disconnecting it."""
 WIPED_S: Final = 60.0
 """A generous timeout for wiping a file after its lease has expired."""
 
 
 @contextlib.contextmanager
 def lease_lost(nemesis: "Nemesis") -> Iterator[str]:
-    """Make the manager that holds the duties lose its lease without exiting.
+    """Make the manager that runs the duties lose its etcd lease, without killing it.
 
-    The lease is revoked repeatedly, or the manager is paused or cut off until the lease expires.
+    The method is chosen at random: revoke the lease, pause the manager, or isolate the manager.
     """
     how = nemesis.random.choice(
         [_revoke_repeatedly, _revoke_repeatedly, _pause_holder, _isolate_holder]
@@ -122,10 +125,10 @@ def kill_at_rollout(nemesis: "Nemesis") -> Iterator[str]:
 
 @contextlib.contextmanager
 def node_lease_lost(nemesis: "Nemesis") -> Iterator[str]:
-    """Cut a node off until a file's lease expires, and check that the file is wiped.
+    """Disconnect a node until a file's lease expires, and check that the file is wiped.
 
-    The agent may be paused meanwhile, and must then wipe the file when it resumes. Other checks
-    ensure that the remaining files stay.
+    Sometimes the agent is also paused. It must then wipe the file when it resumes. Files without a
+    lease must stay, which is checked elsewhere.
     """
     agent = nemesis.random.choice(nemesis.cluster.agents)
     had = agent.read(LEASED, *references_of(LEASED)) is not None

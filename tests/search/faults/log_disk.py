@@ -33,7 +33,10 @@ ENDS_S: Final = 15.0
 """How long to wait for etcd to notice, at its next write, that its write-ahead log is broken."""
 POLL_S: Final = 0.05
 RUNNING: Final = 0.75
-"""The probability that the write-ahead log breaks once etcd is ready, not while etcd starts."""
+"""The probability that the test waits for etcd to be ready before breaking its log.
+
+Otherwise, the write-ahead log breaks while etcd is still starting.
+"""
 
 
 @dataclass(slots=True)

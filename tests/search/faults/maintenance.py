@@ -126,9 +126,10 @@ class Maintenance:
                 left.pop()
 
     def _try_rotation(self, kind: str) -> bool:
-        """Run the command for the key or CA rotation `kind`; return whether it succeeded.
+        """Run the command that rotates a key or a CA; return whether it succeeded.
 
-        A rotation that was already in progress is not counted a second time in `done`.
+        `kind` selects the rotation. Successes are counted in `self.done`, but a rotation that was
+        already in progress is not counted again.
         """
         if kind == UNLOCK_KEY:
             return self._count(kind, self._write_unlock_key("rotate"))
@@ -154,9 +155,10 @@ class Maintenance:
         return await_rotations(self.admin, rest) or _await_none(self._find_wrong_keys, rest)
 
     def _find_wrong_keys(self) -> Iterator[str]:
-        """Yield a message unless exactly one of the rotated unlock keys opens all seal files.
+        """Yield a message if rotating the unlock key left the managers with the wrong key.
 
-        That key must come from the last rotation that reported success, or from a later rotation.
+        Each rotation produced a new key. Exactly one of these keys must still work, and it must be
+        the same on all managers. It must not be older than the last rotation that reported success.
         """
         if not self._keys:
             return
