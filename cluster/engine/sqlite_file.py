@@ -358,7 +358,10 @@ class SqliteFile:
         return revision
 
     def drop_duty(self, name: bytes, revision: int) -> None:
-        """Release the duty `name`, if its current holder took it at `revision`."""
+        """Release the duty `name`, which was won at `revision`.
+
+        Does nothing if the duty has been won again since then.
+        """
         with self._writing(spare=True) as db:
             db.execute("DELETE FROM duty WHERE name = ? AND revision = ?", (name, revision))
 

@@ -161,7 +161,7 @@ class _Run:
         )
         self._notes = [*renewal.notes, *notes]
         self._updated = merging.merge_secrets(connected, merges)
-        """What earlier runs of `compose adopt` moved, after repairs, image updates and merges."""
+        """The record of earlier `compose adopt` runs, with this run's corrections applied."""
         self._has_updates = bool(self._repair.findings) or self._updated != self._before
         corrected = replace(self._updated, corrections=corrections)
         self._plan = make_plan(
@@ -297,9 +297,10 @@ class _Run:
         return adoption
 
     def _note_additions(self, objects: storing.Objects | None) -> bool:
-        """Add notes to the report about labels and scripts that earlier runs did not create.
+        """Add notes to the report about labels and scripts that adopted objects still lack.
 
-        Returns whether `--apply` would add such a label or script.
+        A secret needs a label that makes `secret rotate` print a warning. A service may need a
+        script for `docker compose exec`. Returns whether `--apply` would add any of these.
         """
         if objects is None:
             return False
@@ -344,9 +345,8 @@ class _Run:
     def _refuse_stray_guards(self) -> None:
         """Raise InvalidRequest if an already adopted service is missing from the override file.
 
-        The service's credentials are gone from the user's files, and a guard keeps it from starting
-        without them. Adopting the service again would disable the guard without delivering the
-        credentials.
+        The user's files no longer contain the passwords of such a service. Adopting it again would
+        therefore let it start without them.
         """
         if stray := self._resolved.guarded - {move.service for move in self._before.moves}:
             raise InvalidRequest(
@@ -416,7 +416,7 @@ class _Run:
         return saved
 
     def _merge_corrections(self, before: Corrections) -> Corrections:
-        """Merge this run's flags, such as `--exclude`, into `before`, the flags of earlier runs."""
+        """Combine this run's flags, such as `--exclude`, with the saved flags in `before`."""
         args, configuration = self._args, self._resolved.configuration
         known = {*self._resolved.inputs, *mapping(configuration, "services")}
         for name, service in services_of(configuration).items():
@@ -541,7 +541,10 @@ class _Run:
         return steps
 
     def _list_lasting_notes(self, on_disk: Sequence[Place]) -> Iterator[str]:
-        """Yield the notes about unresolved problems that every run of `compose adopt` prints."""
+        """Yield notes about problems that the user has yet to fix. Every run repeats them.
+
+        `on_disk` lists the places that still contain passwords.
+        """
         project, moves = self._project, self._plan.adoption.moves
         for move in moves:
             if edited := find_hidden_edits(self._resolved, move):

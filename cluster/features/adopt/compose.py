@@ -246,9 +246,10 @@ def _get_owner(service: api.Service) -> str | None:
 
 
 def _other_node(service: api.Service, owner: str) -> str:
-    """Return the node on which this compose project created `service`, if it is another node.
+    """Return the name of another node on which this compose project created `service`.
 
-    Otherwise returns "". `owner` identifies this project and this node, as PROJECT@NODE.
+    For example, if `owner` is `shop@node1` and `shop@node2` created the service, the result is
+    `node2`. The result is empty if the node is the same or the project differs.
     """
     project, at, node = owner.partition("@")
     found_project, found_at, found_node = str(_get_owner(service)).partition("@")
@@ -273,7 +274,7 @@ def _explain_other_owner(service: api.Service, owner: str) -> str:
 def _require_node(connection: Connection, node: str) -> None:
     """Raise NodeNotFound if the cluster has no such node.
 
-    The check is skipped for deployers, who may not inspect nodes.
+    The check is skipped for deployers, who are not allowed to inspect nodes.
     """
     try:
         connection.send(inspect_node(node))

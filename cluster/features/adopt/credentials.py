@@ -95,9 +95,9 @@ class Resolved:
     inputs: Mapping[str, str]
     """The variables that compose substitutes, from `.env` or the shell."""
     refilled: frozenset[tuple[str, str]]
-    """The (service, variable) pairs for which setting the variable to `null` does not unset it.
+    """The environment variables that `NAME: null` cannot unset, as (service, name) pairs.
 
-    Compose would take the variable's value from `.env` or the shell instead.
+    Compose would fill them in from `.env` or the shell instead.
     """
     names: str
     """The project's names of services, images, users and the like, joined by newlines.
@@ -123,10 +123,10 @@ class Resolved:
         return is_default or bool(_STAND_IN.fullmatch(value))
 
     def narrow_needle(self, value: str) -> patterns.Needle:
-        """Return a pattern that finds the credential `value`, with fewer accidental matches.
+        """Return a pattern that finds the credential `value`, with few accidental matches.
 
-        Unlike with `needle`, a placeholder such as `changeme` matches only where a password is
-        expected.
+        A short value, an ordinary name or a placeholder such as `changeme` matches only where a
+        password is expected, for example after `--password`.
         """
         return patterns.Needle(value, self.needle(value).is_word or self.is_stand_in(value))
 
@@ -203,12 +203,16 @@ class Credential:
     is_repetition: bool = False
     """Whether this occurrence was found because it equals another credential."""
     is_beside: bool = False
-    """Whether this credential was found only because its variable contains another credential."""
+    """Whether this credential was found next to another credential in the same variable.
+
+    Once a variable is known to contain a credential, the rest of its text is searched for
+    assignments like `api_key: VALUE`.
+    """
     recorded: str | None = None
     """The name of the secret in which an earlier run of `compose adopt` stored this credential.
 
-    This is "" if an earlier run moved the surrounding text but did not recognise this credential.
-    It is None if the surrounding text has not been moved before.
+    This is None if the variable or command with the credential has not been adopted yet. It is
+    empty if an earlier run adopted that text but overlooked this credential.
     """
     secret: str = ""
     """The name of the secret in which this credential is stored; set by the module `naming`."""
@@ -235,7 +239,7 @@ class Findings:
     unmovable: dict[str, str] = field(default_factory=dict)
     """The entries of `secrets:` that cannot be moved, each with the reason."""
     added: list[Credential] = field(default_factory=list)
-    """Newly found credentials in settings that an earlier run of `compose adopt` has moved."""
+    """New credentials in variables and commands that are already adopted."""
 
     def credentials(self) -> list[Credential]:
         """Return every occurrence of a credential in the service."""
@@ -248,7 +252,7 @@ class Findings:
 
 
 def text_of(pieces: Sequence[str | Insert | Credential]) -> Text:
-    """Return `pieces` with each `Credential` replaced by an `Insert` that names its secret."""
+    """Return `pieces` with each credential replaced by a placeholder for its secret."""
     return tuple(
         Insert(piece.secret, piece.url) if isinstance(piece, Credential) else piece
         for piece in pieces
@@ -256,11 +260,11 @@ def text_of(pieces: Sequence[str | Insert | Credential]) -> Text:
 
 
 def split_assignments(service: str, key: str, pieces: Pieces) -> Pieces:
-    """Find further credentials in a variable's `pieces`, in assignments like `api_key: VALUE`.
+    """Search a variable's text for more credentials, in assignments like `api_key: VALUE`.
 
-    Returns the pieces, split at these credentials too. A variable may contain a whole configuration
-    file. If one credential in it is moved, the remaining text is copied into the override file, so
-    that text must not contain other credentials.
+    `pieces` is the text, split at the credentials found so far. The result is also split at the new
+    credentials. This matters if a variable contains a whole configuration file: a missed credential
+    would be copied into the override file in clear.
     """
     text, spans = "", []
     for piece in pieces:
@@ -297,7 +301,7 @@ def _cut(text: str, spans: Iterable[tuple[int, int, Credential]]) -> Pieces:
 
 
 def selects(selectors: Sequence[str], service: str, *names: str) -> bool:
-    """Return whether a `NAME` or `SERVICE.NAME` selector matches one of `names`."""
+    """Return whether `selectors` contains any of `names`, as `NAME` or `SERVICE.NAME`."""
     return any(name in selectors or f"{service}.{name}" in selectors for name in names)
 
 

@@ -41,9 +41,10 @@ def is_moved(moves: Mapping[str, Move], keys: Keys) -> bool:
 
 
 def _has_original(moves: Mapping[str, Move], keys: Keys) -> bool:
-    """Return whether the overridden compose setting at the path `keys` contains a credential.
+    """Return whether an adopted compose setting has a credential to remove.
 
-    A command may have been copied into the override file although it contains no credential.
+    `keys` is the setting's path in the YAML file. The result is false for a command that was copied
+    into the override file but contains no credential.
     """
     return keys[2] not in WORD_FIELDS or has_secret(moves[keys[1]].words(keys[2]))
 

@@ -37,8 +37,9 @@ def read_export(move: Move, variable: Variable, running: Tree) -> Text | None:
 def follow_edits(move: Move, service: Tree, running: Tree) -> Move:
     """Return `move` updated with the user's edits of environment variables.
 
-    An edit is accepted only if it was made both in the compose file (`service`) and in the wrapper
-    script (the entrypoint of `running`).
+    An adopted variable is set in two places: the user's compose file and the wrapper script. An
+    edit counts only if the user made it in both. `service` is the service's definition in the
+    compose file, and `running` is its definition with the wrapper script.
     """
 
     def follow(variable: Variable) -> Variable:

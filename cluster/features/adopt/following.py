@@ -1,9 +1,11 @@
-"""Finds the secrets again in a variable or command that was edited after adoption. Pure.
+"""Carries the user's later edits of a variable or command into the override file. Pure.
 
-The compose override file has a copy of each such text, made before the edit. This module compares
-the copy with the current text, token by token. Where the copy refers to a secret, the current text
-should have a password, `PLACEHOLDER`, or nothing (if the password's variable was emptied). If the
-match is uncertain, the copy stays unchanged, and `originals.find_hidden_edits` reports the edit.
+The compose override file has its own copy of each adopted text, with references to secrets in place
+of the passwords. If the user then edits the original text, the copy is outdated.
+
+This module compares the two texts token by token, to find where the secrets belong in the edited
+text. It allows for passwords that have been emptied or replaced by `PLACEHOLDER`. If the match is
+uncertain, the copy stays unchanged, and `originals.find_hidden_edits` reports the edit.
 """
 
 import re
@@ -34,9 +36,9 @@ _NEXT_WORD: Final = "\0"
 _VALUE: Final = "\1"
 _LEXEME: Final = re.compile(rf"{PLACEHOLDER}|(?:(?!{PLACEHOLDER})\w)+|\n[ \t]*|.", re.DOTALL)
 _EMPTIED: Final = re.compile(r"\0?\x01|\x01\0")
-"""Matches the marker of a secret value, with at most one adjacent word separator.
+"""Matches the part of a command that disappears when a password's variable is emptied.
 
-This much of a command disappears when the variable that supplied the value is emptied.
+That part is the password (marked by byte 1) and at most one word separator (NUL).
 """
 _SETTING: Final = re.compile(r"\0?\w[\w.-]*\0?")
 
@@ -46,8 +48,9 @@ def align_copies(
 ) -> dict[str, Aligned]:
     """Return the variables and commands that differ from their copies in the override file.
 
-    The result maps each variable or field name to the current text. As a side effect, this sets
-    `Credential.recorded` for the credentials in the compared texts.
+    The result maps each variable or field name to the current text. As a side effect, each
+    credential in the compared texts is marked with the secret that already stores it
+    (`Credential.recorded`).
     """
     changed = {}
     for key, copy in move.copies().items():

@@ -73,10 +73,10 @@ def _plan_guards(
 
 
 def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
-    """Return the YAML nodes that determine a service's `volumes`.
+    """Return the YAML nodes that are visited when looking up a service's `volumes`.
 
-    These are the service's mapping and the mappings merged into it, up to the first that has
-    `volumes`. The list of volumes, if there is any, is the last node.
+    The lookup starts at `service`, and follows YAML merge keys (`<<`) until it finds `volumes`. If
+    it does, the list of volumes is the last node in the result.
     """
     sources: list[yaml.Node] = []
     for source in yaml_text.merged_mappings(service):

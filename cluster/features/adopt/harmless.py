@@ -105,11 +105,11 @@ _SHORT: Final = 3
 def accept_copies(
     resolved: Resolved, before: Move | None, after: Move, harmless: Sequence[str]
 ) -> Move:
-    """Check that the plan `after` copies no new, possibly secret text into the override file.
+    """Check that a service's plan copies no suspicious text into the override file.
 
-    Text is new if the earlier plan `before` did not copy it. Raises InvalidRequest for such text,
-    unless the user has listed its variable or field in `harmless`. Returns `after` with those
-    exceptions recorded.
+    `after` is the new plan, and `before` is the plan of an earlier run. Text that was already
+    copied is ignored. Other suspicious text raises InvalidRequest, unless the user has confirmed it
+    with `--harmless`. Returns `after` with these confirmations added.
     """
     confirmed = set(after.harmless)
     for key in after.copies():
@@ -184,9 +184,11 @@ def _split_names(names: str) -> frozenset[str]:
 
 
 def _mask_variable(match: re.Match[str], inserted: str) -> str:
-    """Return the text that masks a shell variable while a command is checked for secrets.
+    """Return the replacement for a shell variable in a command that is checked for secrets.
 
-    `match` is a whole reference such as `$NAME`, or only the prefix `${NAME:-`.
+    A reference such as `$NAME` reveals nothing, so it is masked. But a password can contain `$`
+    too. So `$NAME` stays if it looks random or occurs in `inserted`, the text that came from
+    `.env`.
     """
     name = match["braced"] or match["bare"]
     if match["bare"] and (match[0] in inserted or not (name.isupper() or _is_name(name))):

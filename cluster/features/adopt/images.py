@@ -24,7 +24,10 @@ class Convention(NamedTuple):
     """The name of the variable that takes the file's path. `{}` is the original variable."""
     prefix: str = ""
     commands: tuple[str, ...] = ()
-    """The commands, besides the default, for which the image's start script reads the file."""
+    """The commands that a service can set without losing the image's `*_FILE` support.
+
+    The image's default command always has that support.
+    """
     ignores_empty: bool = True
     """Whether the image reads the file even if the original variable is set to ""."""
     except_tags: str = ""
@@ -95,10 +98,9 @@ def repository_of(image: str) -> str:
 
     For example, `registry.example/mirror/library/postgres:17@sha256:...` gives `postgres`.
 
-    If the image has no namespace, the name in a public registry's domain is used instead, so
-    `registry.example.com/app` gives `example/app`. On Docker's registry, such an image is an
-    official image. A private registry's host stays in the result, because the image may be a custom
-    build.
+    A vendor's public registry stands for the vendor, so `registry.example.com/app` gives
+    `example/app`. But `localhost:5000/app` stays as it is, because an image in a private registry
+    may be a custom build.
     """
     parts = re.sub(r":[^/]*$", "", image.partition("@")[0]).split("/")[-2:]
     if domain := _REGISTRY_OWNER.fullmatch(parts[0].lower()):

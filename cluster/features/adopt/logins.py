@@ -35,7 +35,7 @@ class _Evidence(NamedTuple):
     has_same_user: bool
     is_read_by_image: bool
     is_no_login: bool
-    """False if the variable is a client's setting for reaching this server, like DATABASE_URL."""
+    """Whether the variable configures the server, unlike a client's DATABASE_URL."""
 
 
 class Servers:
@@ -53,11 +53,14 @@ class Servers:
                 self._credentials[host, credential.value].append(credential)
 
     def find_account(self, client: Credential, *, at_itself: bool = False) -> list[Credential]:
-        """Return the server-side credentials that best match the host and user of `client`.
+        """Return the server's credentials for the account that `client` logs in to.
 
-        Normally the other services are searched. With `at_itself`, only the client's own service is
-        searched, and an equal password alone is not a match. That mode is for comparing
-        placeholders when the real passwords are no longer known.
+        For example, the password in an application's DATABASE_URL leads to the database's
+        POSTGRES_PASSWORD.
+
+        With `at_itself`, the client's own service is searched instead of the other services. That
+        mode is used when the real passwords are unknown, so it needs further evidence, such as an
+        equal user name.
         """
         hosts, users = _find_login(project.mapping(self._services, client.service), client)
         fitting = defaultdict(list)

@@ -31,11 +31,13 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 def find_merges(
     moves: Sequence[Move], chosen: Mapping[str, str], given: Collection[str]
 ) -> tuple[dict[str, str], list[str]]:
-    """Return the secrets that `--secret-name` merges, and notes on flags that have no effect.
+    """Work out which secrets the `--secret-name` flags merge.
 
-    The dictionary maps each old secret to its replacement. `chosen` maps `[SERVICE.]NAME` selectors
-    to secret names, and includes choices saved by earlier runs. Only the selectors in `given`,
-    which come from the current command line, cause a merge.
+    `chosen` maps variables, written as `[SERVICE.]NAME`, to secret names. It includes the flags of
+    earlier runs, but only the variables in `given` (this run's flags) cause a merge.
+
+    Returns a map from each old secret to its replacement, and notes about flags that have no
+    effect.
     """
     existing = {secret for move in moves for secret in move.secret_files().values()}
     merges, notes = {}, []
@@ -58,10 +60,10 @@ def find_merges(
 
 
 def list_split_passwords(resolved: Resolved, adoption: Adoption) -> Iterator[str]:
-    """Yield advice for each password that `compose adopt` once stored as two separate secrets.
+    """Yield advice for each password that is wrongly stored as two separate secrets.
 
-    Releases up to 0.5.0 did so if a database also received its client's password variable. The
-    passwords may no longer be in the project's files, so the search uses a placeholder for them.
+    Rotating only the database's secret would lock its client out. Releases up to 0.5.0 created such
+    pairs if the database also received the client's password variable.
     """
     for move in adoption.moves:
         service = mapping(resolved.configuration, "services", move.service)

@@ -112,10 +112,10 @@ class Move(Struct, frozen=True, omit_defaults=True):
     harmless: tuple[str, ...] = ()
     """The variables and fields that the user has confirmed with `--harmless`."""
     order: tuple[tuple[str, bool], ...] = ()
-    """The secrets that `inserts()` lists first, as (file name, is percent-encoded) pairs.
+    """The order in which the service's secrets get their numbered shell variables.
 
-    Shell variables are numbered in that order. Fixing the order preserves the existing numbers when
-    a new secret is added.
+    The order is saved so that adding a secret does not renumber the others. Each entry has the
+    secret's file name, and whether the value is percent-encoded.
     """
 
     @property
@@ -136,10 +136,10 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return sorted(found, key=lambda insert: places.get((insert.file, insert.url), len(places)))
 
     def numbered_after(self, earlier: "Move") -> "Move":
-        """Return a copy in which the secrets of `earlier` retain their shell variable names.
+        """Return a copy that gives each secret the same shell variable as `earlier` does.
 
-        The names must not change, because a running container gets the new `SHELL_FILE` at once,
-        but uses its old wrapper script until the next `docker compose up`.
+        A running container gets the new file with the variables at once. But it uses its old
+        wrapper script, with the old variable names, until the next `docker compose up`.
         """
         inserts = earlier.inserts()
         if self.inserts()[: len(inserts)] == inserts:
@@ -206,7 +206,10 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return "\n".join([*lines, ': "${1:?name a command to run}"', 'exec "$@"', ""])
 
     def export(self, variable: Variable) -> str:
-        """Return the command that sets a variable, for a shell that has read `SHELL_FILE`."""
+        """Return the shell's `export` command for `variable`.
+
+        The shell must first source `SHELL_FILE`, which contains the secret values.
+        """
         return f"export {variable.name}={self.shell_word(variable.text)}"
 
     def config_name(self, template: str) -> str:
