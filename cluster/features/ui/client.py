@@ -40,7 +40,7 @@ class PageClient:
         self.managers = self._connection.managers
         self.max_bytes = self._connection.max_bytes
         self.hidden: list[str] = []
-        """The names of this page's sections that the operator's role may not see."""
+        """The names of the page sections that the operator is not allowed to see."""
         self.cache = cache if cache is not None else {}
         """A cache shared by all page renderings, which lasts until `strongroom ui` exits."""
 

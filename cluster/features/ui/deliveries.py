@@ -65,8 +65,8 @@ def known_at(receipts: Iterable[Receipt], at: str | None) -> list[Receipt]:
 def state_of(receipt: Receipt, newest_confirmed: int) -> str:
     """Return a receipt's state: `may have`, `sent`, `mounted`, `superseded` or `dropped`.
 
-    `newest_confirmed` is the secret's newest version that the receipt's node has acknowledged for
-    the receipt's service, or 0 if there is none.
+    A version is superseded once the node has acknowledged a newer one for the same service.
+    `newest_confirmed` is the number of the newest acknowledged version, or 0 if there is none.
     """
     if receipt.get("dropped_at"):
         return "dropped"
@@ -88,9 +88,9 @@ def with_states(receipts: Sequence[Receipt]) -> list[ReceiptWithState]:
 
 
 def by_node(receipts: Sequence[Receipt]) -> dict[str, list[Delivery]]:
-    """Group one secret's receipts into a list of held versions for each node name.
+    """Map each node's name to the versions that it holds, given one secret's receipts.
 
-    If a node no longer holds any version, its list has only the newest version that it dropped.
+    If a node has deleted all of its versions, only the newest of them is listed.
     """
     found: dict[str, set[Delivery]] = {}
     for row in with_states(receipts):

@@ -28,10 +28,10 @@ LOCKED: Final = "down or locked"
 ALONE: Final = "waits for others"
 MOST_COLUMNS: Final = 4
 LINES: Final = (6, 8, 10, 13, 16, 20, 26)
-"""The heights of the cluster diagram, in text lines, for which the CSS defines a font size.
+"""The possible heights of the cluster diagram, in lines of text.
 
-Only the rows of nodes are counted. The greatest height fills a 1080-pixel screen at the smallest
-font size.
+The CSS defines a font size for each height. A height covers only the rows of nodes. The tallest
+diagram uses the smallest font, and fills a 1080-pixel screen.
 """
 HEADING_LINES: Final = 2
 NOT_GIVEN_LINES: Final = 3
@@ -77,7 +77,7 @@ class Service(NamedTuple):
     secrets: Sequence[SentVersion]
     more: int
     chosen: SentVersion | None
-    """The version that this service has of the secret highlighted in the diagram, if any."""
+    """This service's version of the secret that the user has highlighted, if any."""
 
     @property
     def notable(self) -> SentVersion | None:

@@ -134,9 +134,9 @@ class Outcome:
     notes: Sequence[str] = ()
     rollout: str | None = None
     reached: str = "arrived on"
-    """The phrase that precedes the node count in the rollout's progress message."""
+    """The words before the node count in the progress message, such as "arrived on"."""
     removed_from: str = ""
-    """The list page (`secrets` or `services`) of the object that the form deleted, if any."""
+    """If the form deleted an object, the page that listed it: `secrets` or `services`."""
     rotation: RotationStarted | None = None
     eviction: EvictionReport | None = None
     words: Sequence[str] = ()

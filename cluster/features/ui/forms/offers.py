@@ -65,8 +65,8 @@ class Offers:
     def suggested_label(self) -> str:
         """Return the default label for a secret or service that the operator creates.
 
-        This is the label on which the operator's teams grant `control` access, or "" if there is
-        not exactly one such label.
+        If the operator's teams grant `control` access on exactly one label, that label is returned.
+        Otherwise the result is "".
         """
         labels = self.controlled_labels()
         return labels[0] if len(labels) == 1 else ""
