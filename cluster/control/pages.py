@@ -21,7 +21,7 @@ from strongroom.cluster.store.view import Stored, Table
 
 MAX_LIMIT: Final = 1_000
 WHOLE_ENTRIES: Final = 10_000
-"""The most entries in a response without pagination."""
+"""The maximum number of entries in a response without pagination."""
 WHOLE_BYTES: Final = 7 * 1024 * 1024
 """The size limit of a response without pagination.
 
@@ -78,7 +78,7 @@ class Page(Generic[E]):
     """The cursor for the next page (the last entry's name), or None if no entries follow."""
 
     def continuation(self) -> declaration.Page:
-        """Return the response's cursor field `next` as a dict, or {} for an unpaginated list."""
+        """Return `{"next": cursor}` to merge into a response, or {} for an unpaginated list."""
         return {"next": self.next} if self.paged else {}
 
 
@@ -90,11 +90,12 @@ def page_of(
     shown: Callable[[Stored[R]], E],
     scopes: Sequence[Mapping[str, str]] = EVERYTHING,
 ) -> Page[E]:
-    """Return a page of the records for which `seen` is true, sorted by name.
+    """Return a page of the records whose name starts with `prefix`, sorted by name.
 
-    `shown` converts a record to a list entry. `scopes` are sets of labels; a record that matches
-    none of these sets is skipped without being read. Raises InvalidRequest if `paging` is invalid,
-    or if an unpaginated list would be too long.
+    `seen` selects the records, and `shown` converts each to a list entry. `scopes` is a faster
+    filter: a record is read only if it has all the labels of at least one scope.
+
+    Raises InvalidRequest if `paging` is invalid, or if an unpaginated list would be too long.
     """
     paging.check()
     found = (

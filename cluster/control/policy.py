@@ -55,7 +55,7 @@ class Principal:
     """The client's name in the audit log: a SPIFFE id, `local-root`, or `anonymous@address`."""
     role: Role
     labels: Mapping[str, str] = field(default_factory=dict)
-    """The labels that limit a deployer, who controls the objects that have all of these labels."""
+    """A deployer's labels. The deployer controls every object that has all of them."""
     grants: Mapping[tuple[str, str], Level] = field(default_factory=dict)
     """The access level that the operator's teams grant for each label (key, value)."""
     caller: Caller | None = field(default=None, compare=False, repr=False)
@@ -76,10 +76,10 @@ class Resource:
     owner: str = ""
     """The id of the node, manager or operator that owns the object, for owner-only actions."""
     is_outcome: bool = False
-    """True if `labels` are the object's labels after the action, instead of its current labels.
+    """Whether `labels` are the labels that the object would have after the action.
 
-    Access to the current object has then been checked already, so the message of a denial may
-    reveal that the object exists.
+    This is the second of two checks: the client has already passed the check of the current labels.
+    So a denial does not need to hide that the object exists.
     """
 
     def __str__(self) -> str:
@@ -99,7 +99,7 @@ def hook_of(secret: SecretRecord) -> str:
 
 
 def check_hook_right(principal: Principal, secret: SecretRecord, now: datetime) -> None:
-    """Raise PermissionDenied if a secret has a hook that the caller may not use."""
+    """Raise PermissionDenied if the secret has a hook and the caller has no right to use it."""
     hook = hook_of(secret)
     if not hook:
         return
@@ -177,15 +177,15 @@ class Action(StrEnum):
     SECRET_EXPOSE = "secret.mark-exposed", ADMIN, ROOT
     """To mark an evicted node's secret versions as exposed.
 
-    Root on a manager is allowed this action and `SECRET_ROTATE` so that root can evict a node.
-    Eviction is the only route through which root can use the two actions.
+    Root on a manager's machine may evict a node, which needs this action and `SECRET_ROTATE`. Root
+    cannot use either action outside an eviction.
     """
     SECRET_ISSUE = "secret.issue", SAME_NODE
     CONFIG_CREATE = "config.create", ADMIN, CONTROL
     CONFIG_LIST = "config.list", ADMIN, AUDITOR, FILTERED
     CONFIG_INSPECT = "config.inspect", ADMIN, AUDITOR, VIEW
     CONFIG_READ = "config.read", ADMIN, CONTROL
-    """To read a config's content. Auditors may not, because people put secrets into configs."""
+    """To read a config's content. Auditors cannot, because people put secrets into configs."""
     CONFIG_LABEL = "config.label", ADMIN, CONTROL
     CONFIG_REMOVE = "config.remove", ADMIN, CONTROL
     SERVICE_CREATE = "service.create", ADMIN, CONTROL
@@ -198,7 +198,7 @@ class Action(StrEnum):
     """To release the reserved name of a removed service."""
     SERVICE_TASKS = "service.tasks", ADMIN, AUDITOR, VIEW
     SERVICE_LOGS = "service.logs", ADMIN, CONTROL
-    """To read a service's output. Auditors may not, because a program may print secrets."""
+    """To read a service's output. Auditors cannot, because a program may print secrets."""
     SERVICE_CERTIFICATE = "service.certificate", SAME_NODE
     SERVICE_ACCOUNT = "service.account", ADMIN
     """To run a service under a user account that already exists on the nodes."""

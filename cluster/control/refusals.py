@@ -27,7 +27,7 @@ log = structlog.get_logger(__name__)
 
 WINDOW = timedelta(seconds=10)
 TABLE_SIZE = 256
-"""The most distinct refused requests to buffer for the audit log. Any more are only counted."""
+"""The maximum number of distinct refusals in the buffer. Further refusals are only counted."""
 ENTRIES_PER_MINUTE = 60
 LAST_FLUSH_S = 2.0
 """The timeout for writing buffered refusals to the audit log when a manager shuts down."""
@@ -37,9 +37,10 @@ _Key = tuple[str, str, str, str]
 
 
 def _get_extra_key(entry: AuditEntry) -> str:
-    """Return an extra grouping key for a refused request's audit entry, or "".
+    """Return text that stops a refusal from being merged with similar refusals, or "".
 
-    Entries with different keys are not merged, even if client, action and resource type are equal.
+    For example, two people may fail to log in from the same address. The text is then the person's
+    name, so each gets a separate audit entry.
     """
     if entry.action == Action.IMAGE_SIGN.value:
         # The detail begins with one of a few codes. A damaged file must not hide the use of

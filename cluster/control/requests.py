@@ -60,7 +60,7 @@ class RequestContext:
     digest: str
     """A hash of the request's method, path and body.
 
-    The hash is keyed (with the store's index key), so it reveals nothing about secrets in the body.
+    The hash uses a secret key, so it reveals nothing about secret values in the body.
     """
     previewed: list[Step] | None = field(default=None, repr=False)
     """In a dry run, the list that collects the uncommitted write steps. Otherwise None."""
@@ -202,12 +202,13 @@ class Requests:
         return cast("Result[Response_co]", attempt.result(revision))
 
     async def _commit(self, write: Callable[[View], Write | None]) -> int:
-        """Commit the transaction that `write` builds, retrying if stale data made `write` raise.
+        """Commit the transaction that `write` builds from this manager's view of the store.
 
-        The storage engine rejects a transaction that was built from an outdated view. But an error
-        such as NotFound is raised before the engine is involved. So after such an error, this
-        method brings the view up to date, and calls `write` again if the view has changed. A
-        manager that cannot reach a majority raises NoQuorum at that point, so the client tries
+        The view may be outdated. `write` could then raise NotFound for a secret that another
+        manager has just created. So after such an error, this method updates the view, and calls
+        `write` again if anything changed.
+
+        The update raises NoQuorum if this manager cannot reach a majority. The client then tries
         another manager.
         """
         try:

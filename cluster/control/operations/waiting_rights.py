@@ -1,6 +1,9 @@
-"""Lets an admin reinstate or discard access rights that a restore or recovery suspended.
+"""Lets an admin reinstate or discard access rights after a restore or quorum recovery.
 
-`control.rules.rights.waiting_rights` suspends the rights.
+An *access right* is anything that gives access, such as an operator's account, a team membership or
+an unlock key. A restored store may contain rights that were revoked after the backup. So the rights
+are *suspended*: they have no effect until an admin reinstates them.
+`control.rules.rights.waiting_rights` suspends them.
 """
 
 from collections.abc import Callable, Mapping
@@ -56,7 +59,8 @@ class WaitingRights:
     ) -> Result[api.DecidedRight]:
         """Reinstate a suspended access right if `admits` is true, and otherwise discard it.
 
-        Raises NotFound, and Conflict if another right has to be admitted first.
+        Raises NotFound for an unknown `right_id`. Raises Conflict if, for example, the right
+        belongs to an operator who has not been reinstated yet.
         """
         kind, _, name = right_id.partition("/")
 
