@@ -294,7 +294,11 @@ JUMPS_S: Final = (-7_200, -3_700, -300, -30, 30, 300, 3_700, 7_200)
 
 @contextlib.contextmanager
 def _clock_jump(nemesis: Nemesis) -> Iterator[str]:
-    """Shift the wall clock of one manager or agent; it usually stays wrong until the next shift."""
+    """Set the clock of one random manager or agent to a wrong time.
+
+    Unlike other faults, this one is usually not undone when it ends. The clock then stays wrong
+    until the next clock fault.
+    """
     nemesis.cluster.set_clocks_right()
     managers = nemesis.random.random() < 0.75
     clock = nemesis.random.choice(
@@ -393,10 +397,10 @@ def _kill_at_compaction(nemesis: Nemesis) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _engine_quota(nemesis: Nemesis) -> Iterator[str]:
-    """Exhaust etcd's storage quota, so that writes fail until space is freed.
+    """Simulate that etcd's storage quota is exhausted, so that writes fail.
 
-    When the fault ends, a serving manager is asked to free space. There are pauses between the
-    attempts, because each attempt compacts all history and stops the etcd member.
+    To end the fault, the test asks the manager to free space, and retries until that works. It
+    pauses between retries, because each one compacts all history and stops the etcd member.
     """
     struck = nemesis.managers(1)[0]
     _engine_control(struck, "fill").wait(30)

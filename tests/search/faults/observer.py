@@ -39,10 +39,10 @@ class Sight:
 
 
 def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
-    """Call `read` to read the path `place`, and return the result, or None if `place` is missing.
+    """Return the result of `read`, or None if the file at `place` does not exist.
 
-    An agent empties a file that it removes, even while a reader has the file open. So `read` is
-    repeated until `place` has the same inode before and after the call.
+    An agent empties a file when it removes the file, so a concurrent reader can get empty data. To
+    avoid this, `read` is retried if the file was removed or replaced during the call.
     """
     while (before := _identity(place)) is not None:
         try:

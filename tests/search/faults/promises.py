@@ -135,9 +135,10 @@ def is_paused_by_exposure(rollout: Body) -> bool:
 
 
 def _check_exposed_rollback(change: Change, secret: Body) -> Iterator[str]:
-    """Yield a message if a rollout automatically rolls back to an exposed version.
+    """Yield a message if a failed rollout handles an exposed version wrongly.
 
-    Also yield a message if the rollout pauses to avoid a version that is not really exposed.
+    A failed rollout can automatically roll back to the old version. If that version is exposed, the
+    rollout must pause instead. It must not pause for this reason if the version is not exposed.
     """
     body, number = change.body, change.body["before_version"]
     if is_paused_by_exposure(body) and not _is_exposed(secret, number):
@@ -211,9 +212,11 @@ def manifest_faults(
 ) -> Iterator[str]:
     """Yield a violation for each manifest that disagrees with the store at the same revision.
 
-    A delta may leave a service unchanged, but only while one of the service's new files has no
-    receipt (docs/design/internals.md#order-of-deliveries). `last` is the newest revision in
-    `timeline`; later manifests are skipped.
+    There is one exception. A manager must store a receipt before it sends a file. Until all of a
+    service's new files have receipts, a delta leaves that service's old files in place
+    (docs/design/internals.md#order-of-deliveries).
+
+    `last` is the newest revision in `timeline`; later manifests are skipped.
     """
     before: set[tuple[str, str, int]] = set()
     for message in messages:
@@ -242,10 +245,10 @@ def manifest_faults(
 def exposure_faults(
     store: Mapping[str, Any], receipts: Iterable[tuple[str, int, str]]
 ) -> Iterator[str]:
-    """Yield a message for each live version that should be marked as exposed, but is not.
+    """Yield a message for each version that should be marked as exposed, but is not.
 
-    A version must be marked if an evicted node held it. `receipts` has (secret id, version, node
-    id) tuples.
+    A version must be marked if an evicted node had it, unless the version is retired. `receipts`
+    has (secret id, version, node id) tuples.
     """
     unmarked = {(secret_id, version) for secret_id, version in store["unmarked"]}
     for secret_id, version, node_id in receipts:

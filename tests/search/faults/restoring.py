@@ -22,7 +22,8 @@ AFTER_STEP_S: Final = (0.0, 0.8)
 def lose_managers(cluster: FaultCluster, replaced: int) -> None:
     """Kill all managers, and delete their data.
 
-    The first `replaced` managers stay in `cluster`, stopped and empty. The rest are removed.
+    `replaced` is the number of managers to reuse for the restored cluster. The other managers are
+    removed from `cluster`.
     """
     for manager in cluster.fault_managers():
         manager.wanted = False
@@ -40,8 +41,9 @@ def lose_managers(cluster: FaultCluster, replaced: int) -> None:
 def restore(nemesis: Nemesis, admin: AdminShell, backup: Backup) -> list[str]:
     """Restore `backup` on the first manager, and make the other managers join it.
 
-    The first attempts are interrupted by killing the manager, which must afterwards have either no
-    data or the completely restored cluster. Returns a description of each attempt's outcome.
+    The test kills the manager during the first few attempts. A restore must be atomic: after each
+    kill, the manager must be either empty or fully restored. Returns a description of each
+    attempt's outcome.
     """
     cluster = nemesis.cluster
     first, *others = cluster.fault_managers()

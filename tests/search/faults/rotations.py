@@ -30,7 +30,7 @@ FIRST_CREDENTIAL: Final = b"the first credential"
 REFUSED: Final = "-no"
 """The text that is put into a secret's value to make the service's health check fail.
 
-The health check accepts only hexadecimal digits in that position.
+It fails because the check expects hexadecimal digits after the hyphen.
 """
 EVERY_S: Final = 60.0
 OVERLAP_S: Final = 5.0
