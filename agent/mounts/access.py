@@ -45,10 +45,10 @@ def is_same(directory: int, generation: int) -> bool:
 
 
 def widen(directory: int, generation: int) -> None:
-    """Merge the ACL of the subdirectory `generation` into the ACL of `directory`.
+    """Add the rights in a subdirectory's ACL to the ACL of its parent, `directory`.
 
-    The result is the union of both ACLs. An intersection could lock out a user who has a user entry
-    in the first ACL and a group entry in the second, and the agent does not know group memberships.
+    `generation` is the subdirectory. No right is removed. Keeping only the entries that both ACLs
+    share could lock a user out: one ACL may name the user, and the other only the user's group.
     """
     outer, inner = acl.load(directory), acl.load(generation)
     _store(directory, {key: outer.get(key, 0) | inner.get(key, 0) for key in outer | inner})

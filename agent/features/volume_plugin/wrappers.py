@@ -13,12 +13,13 @@ from strongroom.cluster.protocol.wire import ServiceAssignment
 def has_wrapper(service: ServiceAssignment, files: Path) -> bool | None:
     """Return whether a startup script from `compose adopt` reads the secrets in a volume.
 
-    `files` is the volume's directory. The wrapper script sources `SHELL_FILE`, but that file may
-    also exist only for a health check. So this function reads `EXEC_FILE`, which contains no
-    secret, and which starts by sourcing `SHELL_FILE` only if a wrapper is used.
+    `files` is the volume's directory. `compose adopt` can add two shell files to it. `SHELL_FILE`
+    has the secrets as variables, but it may exist only for a health check. So the result depends on
+    `EXEC_FILE`, which contains no secret: if a startup script is used, that file begins with a `.`
+    command.
 
     Returns None (unknown) if `EXEC_FILE` cannot be read. That file is missing if `compose adopt`
-    converted none of the service's environment variables to secrets.
+    converted no environment variable to a secret.
     """
     templates = {file.target for file in service.files if file.template}
     if SHELL_FILE not in templates:
