@@ -1,11 +1,13 @@
 """The keys that decrypt a backup: the cluster's unlock keys and recovery keys.
 
 For each such key, a backup has a *slot*: a copy of the store's root key, encrypted for that key by
-`cluster.seal.offline_key`. Managers store neither unlock keys nor recovery keys. An older cluster
-(before `strongroom upgrade finish`) has only one unlock key. Its managers create the slot with the
-key of their seal file, so that this unlock key decrypts the backup.
+`cluster.seal.offline_key`. Managers store neither unlock keys nor recovery keys.
 
-The X25519 private key and the proof key are both derived from the recovery key:
+An older cluster (before `strongroom upgrade finish`) has only one unlock key. There, a manager
+encrypts the slot in the same way as its seal file, so the unlock key opens both.
+
+Two keys are derived from a recovery key. An X25519 key decrypts the slot, and a *proof key* proves
+that the cluster created the slot:
 
     recovery key  32 random bytes, written as SRRECV-1- and 8 groups of 7 base32 characters
     X25519, proof HKDF-SHA256(recovery key, purpose)

@@ -60,7 +60,10 @@ def _is_backup(path: Path) -> bool:
 
 
 def _find_break(increment: ListedBackup, files: int) -> str:
-    """Return an error message if any backup that `increment` builds on is missing, or ""."""
+    """Return an error message if any backup that `increment` builds on is missing, or "".
+
+    `files` is the number of backups in the directory, which limits the length of the search.
+    """
     first = increment
     for _ in range(files):  # forged files could form a circle
         first = first.base or first

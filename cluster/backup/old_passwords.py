@@ -27,10 +27,10 @@ NAMED: Final = 5
 
 
 def list_old_passwords(view: View, reports: LostReports) -> list[SecretRecord]:
-    """Return the hook-rotated secrets with no new value since the last restore or recovery.
+    """Return the secrets whose restored password may no longer work, sorted by name.
 
-    The list is sorted by name. Secrets for which a node has reported a lost version are omitted,
-    because `backup lost` lists them separately.
+    These secrets have a rotation hook, and have not been rotated since the last restore or quorum
+    recovery. Secrets with a lost version are left out, because `backup lost` lists them separately.
     """
     if view.cluster[CLUSTER_ID].record.first_version <= 1:
         return []
@@ -67,10 +67,10 @@ def findings(view: View, principal: Principal, reports: LostReports) -> Iterator
 
 
 def _find_survivors(view: View) -> set[str]:
-    """Return the ids of the nodes that predate the restore and seem to be the same machines.
+    """Return the ids of the nodes that probably still have their files from before the restore.
 
-    A node with a used trust token is omitted, because a new machine may have taken its place. Once
-    the token's record is deleted, the node is included again.
+    A node that has used a trust token to get a new key is left out, because it may now be a
+    different machine. This can be detected only while the store still has the token's record.
     """
     tokens = (stored.record for stored in view.join_tokens.intact())
     replaced = {trusted_node_id(token) for token in tokens if not token.uses_left}

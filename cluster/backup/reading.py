@@ -144,7 +144,10 @@ def check_files(paths: Sequence[Path]) -> None:
 
 @contextmanager
 def _name_file(path: Path, paths: Sequence[Path]) -> Iterator[None]:
-    """Prefix errors raised in the block with the name of `path`, if there are several `paths`."""
+    """If the block raises an error, add the name of `path` to the message.
+
+    The name is added only if the backup has several files, which `paths` lists.
+    """
     try:
         yield
     except (errors.IntegrityError, errors.InvalidRequest) as error:
@@ -307,7 +310,10 @@ class OpenBackup:
                     yield self._entry_in(part)
 
     def _read_newest_records(self) -> Generator[Sealed, None, None]:
-        """Yield the latest copy of every record that the newest increment lists as existing."""
+        """Yield each record that existed when the newest increment was written.
+
+        If several of the backup's files contain the record, the newest copy is used.
+        """
         wanted: dict[bytes, int] = {}
         """The records not found yet: maps each record's storage key to its expected generation."""
         last = len(self.paths) - 1

@@ -25,7 +25,11 @@ RETRY_S: Final = 30.0
 async def record_status(
     requests: Requests, own: Principal, manager_id: ManagerId, status: BackupStatus | None
 ) -> bool:
-    """Store the result of a scheduled backup in the manager's record; return False on failure."""
+    """Store the result of a scheduled backup in the manager's record.
+
+    `own` is the manager's own identity, which authorises the write. Returns False if the write
+    fails.
+    """
 
     def decide(view: View) -> InternalDecision:
         stored = view.managers.get(manager_id)

@@ -1,6 +1,6 @@
 """Reads secret values from a backup.
 
-This proves that the values are backed up before their originals are deleted.
+Before a command deletes the original copy of a secret, it can check that a backup has the value.
 """
 
 from collections.abc import Collection, Sequence

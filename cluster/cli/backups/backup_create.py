@@ -82,7 +82,7 @@ def _waits_for_quorum(args: Namespace) -> bool:
 
 
 def _request_increment(name: str) -> str:
-    """Return the URL path and query that request the changes since the backup file `name`.
+    """Return the URL path and query for an incremental backup based on the named file.
 
     Raises IntegrityError if that file is damaged.
     """
@@ -135,7 +135,11 @@ def _report_stored(connection: Connection, head: Head) -> None:
 
 
 def _warn_of_chain(base: Path, name: str) -> None:
-    """Warn if the files that a new increment needs are missing, or are going to be deleted."""
+    """Warn if a new incremental backup may be impossible to restore.
+
+    `name` is the new file, and `base` is the backup that it builds on. There is a warning if an
+    earlier backup in the chain is missing, or if the backup schedule will delete `base`.
+    """
     from strongroom.cluster.backup.listing import list_backups
 
     if not base.is_file():
