@@ -134,7 +134,7 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
     def write(
         self, stored: Stored[deliveries.RolloutRecord], after: deliveries.RolloutRecord
     ) -> list[Step]:
-        """Return the store operations that change the rollout `stored` into `after`.
+        """Return the operations that update the rollout in `stored` so that it equals `after`.
 
         The operations create a `RolloutStepRecord` where possible, and otherwise replace the whole
         `RolloutRecord`.

@@ -63,7 +63,10 @@ Each conflict means that another write succeeded. So up to this many concurrent 
 record all succeed, even on different managers.
 """
 FREE_ATTEMPTS: Final = 2
-"""After this many conflicts, `SealedStore.update` takes a lock to retry one write at a time."""
+"""How often `SealedStore.update` tries a write without a lock.
+
+Further attempts take a lock, so that competing writers on this manager take turns.
+"""
 
 
 class SealedStore:
@@ -238,9 +241,10 @@ class SealedStore:
     async def barrier(self, since: int | None = None) -> int:
         """Wait until the view has every write that any manager has acknowledged so far.
 
-        Returns a revision that includes those writes. To wait only for the writes acknowledged
-        before an earlier call of `moment()`, pass that call's result as `since`. This saves a
-        request to the engine if this manager has committed a write in between.
+        Returns a revision that includes those writes.
+
+        `since` is an earlier result of `moment()`. If it is given, the call waits only for the
+        writes acknowledged before that moment. This can save a request to the engine.
         """
         self.majority.check()
         return await self._barrier.wait(since)
@@ -271,9 +275,9 @@ class SealedStore:
     async def mark(self) -> int:
         """Commit a dummy write, wait until the view includes it, and return its revision.
 
-        The view then also includes all writes that were acknowledged before the call. Every watcher
-        of the engine is notified of the returned revision, which `barrier` does not guarantee.
-        Raises NoQuorum without a majority, and Unavailable if the view does not catch up in time.
+        Like `barrier`, this brings the view up to date. In addition, code that watches the engine
+        is certain to get an event for the returned revision. Raises NoQuorum without a majority,
+        and Unavailable if the view does not catch up in time.
         """
         revision = await self._barrier.tick()
         await self.view.wait_for(revision, APPLY_S)
@@ -300,7 +304,7 @@ class SealedStore:
         return record.value
 
     def open_row(self, key: bytes, row: SealedRow) -> SecretValueRecord:
-        """Decrypt the secret value `row`, which is stored under the engine key `key`.
+        """Decrypt the secret value in `row`; `key` is the engine key under which it is stored.
 
         Use this method only to deliver, re-encrypt or verify a value. Raises IntegrityError if
         decryption fails.
@@ -317,7 +321,7 @@ class SealedStore:
         return record
 
     def _report_damaged_value(self, what: str, key: bytes) -> errors.IntegrityError:
-        """Mark the secret value at the engine key `key` as damaged, and return the error."""
+        """Mark the secret value stored under `key` as damaged, and return the error to raise."""
         self.view.report_fault(Kind.SECRET_VALUE, what, key)
         return errors.IntegrityError(f"{what}; see docs/how-to/audit.md#integrity")
 
@@ -390,12 +394,13 @@ class SealedStore:
         write: steps.Write | None = None,
         root_key: SecretBytes | None = None,
     ) -> int:
-        """Replace the stored keyring with `keyring`, and wait until this manager uses it.
+        """Store `keyring` as the set of encryption keys, and wait until this manager uses it.
 
-        `keyring` must be derived from the current keyring. The same transaction also commits
-        `write`, or the entries in `audit` if `write` is None. If `root_key` is given, the keyring
-        is encrypted with this new root key, which every manager must already have passed to
-        `expect_root_key`.
+        `keyring` must be derived from the current keyring. The same transaction can also store
+        `audit` or `write`; if both are given, `audit` is ignored.
+
+        Pass `root_key` to encrypt the keyring with a new root key. Every manager must first have
+        called `expect_root_key` with that key.
 
         Raises StaleVersion if another manager replaced the keyring first, and Locked if there is no
         root key. The errors of `commit` can occur too.

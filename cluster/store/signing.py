@@ -18,9 +18,10 @@ from strongroom.cluster.store.records.signing import ImageSignatureRecord, Signi
 from strongroom.cluster.store.view import View
 
 MAX_WITHDRAWN_DIGESTS: Final = 256
-"""The maximum number of image digests with withdrawn signatures that nodes get per team.
+"""The maximum length of a team's list of withdrawn images, which is sent to nodes.
 
-Nodes get the most recently withdrawn digests.
+An image is on the list if the team has withdrawn its signature. The oldest withdrawals are left out
+first.
 """
 
 
@@ -45,7 +46,7 @@ def secrets_referred_to(service: ServiceRecord) -> Iterator[str]:
 
 
 def secrets_held(view: View, service_id: str, node_id: NodeId) -> Iterator[str]:
-    """Yield the names of a service's secrets that, according to receipts, a node may still have."""
+    """Yield the names of the secrets that a node was sent for a service and may still have."""
     for stored in view.receipts_of_task(ServiceId(service_id), node_id):
         receipt = stored.record
         if not receipt.config:
@@ -83,8 +84,8 @@ def teams_designated_since_restore(view: View, policy: SigningPolicyRecord) -> s
 def team_signatures(team: str, signatures: Iterable[ImageSignatureRecord]) -> TeamSignatures:
     """Return the image digests that `team` has signed, and the digests that it has withdrawn.
 
-    A signature that awaits admission after a restore counts as neither signed nor withdrawn, so
-    running containers with that image keep their files.
+    A restore disables each signature until an admin admits it. Such a signature is in neither list.
+    Listing it as withdrawn would take the files away from running containers.
     """
     decided = (
         signature

@@ -38,7 +38,7 @@ YIELD_RECORDS: Final = 50
 
 
 class KeyHistory(msgspec.Struct, frozen=True, gc=False):
-    """The highest generation that the audit log lists for a record, and whether it was removed."""
+    """What the audit log says about a record: its highest write counter, and any removal."""
 
     highest: int = 0
     removed: bool = False
@@ -111,8 +111,9 @@ class ChainSummary:
     def report_faults(self, view: View) -> None:
         """Mark each record that contradicts the audit log as damaged in `view`.
 
-        If an audit chain is broken, all other records of the same kinds are marked too. The
-        unreadable part of the chain may have listed a revocation that an attacker has undone.
+        If an audit chain is broken as well, the record's whole table is marked. Without the
+        complete chain, the check cannot tell whether an attacker has also reverted other records,
+        for example to undo a revocation.
         """
         is_broken = any(kind == AUDIT for kind, _ in self.wrong)
         for index, (kind, what) in enumerate(self.wrong):

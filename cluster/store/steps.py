@@ -86,7 +86,10 @@ class Write:
     but no steps, for example to log a refused request.
     """
     guards: tuple[Compare, ...] = ()
-    """Conditions that fail if this manager has lost a required duty (`Leadership.guard`)."""
+    """Conditions that make the write fail if another manager has taken over the writer's duty.
+
+    They come from `Leadership.guard`.
+    """
     shares: tuple[Share, ...] = ()
     """Further groups of steps, each with its own audit entry, to combine several requests."""
     keyring: Keyring | None = None

@@ -84,7 +84,7 @@ class NameOrders:
     def __init__(self) -> None:
         self._orders: dict[frozenset[tuple[str, str]], NameOrder] = {}
         self._by_label = defaultdict[tuple[str, str] | None, list[frozenset[tuple[str, str]]]](list)
-        """Finds the indexed label sets (scopes) that a changed record may belong to.
+        """The scopes (sets of labels) that have an index, for lookup by a record's labels.
 
         Each scope is listed under one of its labels. The empty scope is listed under None.
         """
@@ -140,7 +140,7 @@ def name_of(record: Record) -> str:
 
 
 EVERYTHING: Final[Sequence[Mapping[str, str]]] = ({},)
-"""The value for the `scopes` of `Table.by_name` that matches all records, whatever their labels."""
+"""A label filter that matches all records; the default for `scopes` in `Table.by_name`."""
 
 R = TypeVar("R", bound=Record)
 R_co = TypeVar("R_co", bound=Record, covariant=True)
@@ -178,7 +178,7 @@ class Poisonable:
         self._damaged: set[bytes] | None = set()
         """The engine keys of the damaged records; None if any record may be damaged."""
         self._engine_key: Callable[[str], bytes] = str.encode
-        """The function that maps a record id to its engine key, once `poison_record` sets it."""
+        """Maps a record id to its engine key. A placeholder until `poison_record` is called."""
 
     def poison(self, what: str) -> None:
         """Mark all records as damaged; `what` is the reason, for error messages."""
@@ -264,8 +264,8 @@ class Table(Poisonable, Generic[R]):
     def intact(self, record_ids: frozenset[str] | None = None) -> tuple[Stored[R], ...]:
         """Return the undamaged records, limited to `record_ids` if that is given.
 
-        Damaged records are skipped silently. Use this method only where skipping a record merely
-        leaves work undone, and can neither grant a right nor cause a removal.
+        Damaged records are skipped silently. Do not use this method where a missing record could
+        give someone access, or cause something to be removed.
         """
         wanted = self.rows if record_ids is None else sorted(record_ids)
         return tuple(
@@ -285,11 +285,13 @@ class Table(Poisonable, Generic[R]):
         prefix: str = "",
         scopes: Sequence[Mapping[str, str]] = EVERYTHING,
     ) -> Iterator[Stored[R]]:
-        """Return the records whose name comes after `after` and starts with `prefix`, sorted.
+        """Return records sorted by name. The table's records must have names.
 
-        Each item of `scopes` is a set of labels, and a record is returned only if it has all labels
-        of some item. The table's records must have names. If there are several scopes, the names
-        must also be unique. Consume the iterator before any record changes.
+        Only names that sort after `after` and start with `prefix` are included. `scopes` filters by
+        label: `[{"team": "a"}, {"team": "b"}]` selects the records of either team. A record must
+        have all labels of at least one scope. With several scopes, names must be unique.
+
+        Consume the iterator before any record changes.
         """
         self.check()
 

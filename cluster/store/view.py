@@ -442,10 +442,11 @@ class View:
         return self.tasks.pick(self._indexes.get("task.service", service_id))
 
     def has_former_tasks_concerning(self, node_id: NodeId) -> bool:
-        """Return whether a node has a former task, or may have replaced another node's.
+        """Return whether any former task might matter to the node with `node_id`.
 
-        A *former task* is a task that was moved away while its node was down. That node may still
-        need the task's files.
+        A *former task* is a task that was moved away while its node was down. The result is true if
+        this node has such a task. It is also true if any reconnected node still keeps the files of
+        such a task, because this node might run the replacement.
         """
         own = self._indexes.get("history.former-task", node_id)
         return bool(own or self._indexes.get("history.retained", ""))
@@ -453,17 +454,18 @@ class View:
     def histories_with_former_task_of(
         self, node_id: NodeId
     ) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Return the task histories that list a task that left `node_id` while it was down.
+        """Return the task history of each service that has a former task on the given node.
 
-        A task counts only if the node may still need its files. Damaged records are skipped.
+        A *former task* was moved away while the node was down, and the node may still need its
+        files. Damaged records are skipped.
         """
         return self.task_histories.intact(self._indexes.get("history.former-task", node_id))
 
     def histories_with_retained_files(self) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Return the task histories that list a moved task whose old node still keeps its files.
+        """Return the task history of each service whose files remain on a previous node.
 
-        Such a task was moved while the old node was down, and the node has since reconnected.
-        Damaged records are skipped.
+        This happens when a task is moved while its node is down. After reconnecting, the node keeps
+        the files if a program may still use them. Damaged records are skipped.
         """
         return self.task_histories.intact(self._indexes.get("history.retained", ""))
 
@@ -579,7 +581,7 @@ class View:
         return self.names.pick(self._indexes.get("name.reserved", ""))
 
     def count_names(self, taken_by: str) -> int:
-        """Return how many service names the operator `taken_by` has taken, for the name quota."""
+        """Return how many service names count against the quota of the operator in `taken_by`."""
         self.names.check()
         return len(self._indexes.get("name.taken-by", taken_by))
 

@@ -56,9 +56,7 @@ class ImageSignatureRecord(Record, frozen=True, kw_only=True):
 
     @property
     def counts(self) -> bool:
-        """Whether the signature is valid: not withdrawn, and not awaiting admission after a
-        restore.
-        """
+        """Whether the signature is valid: not withdrawn, and not disabled by a restore."""
         return self.withdrawn_at is None and not self.waiting
 
 
