@@ -72,7 +72,7 @@ def secret_access(
 ) -> SecretAccess:
     """Return the operators, groups and services that have access to a secret.
 
-    Services that `caller` may not see are reported as a number, without their names.
+    Services that are hidden from `caller` are reported as a number, without their names.
     """
     holding = list(holding_services(view, SecretId(secret.id)))
     visible, others = services_in_reach(caller, holding)

@@ -69,7 +69,7 @@ class ServiceLogs:
     async def _record(self, principal: Principal, name: str, *, following: bool) -> ServiceRecord:
         """Authorise and audit a read of a service's log, and return the service's record.
 
-        Raises PermissionDenied if `principal` may not read the log.
+        Raises PermissionDenied if `principal` is not allowed to read the log.
         """
         self._requests.check(
             principal, Action.SERVICE_LOGS, service_resource(self._requests.store.view, name)

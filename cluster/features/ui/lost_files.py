@@ -8,10 +8,10 @@ from strongroom.cluster.protocol.api.lost import list_lost_versions
 def fetch_holders(
     client: PageClient, *, secret: str = "", service: str = "", node: str = ""
 ) -> dict[str, set[str]]:
-    """Map each secret with versions lost in a restore to the nodes that still hold them.
+    """Return the names of the nodes that hold lost versions, keyed by secret.
 
-    `secret`, `service` and `node` are optional filters. The result is empty if the operator may not
-    see this information.
+    `secret`, `service` and `node` are optional filters. The result is empty if the operator is not
+    allowed to see this information.
     """
     listed = client.send_optional(list_lost_versions()) if client.sees_all else None
     return find_holders(listed, secret=secret, service=service, node=node) if listed else {}

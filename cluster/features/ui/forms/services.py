@@ -136,9 +136,9 @@ def _attach_view(client: PageClient, offers: Offers, entries: form.Entries) -> d
 
 
 def _occupant(service: api.Service, entries: form.Entries) -> Reference | None:
-    """Return the service's existing secret reference with the file name entered in the form.
+    """Find out which of the service's secrets already uses the file name in the form.
 
-    Returns None if none of the service's secrets uses that file name.
+    Returns the service's reference to that secret, or None.
     """
     target = entries.text("target") or entries.text("secret")
     references = service["spec"]["references"]

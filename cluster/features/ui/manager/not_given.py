@@ -1,7 +1,8 @@
 """Finds the secrets that certain nodes have never received. This module does no I/O.
 
-A secret counts as received even if the node has since deleted it, or if the only evidence is the
-node's own report after a restore. Calling code must check that the operator may list all secrets.
+A secret counts as received even if the node has since deleted it. A restore can lose receipts, so a
+node's own report that it has a secret counts too. Calling code must check that the operator is
+allowed to list all secrets.
 """
 
 from collections.abc import Sequence
@@ -27,9 +28,9 @@ def find_given(view: View, node: NodeRecord) -> set[str]:
 
 
 def find_not_given(view: View, nodes: Sequence[NodeRecord], chosen: SecretId | None) -> NotGiven:
-    """Return the number and first few names of the secrets that none of `nodes` received.
+    """Count the secrets that none of `nodes` received, and list the first few by name.
 
-    If the secret `chosen` is among them, it is listed first.
+    `chosen` is the secret that the user has highlighted. If it is among them, it is listed first.
     """
     given = {secret_id for node in nodes for secret_id in find_given(view, node)}
     others = (stored for stored in view.secrets.by_name() if stored.record.id != chosen)

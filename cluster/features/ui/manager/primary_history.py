@@ -9,9 +9,9 @@ has no list of turns, so they are inferred from these facts:
   rollback.
 - Each recent rollout records when it began and which version it delivered.
 
-Repeated rollbacks overwrite some of this evidence. A stretch of history is therefore reported as
-known only if no turn is missing from it. For example, between the starts of turns 3 and 6, exactly
-two other changes of the primary version must have been found.
+Repeated rollbacks overwrite some of this evidence, so a turn can be missing. For example, suppose
+that turns 3 and 6 are found, but only one turn between them. The primary version is then reported
+as unknown from the start of turn 3 to the start of turn 6.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -128,9 +128,9 @@ class _Turns:
         return version.left_turn or self.present
 
     def _find_owner(self, turn: int) -> int | None:
-        """Return the number of the version that a rollback restored, or None if ambiguous.
+        """Return the number of the version that was primary during `turn`, or None if unknown.
 
-        The rollback is identified by `turn`, its position in the sequence of primary versions.
+        This method is for turns that began with a rollback.
         """
         if turn in self._by_last_turn:
             return self._by_last_turn[turn].number
@@ -142,10 +142,10 @@ class _Turns:
         return possible[0] if len(possible) == 1 else None
 
     def _find_first_turns(self) -> list[list[int]]:
-        """For each version of the secret, list the turns at which it may have been created.
+        """Work out in which turn each version first became primary.
 
-        A turn is a position in the sequence of primary versions, counted from 1. Each list is
-        sorted.
+        The evidence can be ambiguous, so the result has a sorted list of possible turns for each
+        version.
         """
         found: list[list[int]] = []
         previous = [0]
@@ -164,10 +164,10 @@ class _Turns:
         return found
 
     def _list_candidates(self, index: int) -> list[int]:
-        """Return the turns at which the secret version at `index` may have been created.
+        """Return the turns in which the version at `index` might first have become primary.
 
-        A turn is a position in the sequence of primary versions. The candidates are the version's
-        last turn, and any earlier turn that is not known to belong to another version.
+        If the version was primary only once, its first turn is also its last. If a rollback brought
+        it back, earlier turns are possible too, unless they are known to belong to other versions.
         """
         version = self._versions[index]
         last = self._last(version)

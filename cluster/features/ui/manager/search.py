@@ -2,7 +2,7 @@
 
 A search scans all records that the operator may see, and blocks the event loop while it does so.
 The test for each record is therefore cheap, and full response objects are built only for the
-requested page. Objects that the operator may not see are neither returned nor counted.
+requested page. Objects that are hidden from the operator are neither returned nor counted.
 """
 
 import math

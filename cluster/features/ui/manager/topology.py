@@ -87,7 +87,7 @@ def topology(
 
     In a large cluster, the nodes are summarised per manager. `services` limits the number of
     services listed per node. `secret` names a secret to highlight, which takes priority when lists
-    are truncated.
+    are truncated. `not_given` adds the secrets that the nodes never received.
     """
     nodes = sorted(
         (
@@ -286,9 +286,10 @@ def _find_newest_change(
 ) -> tuple[NewestChange | None, set[NodeId], set[NodeId]]:
     """Return the secret version whose delivery the cluster diagram shows, with its progress.
 
-    The result is (version, nodes that need the version, nodes that acknowledged the version). The
-    version is the primary version of the secret `chosen`. If `chosen` is None, it is the version
-    from the cluster's latest secret rotation.
+    If the user has highlighted a secret (`chosen`), the diagram shows its primary version.
+    Otherwise it shows the version from the cluster's latest rotation.
+
+    The result is (version, nodes that need it, nodes that acknowledged it).
     """
     if chosen is not None:
         secret = view.secrets[chosen].record
