@@ -37,7 +37,10 @@ Managers remember request ids for only ten minutes, so no outcome may stay unkno
 LEAST_FAULTS = 6
 """The minimum number of faults; on a slow machine, the run continues until it has that many."""
 OVERTIME_S = 900.0
-"""How long a run may exceed `--minutes`, so that each admin task succeeds at least once."""
+"""The maximum time by which a run may exceed `--minutes`.
+
+A run continues until each admin task, such as a backup, has succeeded at least once.
+"""
 SPARE_MANAGERS = 2
 SPARE_AGENTS = 3
 """The number of extra hosts for agents that join during a run."""

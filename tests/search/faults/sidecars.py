@@ -31,12 +31,12 @@ class Sidecars:
 
     @property
     def watch_log(self) -> Path:
-        """The path of the log of the changes that the watch on each etcd member received."""
+        """The file in which `watcher` logs the changes that it receives from etcd."""
         return self.cluster.base / "watch.jsonl"
 
     @property
     def probe_log(self) -> Path:
-        """The path of the log of the messages that managers sent to the probe, a fake node."""
+        """The file in which the fake node logs the messages that it receives from managers."""
         return self.cluster.base / "probe.jsonl"
 
     @property
@@ -54,7 +54,7 @@ class Sidecars:
         )
 
     def probe(self) -> None:
-        """Add a fake node that logs its deliveries to the cluster, and start its process."""
+        """Join a fake node to the cluster, and start it. The node logs what it receives."""
         host = self.cluster.network.hosts[PROBE]
         data = self.cluster.base / PROBE
         token = self.cluster.ok("POST", "/v1/tokens", {"role": "worker"})["token"]
@@ -74,7 +74,7 @@ class Sidecars:
             )
 
     def stop(self) -> list[str]:
-        """Kill the sidecar processes; return messages on any that had already exited."""
+        """Kill the observing processes; return error messages if any had exited too early."""
         broken = []
         for child in self._children:
             if child.poll() is not None:

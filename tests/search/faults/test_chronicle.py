@@ -27,7 +27,7 @@ from tests.search.faults.plain_records import plain
 
 
 def test_records_come_in_order_and_opened() -> None:
-    """The decrypted history has the id of a deleted record, and omits irrelevant record types."""
+    """The decrypted history is sorted, includes deletions, and omits irrelevant record types."""
     entropy = SeededEntropy(1)
     keyring = new_keyring(entropy)
 
@@ -76,8 +76,8 @@ def test_epochs_that_a_new_root_key_destroyed_are_found_again() -> None:
 def test_what_is_done_under_the_duty_is_told_with_its_holder() -> None:
     """The decrypted history shows which manager performed each action of a duty.
 
-    The manager's audit chain is identified by a registration that is stored together with the
-    chain's first record.
+    This also works for the first record of an audit chain, which is stored in the same revision
+    that creates the chain.
     """
     entropy = SeededEntropy(2)
     keyring = new_keyring(entropy)

@@ -130,8 +130,8 @@ def party_faults(
 ) -> Iterator[str]:
     """Yield a message for each credential that was in use while the third party rejected it.
 
-    `pushed` has a (version, time) pair for each version that became primary. The version became
-    primary no later than that time.
+    `issued` lists the credentials that nodes received. `pushed` lists each new primary version,
+    with the time at which the test first saw it.
     """
     for version, at in pushed:
         ready = (

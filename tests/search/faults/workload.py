@@ -42,7 +42,7 @@ RESOLVING_S: Final = 300.0
 """The timeout for resolving all writes with unknown outcomes, while no fault is active."""
 PAUSE_S: Final = 0.06
 ISSUER_PAUSE_S: Final = 0.2
-"""The longest pause between two requests of the client that fetches secrets as nodes do."""
+"""The maximum pause between requests, for the test client that acts as a node."""
 FINISHING_S: Final = 300.0
 """The timeout for a client thread to stop.
 
@@ -114,8 +114,8 @@ class Workload:
     def start(self) -> None:
         """Start the client threads, and an extra thread that only requests secrets as nodes do.
 
-        The extra thread tests reads from a manager that is cut off. Ordinary clients rarely read
-        from such a manager, because they soon block in a write.
+        The extra thread checks that an isolated manager serves no stale data. The other clients
+        rarely test this, because their first write to such a manager blocks them.
         """
         plans = [(f"client{number}", Actions.act, PAUSE_S) for number in range(self.clients)]
         for plan in (*plans, ("issuer", Actions.issue_any, ISSUER_PAUSE_S)):
@@ -130,9 +130,10 @@ class Workload:
             finish(thread, self.failures)
 
     def resolve(self, quiet_s: float) -> None:
-        """Resend the writes with unknown outcomes that were last sent over `quiet_s` ago.
+        """Resend each write whose outcome is unknown, to find out whether it took effect.
 
-        No fault may be active, and no earlier attempt may still be in progress.
+        Writes sent in the last `quiet_s` seconds are skipped. Choose `quiet_s` so that older
+        requests cannot still be in progress. Call this only while no fault is active.
         """
         client = self.client("settler", gives_up=0)
         until = time.monotonic() + RESOLVING_S
@@ -150,7 +151,7 @@ class Workload:
         self.unresolved.clear()
 
     def quiet_s(self) -> float:
-        """Return the seconds since a write whose outcome is still unknown was last sent."""
+        """Return the number of seconds since any write in `unresolved` was last sent."""
         now = time.monotonic() - self.began
         return now - max((left.sent_at for left in self.unresolved), default=-math.inf)
 
