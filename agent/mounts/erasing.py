@@ -25,7 +25,7 @@ class Eraser:
 
     def __init__(self) -> None:
         self.busy: list[int] = []
-        """File descriptors of deleted files that F_SETLEASE has prevented from being truncated.
+        """File descriptors of deleted files that were busy, and so must still be truncated.
 
         The files were opened with O_PATH, which a file lease does not block.
         """
@@ -101,10 +101,11 @@ def _empty(file: int) -> None:
 def _lock_out_readers(fd: int) -> bool:
     """Take a write lease (F_SETLEASE), so that nobody can open the file until `fd` is closed.
 
-    Returns False if the file is already open or mapped elsewhere. The agent takes ownership of the
-    file, because only the owner may take a lease. The kernel signals the lease holder when another
-    process tries to open the file. The default signal, SIGIO, would kill the agent, so the harmless
-    SIGURG is used.
+    Returns False if the file is already open or mapped elsewhere. Only a file's owner can take a
+    lease, so the agent first makes itself the owner.
+
+    If another process then tries to open the file, the kernel signals the agent. The agent asks for
+    the harmless SIGURG, because the default SIGIO would kill it.
     """
     try:
         # Not earlier: a program that loses a busy file's ownership cannot release its lease.
