@@ -99,27 +99,30 @@ class AgentFacts:
     checks_images: bool | None = None
     """Whether the agent can verify the signatures of container images, or None if unknown."""
     lost_policies: Collection[str] = ()
-    """The names of the services whose signing policy the agent has but the store has lost."""
+    """The names of the services whose signing policy the store has lost, as in a restore.
+
+    The agent still has these policies, and has reported them.
+    """
     sent: Mapping[str, ServiceAssignment] = field(default_factory=dict)
     """The assignments that were sent to the agent, keyed by service id."""
     present: Container[str] | None = None
     """The ids of the services in the agent's last acknowledged manifest, or None if unknown."""
 
     def may_hold(self, service_id: str) -> bool:
-        """Return whether the node may still have files that were delivered for a service.
+        """Return whether the node might still have files from an earlier delivery of a service.
 
-        If so, the signing policies of the secrets in the service's receipts still apply.
+        While it does, the signing policies of those secrets still apply. Normally the receipts show
+        when the files are gone, and this method just returns True.
 
-        The result is False only if the agent does not check images and has acknowledged a manifest
-        without the service. This exception prevents a deadlock. A receipt is marked as dropped only
-        when the agent acknowledges the service, but an outdated receipt would keep the service from
-        being sent to such an agent.
+        That would deadlock an agent that cannot check images. The old policy blocks the service's
+        delivery, and only a delivery updates the receipts. So for such an agent, the result is
+        False once it has acknowledged a manifest without the service.
         """
         return self.checks_images or self.present is None or service_id in self.present
 
 
 class Refusal(NamedTuple):
-    """The reason why a node may not get a service's files, and whether existing files stay."""
+    """The reason why a node is refused a service's files, and whether existing files stay."""
 
     reason: str
     keeps_files: bool = False
@@ -203,11 +206,11 @@ class _Confined(Rule):
 
 
 def _cannot_move(path: Path, needs: Needs) -> bool:
-    """Return whether a damaged service's files should stay on a node despite a restriction.
+    """Return whether to ignore reservations and confinements because a record is damaged.
 
-    A service with a damaged record cannot be delivered to any other node. So when files are sent to
-    an agent, reservations and confinements are ignored for such a service. The rule `_Damaged` then
-    leaves the existing files in place.
+    These restrictions normally remove a service's files from a node. But while a record that the
+    service needs is damaged, no other node could get the files. So they stay where they are. This
+    exception applies only to `Path.SESSION`.
     """
     return needs.is_damaged and path is Path.SESSION
 
@@ -233,10 +236,11 @@ class _Signed(Rule):
 
 
 class _LostPolicy(Rule):
-    """The rule that enforces a signing policy which a node has but the restored store lacks.
+    """The rule that a signing policy still applies after a restore has lost it.
 
-    The service goes only to an agent that checks images. The agent reports such policies, so they
-    are known only to the manager that the agent is connected to.
+    A node may have received a policy that is newer than the backup. The agent reports that policy,
+    and gets the service only if it can check images. Only the manager that the agent is connected
+    to knows of the report.
     """
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
@@ -252,7 +256,7 @@ class _LostPolicy(Rule):
 
 
 class _Waiting(Rule):
-    """The rule that a node awaiting admission, as after a restore, neither gets nor loses files.
+    """The rule that a node's files do not change while the node awaits admission.
 
     The store's records of the node may be outdated, so an operator must first compare them with the
     node's actual state. Reports still show the files that the node would get. The node's own
@@ -403,10 +407,10 @@ def _find_first_refusal(
 def needs_of(
     view: View, service: services.ServiceRecord, task: services.TaskRecord | None = None
 ) -> Needs:
-    """Return a service's requirements for nodes, based on the service's current spec.
+    """Return the requirements that a node must meet to receive a service's files.
 
-    If `task` is given and a rollout has not updated it yet, the confined secrets of the task's
-    older spec are included.
+    During a rollout, `task` may still have the service's earlier settings. The node must then also
+    be allowed to have the secrets in those settings.
     """
     confined = restrictions.confined_secrets(view, service.spec)
     if task is not None and (earlier := view.holds.spec(task)) is not None:

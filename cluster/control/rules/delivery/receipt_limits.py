@@ -83,7 +83,8 @@ def needed_of_node(
 ) -> set[str]:
     """Return the ids of a node's receipts that a shortened response must not omit.
 
-    To act on the node's eviction, an operator needs:
+    `reused` holds old versions whose value is in use again. To act on the node's eviction, an
+    operator needs:
 
     - one receipt for each secret or config that still exists;
     - one receipt for each version that may still be a valid credential;

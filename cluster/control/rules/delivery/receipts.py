@@ -179,8 +179,8 @@ def receipts_response(
 ) -> list[Receipt]:
     """Convert receipts to API rows, sorted by secret, version (newest first), node and service.
 
-    If `principal` is given, the names of services that this operator may not see are blanked. The
-    rows remain, because the operator needs to know which nodes may have the secret.
+    If `principal` is not allowed to see a service, the service's name is left blank. The row
+    remains, because the operator needs to know which nodes may have the secret.
     """
     states: dict[ids.NodeId, str] = {}
     rows = []

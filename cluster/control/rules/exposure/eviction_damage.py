@@ -48,9 +48,10 @@ def intact_held_versions(
 def with_damaged_secrets(
     view: View, node_id: NodeId, outcomes: Iterable[SecretOutcome]
 ) -> list[SecretOutcome]:
-    """Add a row for each damaged secret that a node had to the eviction report `outcomes`.
+    """Extend an eviction's report with the node's secrets whose records are damaged.
 
-    Returns a new list, sorted by secret name.
+    `outcomes` holds the report's rows so far, one per secret. Returns a new list, sorted by secret
+    name.
     """
     names = {
         receipt.record.secret_id: receipt.record.secret_name

@@ -100,7 +100,7 @@ def _row(
 
 
 def _outcome_for_primary(view: View, secret: SecretRecord, now_s: float) -> tuple[str, str]:
-    """Return (status, explanation) for a secret whose primary version an evicted node had.
+    """Return (status, explanation) for a secret whose current value is exposed.
 
     The status is `ROTATING` or `MUST_ROTATE`.
     """
@@ -150,10 +150,10 @@ def _replaced_versions(
 def _outcome_after_revocations(
     view: View, secret: SecretRecord, numbers: Collection[VersionNumber]
 ) -> tuple[str, str]:
-    """Return (status, explanation) for a secret whose exposed versions are out of use.
+    """Return (status, explanation) for a secret whose exposed versions are no longer in use.
 
-    `numbers` are the versions that the evicted node had. None of them may have a pending
-    revocation.
+    `numbers` lists the versions that the evicted node had. Call this only if none of them is
+    waiting to be revoked.
     """
     listed = {version.number: version for version in secret.versions}
     versions = [listed.get(number) for number in sorted(numbers)]

@@ -29,18 +29,18 @@ PART_ADVICE: Final = (
     f"generate it; to end the warning, see {_MANUAL}"
 )
 _MAX_SERVICES: Final = 3
-"""The most `service update` commands to suggest in the advice on an exposed secret."""
+"""The maximum number of `service update` commands to suggest for an exposed secret."""
 
 
 @dataclass(frozen=True, slots=True)
 class ImportedEntry:
-    """An imported value, such as a URL, that a service has as a template and several secrets."""
+    """A service's value, such as a URL, that an import split into a template and secrets."""
 
     service: ServiceRecord
     template: SecretReference
     parts: tuple[SecretReference, ...]
     is_current: bool
-    """Whether the template is in the service's current spec, and not only its previous spec."""
+    """True if the service uses the template now; False if only its previous settings do."""
 
 
 def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:

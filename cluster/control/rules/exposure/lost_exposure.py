@@ -1,8 +1,9 @@
-"""Treats the versions that a node reports after a restore or recovery as delivered. Pure.
+"""Reconstructs the receipts that a restore or quorum recovery has lost. Pure.
 
-The store has lost the receipts for these versions, so queries derive receipts from the node's
-report. An eviction stores the derived receipts, because the report is discarded when the node is
-removed. A false report can only make more versions count as exposed, never fewer.
+A restored store has no receipts for deliveries after the backup. But each node reports which
+versions it has, so the receipts can be derived from that report. An eviction stores them, because
+the report is discarded when the node is removed. A false report can only make more versions count
+as exposed, never fewer.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -58,9 +59,9 @@ def unstored_receipts(view: View, node_id: NodeId, reported: ListReported) -> li
 def exposed_by_receipt(view: View, receipt: ReceiptRecord) -> set[VersionNumber]:
     """Return the versions that an eviction must mark as exposed because of a receipt.
 
-    Usually this is just the receipt's version. If a restore lost that version, it cannot be marked,
-    although it is probably the valid credential. The restored primary version is then included, so
-    that the secret still gets rotated.
+    Usually this is just the receipt's version. But suppose that the node had version 5, and a
+    restore took the secret back to version 4. Version 5 probably still works, yet the store has no
+    record of it to mark. So version 4 is included, which ensures that the secret gets rotated.
     """
     stored = view.secrets.get_intact(receipt.secret_id) if receipt.service_id == REPORTED else None
     if stored is None or versions.find(stored.record, receipt.version) is not None:

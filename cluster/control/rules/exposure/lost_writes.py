@@ -87,10 +87,13 @@ def find_in_certificate(
 
 
 def _find_late_return(view: View, node: NodeRecord) -> int:
-    """Check whether `node` reconnects after lost writes were already found through another node.
+    """Check whether `node` was still disconnected when a loss of writes was dealt with.
 
-    In that case, admitting the other node has started a new incarnation of the store. Returns the
-    number at which secret versions started in the previous incarnation. Otherwise returns 0.
+    The first node to reconnect reveals the loss, and admitting that node starts a new incarnation
+    of the store. A node that reconnects later still has data from the previous incarnation.
+
+    For such a node, returns the lowest number that the previous incarnation could give to a new
+    secret version. For other nodes, returns 0.
     """
     revert, report = get_revert(view), get_report(view, node.id)
     previous = view.cluster[CLUSTER_ID].record.previous_incarnation
@@ -102,7 +105,10 @@ def _find_late_return(view: View, node: NodeRecord) -> int:
 def _select_unexplained(
     view: View, node: NodeRecord, held: set[VersionKey], now_s: float
 ) -> Iterator[VersionKey]:
-    """Yield the versions in `held` whose presence on `node` the store's records cannot explain."""
+    """Yield the versions in `held` that the node has, although no delivery is on record.
+
+    Versions are skipped if there is a harmless reason for the missing receipt, such as its age.
+    """
     node_id = NodeId(node.id)
     # The node has reported these before. Usually that leaves nothing, and no receipt is read.
     tasks = (view.task_statuses.get(task.record.id) for task in view.tasks_of_node(node_id))
