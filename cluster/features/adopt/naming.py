@@ -32,9 +32,11 @@ def object_name(*parts: str) -> str:
 
 
 def find_selector(chosen: Mapping[str, str], service: str, key: str, stem: str) -> str:
-    """Return the most specific `--secret-name` selector in `chosen` for a credential, or "".
+    """Return the key of `chosen` that applies to a credential, or an empty string.
 
-    A selector of the form `SERVICE.NAME` takes precedence over `NAME`.
+    `chosen` contains the `--secret-name` flags. Each flag selects a credential as `SERVICE.NAME` or
+    `NAME`, and the first form wins. NAME can be `key` (the variable or field with the credential)
+    or `stem` (the basis of the secret's default name).
     """
     selectors = (f"{service}.{key}", f"{service}.{stem}", key, stem)
     return next((selector for selector in selectors if selector in chosen), "")

@@ -63,7 +63,7 @@ def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]
 
 
 def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
-    """Return the variables and fields whose edits are hidden by the override file.
+    """Return the variables and fields that the user has edited without effect.
 
     The override file has a copy of each adopted text, which takes precedence over the compose file.
     Differences only in a secret's value are ignored.
@@ -87,7 +87,7 @@ def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
 
 
 def find_assembled(resolved: Resolved, move: Move) -> list[str]:
-    """Return the variables that are stored as one secret, but that compose builds from parts."""
+    """Return the variables like `${A}:${B}` whose whole value is stored as one secret."""
     environment = environment_of(mapping(resolved.configuration, "services", move.service))
     whole = (
         variable.name
@@ -98,7 +98,7 @@ def find_assembled(resolved: Resolved, move: Move) -> list[str]:
 
 
 def _are_same_words(copy: Sequence[Text], words: Sequence[str]) -> bool:
-    """Return whether the command `words` matches `copy`, ignoring the values of secrets.
+    """Return whether a command matches its copy in the override file, apart from secrets.
 
     The words are joined before the comparison, because removing a password may have removed a whole
     word.

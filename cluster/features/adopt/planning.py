@@ -95,7 +95,11 @@ class Plan:
     """The newly found credentials that the override file already contains as plain text."""
 
     def warnings(self) -> list[str]:
-        """Return warnings about passwords that a shell may interpret, or did before adoption."""
+        """Return warnings about passwords that are used inside shell scripts.
+
+        A shell may interpret characters such as `$` in a password. If adoption stops that, the
+        program may get a different password than before. Both cases cause a warning.
+        """
         moves = self.adoption.moves
         protected = {move.service for move in moves if move.scripts_read_values}
         return [warning for move in moves for warning in list_script_warnings(move)] + [
@@ -180,7 +184,8 @@ def wrap_variables(
 ) -> Move:
     """Return a copy of `move` in which a wrapper script exports `variables`.
 
-    The wrapper replaces their `*_FILE` variables. Raises InvalidRequest.
+    For example, the program then gets `DB_PASSWORD` instead of `DB_PASSWORD_FILE`. Raises
+    InvalidRequest.
     """
     for credential in find_credentials(resolved, Corrections())[move.service].credentials():
         key = credential.key
@@ -196,7 +201,11 @@ def wrap_variables(
 
 
 def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Left]:
-    """Yield unadopted variables that refer to a password already removed from the project."""
+    """Yield the variables that no longer get a real password.
+
+    Such a variable is not adopted, but refers to a password that has been removed from the
+    project's files.
+    """
     sources = {
         moved_variable.source for move in moves.values() for moved_variable in move.variables
     }
@@ -357,11 +366,11 @@ class _ServicePlanner:
         )
 
     def _private_file_options(self, files: list[SecretFile]) -> dict[str, str]:
-        """Return volume options that preserve the owner and mode of non-world-readable files.
+        """Return the volume options that keep a service's secret files private.
 
-        Some programs refuse a key file that other users can read. The options apply to the whole
-        volume. So the result is empty unless all of the service's credentials are such files, with
-        the same owner and mode.
+        Some programs refuse a key file that other users can read, so the options preserve the
+        files' owner and mode. But they apply to the whole volume. So the result is empty unless all
+        the service's credentials are private files with the same owner and mode.
         """
         entries = [
             project.mapping(self._resolved.configuration, "secrets", file.key) for file in files

@@ -40,7 +40,7 @@ class Reader(NamedTuple):
     names: tuple[str, ...]
     lines: tuple[int, ...] = ()
     prefix: str = ""
-    """The prefix that a compose lifecycle hook's command needs to get the secret variables."""
+    """The words to put before a command such as `post_start`, so that it gets the secrets."""
 
 
 def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) -> list[Reader]:

@@ -90,11 +90,11 @@ def carry_out(
     """Apply `removal` to the project's files, and return the paths of the edited files.
 
     This also adds the guard mounts, which stop services from starting without the override file.
-    `overrides` contains the texts of the override files to check the result with, starting with the
-    project's actual override file.
 
-    Raises InvalidRequest, and changes nothing, if the edits would change the resolved configuration
-    for any of `overrides`, or if a service in `moved` could start without an override file.
+    Two checks follow. First, `compose config` must give the same result as before, with each
+    override file in `overrides`. (The first of these texts is the project's real override file.)
+    Second, no service in `moved` must be able to start without an override file. If a check fails,
+    the edits are undone and InvalidRequest is raised.
 
     Files are written in place. That preserves their owner, mode and links, and avoids copying the
     remaining passwords to a temporary file.

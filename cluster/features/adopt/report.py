@@ -82,7 +82,10 @@ def list_rows(moves: Sequence[Move], new: set[tuple[str, str]]) -> Iterator[Row]
 
 
 def _describe_credentials(move: Move) -> Iterator[tuple[str, tuple[str, ...], str, str]]:
-    """Yield `name`, `secrets`, `way` and `detail` of each `Row` of a service."""
+    """Yield a tuple for each credential of a service, with the values for its report row.
+
+    The values are the `Row` fields `name`, `secrets`, `way` and `detail`.
+    """
     for variable in move.variables:
         way = (
             ("file", f"file, by {variable.setting}") if variable.setting else ("wrapper", "wrapper")
@@ -125,7 +128,10 @@ def list_notes(
 
 
 def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterator[str]:
-    """Yield a note for each command argument that is treated as a password but may be a name."""
+    """Yield a note for each command argument that may have been mistaken for a password.
+
+    For example, if the password is `postgres`, the same word after `-a` could also be a name.
+    """
 
     def names_in(credential: Credential) -> list[str]:
         return resolved.inserted_names(credential.service, credential.key)

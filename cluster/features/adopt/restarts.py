@@ -32,9 +32,10 @@ def with_restarts(adoption: Adoption, own_volumes: Container[str]) -> Adoption:
 
 
 def patch_restarts(text: str, before: Adoption, after: Adoption) -> str:
-    """Return the override file `text` with the restart-on-change volumes of `after`.
+    """Return the override file `text`, updated so that rotations restart containers.
 
-    The user's own edits of the file are preserved. Raises InvalidRequest.
+    Only the services that differ between `before` and `after` are changed. The user's own edits of
+    the file are preserved. Raises InvalidRequest.
     """
     if before == after:
         return text

@@ -1,8 +1,8 @@
 """Creates the secrets, configs and services for an adopted compose project.
 
-Objects that belong to anybody else are never changed, even if they have the expected names. An
-object belongs to the project only if its label `LABEL` has the project's owner value. Computing
-that value requires the private key of the operator who first adopted the project.
+Objects that belong to anybody else are never changed, even if they have the expected names. A label
+marks the project's own objects. The label's value is derived from the private key of the operator
+who first adopted the project.
 
 An existing secret is given to another service only if the secret is known to equal the password
 that this service already uses.
@@ -115,9 +115,10 @@ class Objects:
         """The labels of existing objects, by object type and then by lower-case name."""
 
     def find_unlabelled(self) -> list[str]:
-        """Return the existing secrets that should have the read-once label, but lack it.
+        """Return the existing secrets that still need a label which warns against rotation.
 
-        The label causes a warning when the secret is rotated.
+        The label is for secrets that a program reads only once, such as a database's initial
+        password.
         """
         return [
             name
@@ -140,10 +141,10 @@ class Objects:
         return sorted(values.keys() - self._marked.find_unchanged(values.values()))
 
     def find_lacking_script(self, *, refused: bool = False) -> list[Move]:
-        """Return the already adopted services whose `EXEC_FILE` script is missing or outdated.
+        """Return the adopted services whose script for `compose exec` is missing or outdated.
 
-        A service's configured commands can forbid adding the script. Such services are normally
-        omitted. With `refused`, only such services are returned.
+        The script cannot be added to a service that has a health or on-change command. If `refused`
+        is true, only those services are returned. Otherwise they are left out.
         """
         lacking = []
         for move in self._adoption.moves:
@@ -265,8 +266,8 @@ class Objects:
     def _config_labels(self, move: Move, labels: Mapping[str, str]) -> dict[str, str]:
         """Return the labels for a service's new config.
 
-        If the service is otherwise unchanged, the config gets the service's labels, so that the
-        service's team may use the config.
+        Normally the result is `labels`. But if the config is the only change to an existing
+        service, it gets that service's labels, so that the service's team can use it.
         """
         is_new = move.service in self._changed
         return dict(labels if is_new else self._labels["service"][move.name.lower()])

@@ -444,9 +444,9 @@ def _add_checkpoint_flags(verify: arguments.Parser) -> None:
 def _compare_checkpoint(args: Namespace, file: bytes) -> api.AuditVerdict:
     """Ask a manager to compare the audit log with the signed checkpoint in `file`.
 
-    The signature is first checked locally, which raises the errors of `verify_statement`. The
-    exception is a checkpoint signed before `backup restore --new-authorities`: only the manager
-    still has the old CA certificates to check such a signature.
+    The signature is first checked locally, which can raise the errors of `verify_statement`. If a
+    restore has replaced the signer's CA, only the manager still has the old CA certificate. In that
+    case, the manager's check of the signature is accepted instead.
     """
     connection, request = connect(args), api.verify_against_checkpoint(body=file)
     try:

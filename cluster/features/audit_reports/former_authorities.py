@@ -62,8 +62,9 @@ def find_forged_export(
 ) -> str:
     """Return why an audit export file may be forged, or "" if there is no such sign. Blocking.
 
-    A file is suspect if it is sealed with a root key that a restore replaced, and is unknown to the
-    restored backup. `root_keys` contains the replaced root keys, by id.
+    `root_keys` contains the root keys that a restore replaced, by id. A thief may have them. So a
+    file that is encrypted with such a key is trusted only if it was exported before the restored
+    backup was made.
     """
     for former in formers:
         keys = [root_keys[key_id] for key_id in former.root_key_ids if key_id in root_keys]
