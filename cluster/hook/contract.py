@@ -57,10 +57,10 @@ class HookCall:
     new: Credential
     previous: Credential
     active: tuple[Credential, ...] = ()
-    """The secret's versions, besides `new` and `previous`, that the database must still accept.
+    """Further versions of the secret that the database must continue to accept.
 
-    Such a version is pinned by a service or is still in its overlap period. Only database hooks
-    receive this field.
+    These versions are pinned by a service, or are still in their overlap period. The versions in
+    the fields `new` and `previous` are not included. Only database hooks receive this field.
     """
 
     @property

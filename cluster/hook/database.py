@@ -20,7 +20,7 @@ class RoleServer(Protocol):
     account: str
 
     async def list_roles(self, timeout_s: float) -> list[str]:
-        """Return the database roles created for the secret's versions that can still log in.
+        """Return the secret's database roles that can still log in.
 
         Nothing is changed. Raises HookFailed if the query fails.
         """

@@ -51,7 +51,10 @@ class Timeline(NamedTuple):
 
     @property
     def rows(self) -> list[int | None]:
-        """The version number for each row of the chart, descending; None (unknown) is last."""
+        """The version numbers that label the chart's rows, highest first.
+
+        If the version is unknown for some period, the last row is None.
+        """
         return sorted({bar.version for bar in self.bars}, key=lambda version: -(version or 0))
 
 

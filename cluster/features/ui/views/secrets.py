@@ -170,9 +170,11 @@ def _fetch_paused_rollout(client: PageClient, name: str) -> Rollout | None:
 def rollback_target(secret: Secret, revoked: Container[int] = ()) -> int | None:
     """Return the version to suggest for a rollback: the version just before the primary.
 
-    Returns None if that version is unsafe to restore, because it was exposed, was already rolled
-    back, has an expiry date, has been destroyed or is listed in `revoked`. Also returns None if the
-    secret has a hook, because the hook has replaced the old password at the third party.
+    Returns None if a rollback to that version is unsafe or impossible:
+
+    - The version was exposed, is listed in `revoked`, or has an expiry date.
+    - An earlier rollback withdrew the version, or its value has been destroyed.
+    - The secret has a hook, which has already changed the password at the third party.
     """
     schedule, versions = secret.get("schedule"), secret["versions"]
     primary = next((version["number"] for version in versions if version["state"] == "primary"), 0)
