@@ -29,7 +29,7 @@ REFUSED: Final = 400
 NAMES: Final = ("held", "idle", "red", "n1")
 """The names of existing objects, for use in the paths of generated requests.
 
-The operator who sends the requests is not listed, so that no request removes that operator.
+The test's own operator is left out, because a generated request could otherwise delete it.
 """
 SHOWN: Final = 20
 
@@ -73,7 +73,7 @@ class Judge:
     def __init__(self, running: RunningCluster, described: dict[str, Any]) -> None:
         self._running = running
         self._described = json.dumps(described)
-        """The OpenAPI document as JSON. Error messages may quote input that also occurs here."""
+        """The OpenAPI document as JSON. Its text is public, so errors are allowed to quote it."""
         assert running.operator is not None
         self._context = running.operator.context()
         self.statuses: Counter[str] = Counter()

@@ -14,7 +14,10 @@ from tests.search.fuzz.target import CANARY, Target
 
 
 def _open_searches() -> Decoder:
-    """Return an LDAP decoder that awaits responses to two searches (ids 1, 2) and StartTLS (3)."""
+    """Return an LDAP decoder that expects responses to three requests.
+
+    Message ids 1 and 2 are searches, and id 3 is a StartTLS request.
+    """
     decoder = Decoder()
     decoder.session.search_request()
     decoder.session.search_request()

@@ -122,7 +122,7 @@ def _envelope(data: bytes) -> None:
 
 
 def _offered_keys(data: bytes) -> None:
-    """Decode `data` as a node's `Hello`, and encrypt a value with a public key that it offers."""
+    """Decode `data` as a node's `Hello`, and encrypt a value with the public key in it."""
     message = wire.decode_from_agent(data)
     if isinstance(message, wire.Hello):
         recipient = Recipient.choose(message.envelope_keys, "node", "session")

@@ -1,7 +1,8 @@
 """Fuzz targets for signing keys and image signatures.
 
-A fuzzer cannot usefully mutate data inside base64. So each embedded format has an extra target,
-which applies base64 to the fuzzer's input before parsing it.
+These formats contain base64-encoded parts, which a fuzzer cannot usefully mutate. Each such part
+therefore has its own target. That target encodes the fuzzer's input as base64, and then calls the
+parser.
 """
 
 import base64

@@ -17,10 +17,10 @@ from tests.search.mutants.worker import COLLECT_ONLY, Job, Outcome
 
 PROCESSOR_S: Final = 30.0
 WALL_S: Final = 300.0
-"""The wall-time limit for one test; the slowest test takes about a second.
+"""The wall-clock timeout for one test; the slowest test takes about a second.
 
-A mutant that loops reaches `PROCESSOR_S` instead, however busy the machine is. Only a mutant that
-blocks for ever reaches this limit.
+This timeout only has to catch a mutant that blocks for ever. An endless loop is caught by the CPU
+time limit, `PROCESSOR_S`, which does not depend on the machine's load.
 """
 
 
