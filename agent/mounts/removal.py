@@ -43,9 +43,12 @@ def erase_detached(
 ) -> dict[wire.FileSpec, str]:
     """Erase the old copies in `mount` of secrets that were removed from `service`.
 
-    A file that was only renamed, or now holds a different secret, keeps its old copy for the usual
-    one-minute grace period. The result maps each such file to the newest subdirectory that contains
-    an old copy.
+    After an update, the previous files normally stay in their subdirectory for a minute. A removed
+    secret must go at once. A secret does not count as removed if its file was renamed, or if
+    another secret took over its file name.
+
+    Returns the old files that stay for one of these two reasons. Each maps to the newest
+    subdirectory that contains it.
     """
     references = {(file.secret_id, file.target) for file in service.files}
     remaining: dict[tuple[str, str], tuple[wire.FileSpec, str]] = {}
@@ -63,11 +66,12 @@ def erase_detached(
 def find_detached(
     earlier: wire.ServiceAssignment | None, held: set[str], service: wire.ServiceAssignment
 ) -> set[str]:
-    """Return the file names in `held` whose files contain a secret removed from `service`.
+    """Return the names of the files that contain a secret that was removed from `service`.
 
-    `earlier` is the assignment from which the files were written, or None if unknown, as in a
-    volume written by an older release. With None, the removal of any file also selects all rendered
-    templates, because they might contain the removed secret.
+    `held` names the files to examine. `earlier` describes the service when they were written.
+
+    `earlier` is None for a volume that an older release wrote. It is then unknown which secrets a
+    template contains. So if any file was removed, all templates are returned too.
     """
     if earlier is not None:
         return held - detached.list_targets(detached.select_remaining(earlier, service))

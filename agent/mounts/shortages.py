@@ -22,7 +22,7 @@ class Shortages:
         self._full_mounts: dict[str, tuple[Path, _Space]] = {}
 
     def await_budget(self, service_id: str, size: int) -> None:
-        """Record that a service's files need `size` bytes, which the memory limit disallows now."""
+        """Record that a service waits for `size` bytes of the node's memory budget."""
         self._needed_bytes[service_id] = size
 
     def await_space(self, service_id: str, path: Path) -> None:

@@ -37,9 +37,9 @@ class Watchers:
         """O_PATH descriptors of deleted files that still need an inotify event, keyed by path."""
 
     def wake(self, superseded: str, targets: Iterable[str]) -> None:
-        """Trigger inotify events on the old files `targets` in the subdirectory `superseded`.
+        """Trigger inotify events on replaced files, now and again after `REMINDER_S` seconds.
 
-        A second event is scheduled for `REMINDER_S` seconds later.
+        `targets` names the files, and `superseded` names their subdirectory.
         """
         for target in targets:
             path = f"{superseded}/{target}"
