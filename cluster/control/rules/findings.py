@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.api.status import Finding, FindingObject, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 
 ASK_AN_ADMIN: Final = "an admin sees which"
-"""The hint in a `status` message that omits the names of objects which the reader may not see."""
+"""The text that `status` prints when the operator is not allowed to see the objects' names."""
 
 
 def about(kind: str, name: str = "") -> FindingObject:

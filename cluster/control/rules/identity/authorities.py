@@ -50,10 +50,10 @@ MAX_RELOAD_TIME_S: Final = 60.0
 Agents retain replaced files for the same time.
 """
 _RELOAD_FRACTION: Final = 0.2
-"""The wait for applications to reload in a CA rotation, as a fraction of certificate lifetime.
+"""How long a CA rotation waits for programs to reload, relative to a certificate's lifetime.
 
-An ordinary renewal leaves at least this fraction of the old certificate's lifetime. So the wait is
-long enough for an application that copes with ordinary renewals.
+After an ordinary renewal, a program may have no more than this time to load its new certificate. So
+a program that copes with renewals also copes with a CA rotation.
 """
 
 

@@ -5,11 +5,11 @@ from typing import Final
 from strongroom.cluster.store.records.members import JoinTokenRecord
 
 TRUST_PREFIX: Final = "trust/"
-"""The prefix that marks a stored join token as a trust token.
+"""The prefix that marks a stored join token as a trust token (see `node_trust`).
 
-A trust token (see `node_trust`) is stored as a node's join token that is restricted to the name
-`trust/<node id>`. That is not a valid node name, so managers of earlier releases, which do not know
-trust tokens, let nobody join with the token.
+A join token can be limited to one node name. A trust token is stored as such a token, with the name
+`trust/<node id>`. No node can have that name, so a manager of an earlier release lets nobody join
+with the token.
 """
 
 

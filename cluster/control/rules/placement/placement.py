@@ -72,17 +72,17 @@ from strongroom.cluster.store.view import View
 
 
 SHORT_NAMED: Final = 10
-"""The most services with missing tasks that `strongroom status` lists by name.
+"""The maximum number of services that `strongroom status` names as having too few tasks.
 
 The number is limited because diagnosing each service requires a scan of all nodes.
 """
 
 
 def uid_seniority(service: ServiceRecord) -> tuple[float, float, str]:
-    """Return a sort key that orders services by how long they have had their uid, longest first.
+    """Return a sort key that decides which of two services with the same uid keeps a node.
 
-    The key is the time of the service's last update. This is sufficient because a uid conflict
-    arises only from an update, and the next placement round resolves the conflict.
+    The service that was updated less recently sorts first and wins. Such a conflict arises only
+    from an update and is resolved at once, so that service had the uid first.
     """
     return service.updated_at, service.created_at, service.id
 
@@ -104,7 +104,10 @@ def _describe_shortage(replicas: int, missing: int, taken: int) -> str:
 
 
 def _describe_left_out(taken: int) -> str:
-    """Return the message for a global service whose uid is in use on `taken` nodes."""
+    """Return a message saying that a uid conflict keeps a global service off some nodes.
+
+    `taken` is the number of those nodes.
+    """
     return (
         f"it is missing on {taken} of the nodes that fit: another service has its uid there; give "
         "each service a uid of its own"
@@ -277,7 +280,10 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
 
 
 def _propose_update(view: View, service: ServiceRecord) -> Fix | None:
-    """Suggest an update for a service that could not be placed even if all nodes were ready."""
+    """Suggest a `service update` that removes impossible constraints or lowers the replicas.
+
+    Returns None if neither would help, for example because the nodes are merely down.
+    """
     nodes = [stored.record for stored in view.nodes.values() if stored.record.revoked_at is None]
     if not nodes:
         return None
@@ -327,7 +333,7 @@ def _find_uid_conflicts(
 
 _GLOBAL: Final = "global: the node fits"
 _RANKED_PER_LOOK: Final = 16
-"""A cost estimate: ranking this many nodes by load takes as long as examining one task."""
+"""How many nodes can be sorted by load in about the time needed to examine one task."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -404,8 +410,8 @@ class Part:
     whole: Collection[str]
     """The ids of the services to plan across all nodes.
 
-    A service is included if it has changed, has a task to move, or shares a uid with such a
-    service.
+    These are the services that have changed or have a task to move. Any service that shares a uid
+    with one of them is included too.
     """
     node_ids: Collection[str]
     """The ids of the nodes that have changed since the last placement round."""
@@ -469,7 +475,7 @@ class Plan:
         for task in sorted(tasks, key=lambda task: task.id):
             self._tasks.setdefault(task.service_id, []).append(task)
         self._load: Counter[str] = Counter()
-        """The number of tasks on each node. In a partial plan, it is relative to `Part.load`."""
+        """The number of tasks on each node. If a `Part` is set, add `Part.load` for the total."""
         self._all_loads: dict[str, int] | None = None
         """A cache of the total number of tasks on each node, or None until it is first needed."""
         self._uid_owners = defaultdict[int, dict[str, str]](dict)
@@ -646,8 +652,9 @@ class Plan:
     def _add_on_changed_nodes(self, service: ServiceRecord, part: Part) -> None:
         """Place new tasks of a service, considering only the changed nodes in `part`.
 
-        The service must be global, or have more replicas than suitable nodes. Such a service
-        already has a task on every unchanged node that is suitable.
+        Use this only for a service that takes every suitable node: a global service, or a service
+        with more replicas than nodes. It already has a task on each suitable node that did not
+        change.
         """
         if self._part_pool is None:
             self._part_pool = self._pool_of(part.node_ids)
@@ -843,7 +850,7 @@ class Plan:
     def _drop_task(
         self, service: ServiceRecord, existing: _ExistingTasks, ending: task_history.Ending
     ) -> None:
-        """End a task that `_keep_tasks` had retained, and release its load and uids on its node."""
+        """End a task that was first planned to stay, and update its node's load and uids."""
         task = ending.task
         self._end_task(existing, ending)
         self._add_load(task.node_id, -1)

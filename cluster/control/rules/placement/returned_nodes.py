@@ -52,7 +52,7 @@ class FormerTask:
         return services.new_task(ServiceId(self.service.id), self.ended.node_id, now_s, reason)
 
     def history_with(self, state: services.FormerTaskState) -> services.TaskHistoryRecord:
-        """Return a copy of the service's task history with this task's `files_state` changed."""
+        """Return a copy of the service's task history, with `state` recorded for this task."""
         record = self.history.record
         ended = (
             entry.with_files_state(state) if entry is self.ended else entry
@@ -81,15 +81,17 @@ def list_reported(view: View) -> list[FormerTask]:
 def list_retained_tasks(view: View) -> list[services.TaskRecord]:
     """Return a task record for each moved task whose files are still on a reconnected node.
 
-    Previews of node reservations and secret confinements count these tasks as affected too.
+    Reserving the node or confining a secret can remove those files, so a preview of either change
+    must include these tasks.
     """
     return [former.as_task() for former in list_reported(view)]
 
 
 def nodes_left_behind(view: View, rollout: RolloutRecord) -> list[str]:
-    """Return the names of the nodes that hold an outdated version which `rollout` will not replace.
+    """Return the names of the nodes that will still have an old version after `rollout`.
 
-    These nodes retain the files of a task that was moved away while they were down.
+    Such a node was down, and its task moved elsewhere. The node still has the task's files, but
+    rollouts no longer update them.
     """
     histories = view.task_histories.intact(
         frozenset(target.service_id for target in rollout.targets)
