@@ -47,8 +47,8 @@ def check_fields(
 def read_file(path: Path, what: str, *, private: bool = False, limit: int = _FILE_BYTES) -> bytes:
     """Read a file that a hook uses, after checking the file's permissions and size.
 
-    Raises HookFailed if anybody except root and the manager's user can write the file or, when
-    `private` is true, read the file. `what` names the file in errors.
+    Only root and the manager's user may have write access. If `private` is true, the same applies
+    to read access. Raises HookFailed if a check fails. `what` names the file in errors.
     """
     found = check_owned(path, what)
     if private and found.st_mode & _OTHERS:

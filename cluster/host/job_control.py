@@ -46,14 +46,14 @@ def should_forward(number: int, code: int, sender: int) -> bool:
 
 
 def suspend(number: int, reports: int | None = None) -> None:
-    """Suspend this process until SIGCONT arrives, to mirror a suspended child program.
+    """Suspend this process until SIGCONT arrives, because the child has been suspended.
 
-    `number` is the signal that stopped the child, or 0 to do nothing. If the file descriptor
-    `reports` is readable, the child's state has changed again, and this process continues at once.
+    `number` is the signal that stopped the child, or 0 to do nothing. `reports` is a pipe that
+    announces changes of the child's state. If a newer report is already waiting there, this process
+    continues at once.
 
-    Only SIGTSTP, SIGTTIN and SIGTTOU are used, never SIGSTOP. The kernel ignores those three
-    signals if there is no shell that could resume the job, so this process cannot be left suspended
-    forever.
+    The process stops itself with SIGTSTP, SIGTTIN or SIGTTOU. Unlike SIGSTOP, these signals are
+    ignored when there is no shell to resume the job, so the process cannot stay suspended forever.
     """
     if number == signal.SIGSTOP and os.isatty(0):
         number = signal.SIGTSTP  # editors react to Ctrl-Z that way
@@ -81,7 +81,10 @@ class StopReports:
         fcntl.fcntl(self.reader, fcntl.F_SETFL, os.O_NONBLOCK | os.O_ASYNC)
 
     def send(self, number: int) -> None:
-        """Report that signal `number` has suspended the wrapped program, or 0 if it resumed."""
+        """Report that the wrapped program was suspended or resumed.
+
+        `number` is the signal that suspended the program, or 0 if it has resumed.
+        """
         with suppress(OSError):
             os.write(self.writer, bytes([number]))
 
@@ -104,7 +107,8 @@ class StopReports:
 def is_called_by_shell() -> bool:
     """Return whether the parent process, ignoring any `sudo`, is a shell.
 
-    This matters because a shell reports a child killed by SIGINT as exit status 130.
+    After Ctrl-C, a wrapper should end with status 130. Under a shell it can do so by dying of
+    SIGINT, because a shell reports that as 130.
     """
     process = Path("/proc", str(os.getppid()))
     try:

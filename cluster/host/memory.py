@@ -63,7 +63,7 @@ def usable_memory(root: Path = Path("/")) -> int:
 
 
 def lock_refusal() -> str:
-    """Return why this process cannot lock all its memory, and what to do; empty if it can."""
+    """Return why this process cannot lock its memory, with advice, or "" if it can."""
     limit = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
     if limit == resource.RLIM_INFINITY:
         return ""
