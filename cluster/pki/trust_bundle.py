@@ -130,7 +130,7 @@ def _check_signed(certificate: x509.Certificate, root: x509.Certificate) -> None
 
 @dataclass(frozen=True, slots=True)
 class ProvenCluster:
-    """The join addresses of a cluster, with its verified trust bundle."""
+    """A cluster's verified trust bundle, and the addresses where new machines join."""
 
     addresses: Sequence[str]
     """The managers' join addresses (host:port), in the order in which they are tried."""
@@ -142,8 +142,9 @@ class ProvenCluster:
         """Download the cluster's CA certificates, and verify them against `root_digest`.
 
         Raises PermissionDenied if the cluster's root certificate has a different digest. Raises
-        InvalidRequest if the server demands a client certificate (so the port is not a join port),
-        or if this process cannot create the memory files needed to load a certificate.
+        InvalidRequest if the server demands a client certificate, which means that the address has
+        the wrong port. Also raises InvalidRequest if this process cannot create a memfd, which it
+        will need to load its new certificate.
         """
         # Every join, enrolment and sign-on begins here, so no token is spent in vain.
         require_memory_files()

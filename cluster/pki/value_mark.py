@@ -22,7 +22,7 @@ from typing import Final
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _RANDOM: Final = 10
-"""The number of random characters that keep a request id unique when a digest is embedded."""
+"""How many characters of a request id stay random when a mark replaces the rest."""
 _MARK_SIZE: Final = 10
 """The size in bytes of the value digest embedded in a request id (16 base32 characters)."""
 
@@ -37,7 +37,10 @@ def private_mark(key_pem: SecretBytes, name: str, value: SecretBytes) -> bytes:
 
 
 def marked(request_id: str, key_pem: SecretBytes, name: str, value: SecretBytes) -> str:
-    """Return `request_id` with its end replaced by a keyed digest of `value`; idempotent."""
+    """Return `request_id` with its last 16 characters replaced by a mark of `value`.
+
+    `name` is the secret's name. Marking the result again with the same value changes nothing.
+    """
     random = request_id[:_RANDOM]
     salt = salt_of(key_pem, f"{random} {name}")
     mark = hashlib.scrypt(value.reveal(), salt=salt, n=2**14, r=8, p=1, dklen=_MARK_SIZE)

@@ -158,8 +158,8 @@ def parse_loopback_url(url: str) -> LoopbackUrl:
 def short_address(path: str | os.PathLike[str]) -> Iterator[str]:
     """Yield an address for `path` that fits into the 108 bytes of a unix socket address.
 
-    A long path is reached through a descriptor of its directory, so the address is valid only
-    inside the block.
+    If `path` is too long, this function opens its directory and yields `/proc/self/fd/N/NAME`. That
+    address is valid only inside the `with` block.
     """
     if len(os.fsencode(path)) <= _MAX_ADDRESS_BYTES:
         yield str(path)

@@ -30,10 +30,9 @@ PATHS_ONLY = "paths"
 """The isolation level at which `exec` provides /run/secrets, but does not isolate services."""
 NO_ISOLATION = "none"
 SWAP = "swap"
-"""The word by which a dev node reports that only active swap prevents isolating services.
+"""The word that a dev node prints at startup if swap is why it cannot isolate services.
 
-The node prints the word after its isolation level. This happens on systems without the `noswap`
-mount option.
+This happens if swap is active and tmpfs lacks the `noswap` mount option.
 """
 
 

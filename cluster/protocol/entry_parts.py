@@ -1,8 +1,9 @@
-"""Names the files of the secrets that `secret import --templates` splits a value into.
+"""Builds and recognises file names of the form `TARGET.partN`.
 
-That command turns a value that contains variables, such as a database URL, into a template. Each
-piece of literal text between the variables is stored as a secret, with the file name
-`TARGET.partN`. Managers recognise such secrets by their file names, to give suitable advice.
+A value such as a database URL can contain variables. `secret import --templates` turns such a value
+into a template with the file name TARGET. Each piece of literal text between the variables becomes
+a secret, with the file name `TARGET.partN`. Managers recognise these secrets by their file names,
+to give suitable advice.
 """
 
 
@@ -12,6 +13,6 @@ def part_target(target: str, number: int) -> str:
 
 
 def is_part_of(target: str, file: str) -> bool:
-    """Return whether `file` is named `TARGET.partN`, as a piece of the template `target` is."""
+    """Return whether `file` consists of `target`, the text `.part` and a number."""
     stem, _, number = file.rpartition(".part")
     return stem == target and number.isdigit()

@@ -297,7 +297,7 @@ class WrongEngine(Conflict):
 
 
 class MountRefused(Conflict):
-    """The agent refuses to write secrets to a directory that may not be held in memory only."""
+    """The agent refuses to write secrets to a directory, because they could reach a disk."""
 
     code = "mount_refused"
     default_message = "the mount is not safe for secrets; run `strongroom-agent doctor`"
@@ -403,7 +403,7 @@ class OpenFailed(IntegrityError):
 
 
 class StoreRolledBack(IntegrityError):
-    """The store has a record or revision that is older than what was already read from it."""
+    """The store went back in time: a record or revision is older than at an earlier read."""
 
     code = "store_rolled_back"
     default_message = (

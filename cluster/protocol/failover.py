@@ -29,7 +29,8 @@ class Failover:
     def move_on(self, known: Sequence[str] = ()) -> None:
         """Prepare the next attempt by moving the addresses that just failed to the end.
 
-        Any manager address in `known` that is not in the order yet is put first.
+        `known` lists the managers' addresses that the caller knows by now. Any new address among
+        them is tried first.
         """
         count = self.order.index(self.reached) + 1 if self.reached else len(self.order)
         learnt = (endpoint for endpoint in known if endpoint not in self.order)

@@ -7,8 +7,8 @@ from typing import Final
 class Code(StrEnum):
     """A type of problem that `strongroom status` reports.
 
-    If only the first affected objects are reported by name, the entry that counts the remaining
-    objects has the same code.
+    If many objects have the same problem, the report names a few, and adds an entry that counts the
+    rest. That entry has the same code.
     """
 
     # Managers and their store.

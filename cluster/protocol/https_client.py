@@ -87,9 +87,9 @@ def connect_any(
 ) -> tuple[socket.socket, str]:
     """Connect to the first reachable endpoint; return the socket and the Host header's value.
 
-    If `trust_domain` is given and the server's valid certificate is not a manager's certificate,
-    PermissionDenied is raised. No further endpoint is tried then, because such a server indicates
-    an attack, not an outage.
+    If `trust_domain` is given, the server must be a manager of that cluster. Any other valid
+    certificate indicates an attack, not an outage. So this function then raises PermissionDenied,
+    and tries no further endpoint.
     """
     connection, endpoint = _connect_first(endpoints, context, wait)
     if not isinstance(connection, ssl.SSLSocket):
@@ -104,9 +104,10 @@ def connect_any(
 
 
 def cause_of(error: errors.ClusterError) -> str:
-    """Return a connection error's message without the text that applies only to managers.
+    """Return the message of a connection error, without any mention of managers.
 
-    Use this function when the server is not a manager, such as the server of a hook.
+    This module's messages assume that the server is a manager. Use this function for other servers,
+    such as the server of a hook.
     """
     cause = error.message.removesuffix(f"); {LOCKED_ADVICE}")
     cause = cause.removesuffix(f"); {certificate_dates.CLOCK_ADVICE}")

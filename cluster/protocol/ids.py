@@ -27,10 +27,10 @@ ID_SIZE = 16
 """The number of random bytes in an id. In base32 they make 26 characters."""
 
 FORMER_MANAGER = "former manager"
-"""The `exposed_by` text for versions that predate `backup restore --new-authorities`.
+"""The text that is stored in place of a node's name when a restore exposes a version.
 
-That command marks existing secret versions as exposed. Normally `exposed_by` is the name of an
-evicted node.
+A version's field `exposed_by` normally names the evicted node that had the version. But `backup
+restore --new-authorities` marks versions as exposed without any eviction.
 """
 
 _BASE32 = "abcdefghijklmnopqrstuvwxyz234567"
@@ -87,9 +87,11 @@ def strip_directory(target: str) -> str:
 def qualify_target(target: str, files: Iterable[tuple[str, str]]) -> str:
     """Return an argument for `--secret-rm` or `--config-rm` that selects only the file `target`.
 
-    `files` has a (secret or config name, file name) pair for each file of the service. The flags
-    match secret and config names before file names. So if `target` is also the name of another
-    file's secret or config, the result is `/run/secrets/TARGET`. Otherwise the result is `target`.
+    Usually this is `target` itself. But suppose that a service has a file named `db`, and also a
+    secret named `db` in another file. `--secret-rm db` would select that secret, so the result is
+    `/run/secrets/db`.
+
+    `files` has a (secret or config name, file name) pair for each file of the service.
     """
     is_ambiguous = any(source == target and other != target for source, other in files)
     return f"/run/secrets/{target}" if is_ambiguous else target

@@ -66,8 +66,8 @@ def split_ack(ack: wire.Ack) -> list[wire.Ack]:
 def split_held(held: Iterable[wire.VersionKey], names: Mapping[str, str]) -> list[wire.Held]:
     """Split the list of versions that a node has into one or more Held messages.
 
-    `names` maps secret ids to names. If a manager gets only the first message, it resends the
-    values of the versions that are listed in the other messages.
+    `names` maps secret ids to names. It is harmless if a manager gets only the first message. The
+    manager then sends some values that the node already has.
     """
 
     def size_of(key: wire.VersionKey) -> int:

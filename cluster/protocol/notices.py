@@ -65,9 +65,9 @@ def owes_notification(notice: str) -> bool:
 
 
 def start_failure_in(notice: str) -> str:
-    """Return the failure text in `notice` if a program has not started with its new files.
+    """Return the failures in `notice` if they mean that a program lacks its new secrets.
 
-    This is the case if the program failed after a restart, or still has an old secret in its
+    Two failures count: the program failed after a restart, or it still has an old secret in its
     environment. Otherwise the result is "".
     """
     failure = failure_in(notice)

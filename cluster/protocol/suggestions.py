@@ -143,9 +143,10 @@ def _correct(word: str, known: Collection[str]) -> list[str]:
 
 
 def _correct_flag_word(word: str, vocabulary: Collection[str]) -> list[str]:
-    """Return one word of a flag name as a list of words, corrected against `vocabulary`.
+    """Correct a typo in one word of a flag's name, using the known words in `vocabulary`.
 
-    The prefix `un` or `no` becomes a separate word: `unconfine` gives `["un", "confine"]`.
+    The result is a list, because the prefix `un` or `no` becomes a separate word: `unconfine` gives
+    `["un", "confine"]`.
     """
     if word in vocabulary or word in _ADDING or word in _REMOVING:
         return [word]

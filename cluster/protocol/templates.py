@@ -89,10 +89,10 @@ CAPABILITIES: Final = frozenset(
         *FilterName,
     )
 )
-"""The capability names of the template formats and filters that older agents lack.
+"""The names of the template features that older agents lack, such as `template:toml`.
 
-Each agent announces the capabilities that it has. A template that uses one of these formats or
-filters requires store format 3.
+Each agent tells its manager which of these features it supports. A template that uses any of them
+requires store format 3.
 """
 _OPEN: Final = b"{{"
 _ACTION: Final = re.compile(

@@ -2,12 +2,13 @@
 
 The agent sends Hello. The manager replies with Welcome, Values and a Snapshot. After each change,
 the manager sends Values and a Delta. A Values message has the encrypted secret values that the next
-Snapshot or Delta needs. The agent confirms each Snapshot or Delta with an Ack. If a Delta's `base`
-is not the revision that the agent applied last, the agent sends Resync and gets a Snapshot.
+Snapshot or Delta needs. The agent confirms each Snapshot or Delta with an Ack. If the agent has
+missed a Delta, it sends Resync and gets a Snapshot.
 
 The order of fields is part of the wire format. `FORMAT` is the format's version, and Hello lists
-the versions that the agent supports. A newer message type is sent only if the receiver's Hello or
-Welcome lists a capability for that type. Reference: docs/reference/formats.md#session.
+the versions that the agent supports. A *capability* is the name of a feature that older releases
+lack. Each side lists its capabilities in Hello or Welcome, and gets a newer type of message only if
+it has the capability. Reference: docs/reference/formats.md#session.
 """
 
 from enum import StrEnum
@@ -46,17 +47,23 @@ SIGNED_IMAGES: Final = "signed-images"
 ENGINE_REPORTS: Final = "engine-reports"
 """The capability that a manager announces if it accepts EngineReport messages."""
 INVENTORY: Final = "inventory"
-"""An agent's capability to handle InventoryRequest and `ServiceAssignment.retained`."""
+"""The capability of an agent to list its files after a restore, and keep lost versions.
+
+See InventoryRequest and `ServiceAssignment.retained`.
+"""
 USE: Final = "use"
 """The capability to report whether programs still use a service's files.
 
-An agent with this capability responds to UseRequest and obeys `ServiceAssignment.kept`. A manager
-with this capability accepts UseReport.
+An agent with this capability responds to UseRequest. It can also keep the files of a former task
+(`ServiceAssignment.kept`). A manager with this capability accepts UseReport.
 """
 MAJORITY: Final = "majority"
 """The capability of a manager to send MajorityState messages, or of an agent to accept them."""
 NOTICES: Final = "notices"
-"""A manager's capability to tell progress reports from failures in `OnChangeResult.error`."""
+"""The capability of a manager to accept progress reports in `OnChangeResult.error`.
+
+An older manager would take any text in that field for a failure.
+"""
 MAX_INVENTORY_PARTS: Final = 128
 """The maximum number of Inventory messages in response to one InventoryRequest."""
 MAX_BLOCKED_CONTAINERS: Final = 64
@@ -64,11 +71,18 @@ MAX_BLOCKED_CONTAINERS: Final = 64
 MAX_HELD_PARTS: Final = 64
 """The maximum number of `Held` messages that an agent may send after its `Hello`."""
 DEFERRED: Final = -1
-"""A special `spec_number`: the service's real assignment will follow in a later Delta."""
+"""Marks a ServiceAssignment as a placeholder, when used as its `spec_number`.
+
+The service's real files and settings follow in a later Delta.
+"""
 RETAINED: Final = -2
-"""A special `spec_number`: the node has no task of the service, but keeps `retained` files."""
+"""The `spec_number` of a ServiceAssignment that only preserves files after a restore.
+
+According to the restored store, the node does not run the service. But the node has lost versions
+for that service, and must keep their files.
+"""
 FORMER_TASK: Final = -3
-"""A special `spec_number`: the service's task moved elsewhere while this node was down."""
+"""The `spec_number` of a ServiceAssignment whose task moved while the node was down."""
 
 
 class RevisionPair(msgspec.Struct, frozen=True, array_like=True):
@@ -148,7 +162,7 @@ class HealthCheck(msgspec.Struct, frozen=True, array_like=True):
 
 
 class TeamSignatures(msgspec.Struct, frozen=True, array_like=True):
-    """The images that one team in a signing policy has signed, as sorted `sha256:HEX` digests."""
+    """The images that one team has signed, as sorted `sha256:HEX` digests."""
 
     team: str
     signed: tuple[str, ...]
@@ -157,8 +171,9 @@ class TeamSignatures(msgspec.Struct, frozen=True, array_like=True):
     is_complete: bool = False
     """Whether `signed` and `withdrawn` are known to cover all of the team's signatures.
 
-    False if a restore or a damaged record may have lost a signature since the team was added to the
-    signing policy. A container then keeps its files even if its image is in neither list.
+    A restore or a damaged record can lose signatures. This field is false if that might have
+    happened since the team was added to the signing policy. An image in neither list might then be
+    signed after all, so its containers keep their files.
     """
 
 
@@ -175,7 +190,7 @@ class SigningPolicy(msgspec.Struct, frozen=True, array_like=True):
     If this is set, no new container gets files, but running containers keep their files.
     """
     incarnation: str = ""
-    """The `Incarnation.unique` of the store that this policy was read from."""
+    """The random id of the store's incarnation at the time when this policy was read."""
 
 
 class FormerTaskVersion(msgspec.Struct, frozen=True, array_like=True):
@@ -218,8 +233,8 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     fault: str = ""
     """Why the service's files cannot be updated on the node; normally empty.
 
-    If set, the node keeps the service's existing files. Either the agent sets this field, or the
-    manager sets it and sends no files.
+    If set, the node keeps the service's existing files. A manager that sets this field sends no
+    files. The agent can also set it, after receiving the assignment.
     """
     templates: tuple[TemplateText, ...] = ()
     """The source text of the service's templates.
@@ -233,7 +248,10 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     The policy can change while `spec_number` stays the same.
     """
     retained: tuple[str, ...] = ()
-    """The ids of secrets and configs whose already mounted files the agent must leave unchanged."""
+    """The ids of the secrets and configs whose files the agent must leave unchanged.
+
+    After a restore, this protects the versions that the node has but the backup lacks.
+    """
     labels: tuple[str, ...] = ()
     """The service's labels, each as `KEY=VALUE`. Managers up to release 0.2.0 omit them."""
     kept: tuple[FormerTaskVersion, ...] = ()
@@ -243,10 +261,10 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     down. The agent removes the service's files of all other versions.
     """
     withheld: tuple[FileSpec, ...] | None = None
-    """The files that the service should have, if its assignment is too large for the node.
+    """The files that the manager does not deliver, because the node has no room for them.
 
-    The files are not delivered, and their entries omit the secrets that templates insert. The agent
-    erases the service's secrets that are not in this list. Agents up to 0.6.0 ignore this field.
+    The list tells the agent which secrets still belong to the service, so that it can erase the
+    others. `template` is None in every entry. Agents up to 0.6.0 ignore this field.
     """
 
 
@@ -292,7 +310,10 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     capabilities: tuple[str, ...] = ()
     """The agent's protocol features added after release 0.2.0. Managers ignore unknown names."""
     held_parts: int = 0
-    """How many `Held` messages the agent will send if the manager has the capability `PARTS`."""
+    """How many `Held` messages follow with the versions that did not fit into `held`.
+
+    The agent sends them only if the manager has the capability `PARTS`.
+    """
     size_bytes: int = 0
     """The size of each service's tmpfs, or 0 if the sizes vary, as when Docker mounts them."""
     assignments_bytes: int = 0
@@ -355,8 +376,8 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     fixed_programs: dict[str, tuple[str, ...]] = {}
     """The programs that got secrets as environment variables and are not restarted on a change.
 
-    Each program's name maps to the names of the service's files that the program did not get as
-    variables. Agents up to 0.4.0 omit this field.
+    Each key is a program's name. The value lists the exceptions: the service's files that are not
+    in that program's environment. Agents up to 0.4.0 omit this field.
     """
 
 
@@ -524,8 +545,9 @@ class ServiceSigningRequest(msgspec.Struct, frozen=True, omit_defaults=True, tag
     fit: tuple[float, float] | None = None
     """The node's conditions for the certificate's dates, or None if it accepts any dates.
 
-    The first number is the node's current Unix time, at which the certificate must be valid. The
-    second is the largest fraction of the certificate's lifetime that may have passed at that time.
+    The clocks of the node and the manager can differ. The pair is (the node's Unix time, a
+    fraction). For example, `(now, 0.5)` asks for a certificate that is valid at `now`, and has used
+    at most half of its lifetime by then.
     """
 
 

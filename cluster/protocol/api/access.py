@@ -21,14 +21,14 @@ class Access(TypedDict):
     by: Literal["role", "scope", "team", "service"]
     """Where the access comes from.
 
-    The sources are the admin role, a deployer's own labels, a team's grant, and control of a
-    service that has the secret.
+    `role` is the admin role. `scope` is the set of labels that a deployer may manage. `team` is a
+    team's grant. `service` means that the operator controls a service that has the secret.
     """
     team: str
     group: str
     """The sign-on group that puts the operator into the team."""
     labels: dict[str, str]
-    """The labels that give the access, from a team's grant or from a deployer's scope."""
+    """The labels that give the access, because they were granted to a team or deployer."""
     service: str
     """The service through which the secret is accessible; empty if hidden from the caller."""
     waits_for: str

@@ -160,8 +160,9 @@ class RestoredOperator(RestoredNode):
 class Restored(TypedDict):
     """The result of a restore, sent in the progress stream before the final step.
 
-    `as_of` is the backup's creation time in Unix seconds. `rights` lists the suspended access
-    rights, excluding nodes, which are listed in `nodes`.
+    `as_of` is the backup's creation time in Unix seconds. A restore disables access until an admin
+    approves it again. `nodes` lists the disabled nodes. `rights` lists the other disabled access,
+    such as teams' grants.
     """
 
     reply: FirstOperator
@@ -172,9 +173,10 @@ class Restored(TypedDict):
 
 
 class Review(TypedDict):
-    """The access to review after a quorum recovery.
+    """The access that an admin should review after a quorum recovery.
 
-    `rights` and `waiting_nodes` are suspended. `operators` and `unlock_keys` are still valid.
+    The entries in `rights` and `waiting_nodes` are disabled until an admin approves them. The
+    entries in `operators` and `unlock_keys` still work.
     """
 
     rights: list[Right]

@@ -99,7 +99,7 @@ class Contradiction(TypedDict):
 class ComparedCheckpoint(TypedDict):
     """The signed checkpoint against which the audit log was verified.
 
-    `forgotten` lists the checkpoint's audit chains that have since been deleted from the store.
+    `forgotten` lists the audit chains that are in the checkpoint, but no longer in the store.
     """
 
     at: str

@@ -6,7 +6,7 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class AwaitedMember(TypedDict):
-    """A manager, node or operator whose certificate renewal a CA rotation is waiting for.
+    """A manager, node or operator that must renew a certificate for a CA rotation.
 
     If `services` is present, the node has yet to renew the certificates of the listed services.
     """
@@ -19,9 +19,11 @@ class AwaitedMember(TypedDict):
 class AuthorityProgress(TypedDict):
     """The progress of a certificate authority's rotation.
 
-    If `step` is null, the other fields that describe the current step are absent. A rotation of the
-    root CA has no steps. For a new root CA, `waits_for_intermediates` is true until both
-    intermediate CAs have been replaced too.
+    The control and workload CAs are rotated in numbered steps. If no step is running, `step` is
+    null and the details of the step are absent.
+
+    The root CA is rotated without steps. Its `waits_for_intermediates` is true until the other two
+    CAs have been replaced too.
     """
 
     step: int | None
@@ -33,8 +35,10 @@ class AuthorityProgress(TypedDict):
 
 
 class AuthoritySummary(TypedDict):
-    """A certificate authority, without its key. A workload authority has `service_ttl_s`, the
-    lifetime of the certificates that it signs."""
+    """A certificate authority, without its key.
+
+    A workload authority has `service_ttl_s`, the lifetime of the certificates that it signs.
+    """
 
     id: str
     role: str
@@ -44,9 +48,9 @@ class AuthoritySummary(TypedDict):
 
 
 class AuthorityState(AuthoritySummary, AuthorityProgress):
-    """A certificate authority, with the progress of the CA rotation that is introducing it.
+    """A certificate authority, and its progress in replacing the previous authority.
 
-    `step` is null if no such rotation is in progress.
+    `step` is null if no replacement is in progress.
     """
 
 
@@ -82,8 +86,8 @@ class AuthorityUpdate(Body):
 class UpdatedAuthorities(Written):
     """The new and the previous lifetime of service certificates.
 
-    After the lifetime is reduced, `longer_certificates_end_at` is when the last certificate with a
-    longer lifetime expires. The field is null if no such certificate can still be valid.
+    Reducing the lifetime does not shorten existing certificates. `longer_certificates_end_at` is
+    when the last of them expires, or null if none can still be valid.
     """
 
     service_ttl_s: float

@@ -46,10 +46,11 @@ def create_backup(
 ) -> bytes:
     """Download an encrypted backup of the store at one revision.
 
-    For an incremental backup, identify the previous backup: `since` is its revision, `base` is its
-    last 32 bytes in hex, and `exported` is the value of its `exported` field. The request is
-    audited. While the audit log cannot be written, only root on the admin socket can get a backup.
-    A complete file ends with a digest, which a truncated download lacks.
+    An incremental backup needs three values from the previous backup file. `since` is the revision,
+    `base` is the last 32 bytes in hex, and `exported` is copied from the header.
+
+    The request is audited. While the audit log cannot be written, only root on the admin socket can
+    get a backup. A complete file ends with a digest, which a truncated download lacks.
     """
 
 

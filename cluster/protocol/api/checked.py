@@ -54,19 +54,28 @@ class _CheckedObject(dict[str, object]):
 
 
 def checked_response(content: Mapping[str, object], declared: object) -> object:
-    """Return `content` as a dict that checks each field against `declared` when it is read."""
+    """Return `content` as a dict that checks the type of each field when it is read.
+
+    `declared` is the TypedDict that gives the expected types.
+    """
     return _declare(declared).check(content, "")
 
 
 def present(value: T | None, key: str) -> T:
-    """Return `value`, or raise MalformedMessage for the response field `key` if it is None."""
+    """Return `value`, or raise MalformedMessage if it is None.
+
+    `key` is the name of the response field, for the error message.
+    """
     if value is None:
         raise _invalid_field(key)
     return value
 
 
 def is_undeclared(response: object, key: str) -> bool:
-    """Return whether `response` is from `checked_response` and its type has no field `key`."""
+    """Return whether the declared type of `response` lacks the field `key`.
+
+    The result is False if `response` did not come from `checked_response`.
+    """
     return isinstance(response, _CheckedObject) and key not in response.fields
 
 

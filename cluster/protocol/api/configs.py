@@ -84,6 +84,6 @@ def label_config(name: str, *, body: LabelChange) -> LabelsChanged:
 def remove_config(name: str, *, drop_rollback: bool = False) -> ConfigWritten:
     """Remove a config that is not in use.
 
-    If a service's previous spec, saved for rollback, still refers to the config, `drop_rollback`
-    discards that spec.
+    Each service keeps its previous spec for a rollback. If such a spec refers to the config, the
+    request is refused. Set `drop_rollback` to discard these specs instead.
     """

@@ -152,7 +152,8 @@ class Written(TypedDict):
 class Page(TypedDict):
     """The base class of paginated lists.
 
-    If the request had a `limit`, pass `next` as `after` to get the following page.
+    A request with a `limit` gets one page. To get the following page, send the response's `next` as
+    the query parameter `after`.
     """
 
     next: NotRequired[str | None]

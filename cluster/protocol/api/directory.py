@@ -10,10 +10,11 @@ from strongroom.cluster.protocol.api.sign_on import LoginEnrolment, SignOnSettin
 class DirectoryDraft(Body):
     """The settings for sign-on through an LDAP directory.
 
-    Search bases and groups are distinguished names. `group_base` defaults to `base`, and the
-    default of `name_attribute` depends on `preset`. `authorities` contains the PEM CA certificates
-    that verify the LDAP servers, and defaults to each manager's system CAs. With `dry_run`, the
-    settings are not saved.
+    Give search bases and groups as LDAP distinguished names. `group_base` defaults to `base`. The
+    default of `name_attribute` depends on `preset`.
+
+    `authorities` contains the CA certificates (PEM) that verify the LDAP servers. By default, each
+    manager uses the CAs of its operating system. With `dry_run`, the settings are not saved.
     """
 
     urls: Sequence[str]

@@ -16,7 +16,7 @@ class EventLine(TypedDict):
 
     revision: str
     history_starts: NotRequired[bool]
-    """True if events up to this line's `revision` existed but are no longer available."""
+    """True if the events up to this line's `revision` are no longer stored."""
     type: NotRequired[str]
     action: NotRequired[str]
     id: NotRequired[str]

@@ -11,9 +11,10 @@ class Eviction(Body):
     """How to evict a node."""
 
     rotate: bool = False
-    """Whether to rotate the secrets of which the node had a version that is still in use.
+    """Whether to rotate the secrets that the node may have leaked.
 
-    A secret without a rotation schedule is marked as exposed instead.
+    This affects a secret if the node had a version that is still in use. A secret without a
+    rotation schedule is marked as exposed instead.
     """
 
 
@@ -44,7 +45,11 @@ class Receipt(TypedDict):
 
 
 class VersionCount(TypedDict):
-    """How many deliveries of a secret version were issued, acknowledged and are still held."""
+    """The delivery counts of one secret version.
+
+    `issued` counts all deliveries to nodes. `acknowledged` counts the deliveries that a node
+    confirmed. `held` counts the delivered copies that nodes have not reported as deleted.
+    """
 
     version: int
     state: str
@@ -55,7 +60,7 @@ class VersionCount(TypedDict):
 
 
 class NodePaging(TypedDict):
-    """The pagination fields that a response has if a page of nodes was requested."""
+    """The pagination fields of a response that lists nodes one page at a time."""
 
     nodes_found: NotRequired[int]
     nodes_next: NotRequired[str | None]
@@ -139,7 +144,10 @@ class NodeExposure(TypedDict):
     left_out: NotRequired[int]
     """The number of old receipts omitted to keep the response within `max_bytes`."""
     removed_left_out: NotRequired[list[str]]
-    """The names of removed secrets whose receipts were all omitted to shorten the response."""
+    """The names of removed secrets that the node had, but whose receipts are not listed.
+
+    The receipts were omitted to keep the response within `max_bytes`.
+    """
     eviction: NotRequired[list[EvictionPreview]]
     secrets: NotRequired[list[SecretOutcome]]
     """The eviction's outcome for each secret; empty unless the node is evicted."""
@@ -161,7 +169,7 @@ class EvictionReport(TypedDict):
     settled: int
     secrets: list[SecretOutcome]
     damaged: NotRequired[list[str]]
-    """The types of store records that are damaged, so that this report may be incomplete."""
+    """The types of any damaged store records. Such damage can make this report incomplete."""
     incomplete: NotRequired[bool]
     """Whether a restore or recovery may have lost records of deliveries."""
 
@@ -178,10 +186,12 @@ def locate_secret(
 ) -> SecretExposure:
     """Show which nodes may have received each version of a secret.
 
-    Each receipt includes the service and the time. Removed secrets can be queried too. If `nodes`
-    is given, the response covers at most that many nodes, whose names must contain `node`. For the
-    next page, pass the response's `nodes_next` (null on the last page) as `nodes_after`. The oldest
+    Each receipt includes the service and the time. Removed secrets can be queried too. The oldest
     versions are omitted if the response would exceed `max_bytes`.
+
+    To paginate, set `nodes` to the number of nodes per page. `node` then filters the nodes by a
+    substring of their name. For the next page, pass the response's `nodes_next` as `nodes_after`.
+    On the last page, `nodes_next` is null.
     """
 
 

@@ -28,9 +28,8 @@ class WithNonce(Body):
     nonce: bytes = b""
     """Random bytes that make the request's body impossible to guess.
 
-    Without a nonce, an attacker with the sender's private key could resend the request id with a
-    guessed secret value. The manager's duplicate detection would reveal whether the guess is
-    correct.
+    A manager accepts a repeated request id only with the same body. Without a nonce, an attacker
+    with the sender's private key could use this to test guesses of a secret value.
     """
 
 

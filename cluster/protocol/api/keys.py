@@ -1,7 +1,7 @@
 """API operations for the keys that protect the store: record keys, root key and unlock keys.
 
-These operations never receive an unlock key itself, only a public key and a verifier derived from
-it.
+These operations never receive an unlock key itself. The client derives two values from the unlock
+key, and sends those: a public key, and a *verifier* (a one-way hash).
 """
 
 from typing import Annotated, NotRequired, TypedDict
@@ -103,7 +103,7 @@ def rotate_root_key(*, again: bool = False) -> RootKeyRotation:
 
 
 class UnlockKeyDraft(Body):
-    """The public key and verifier derived from an unlock key, sent instead of the key itself."""
+    """A public key and a hash that are derived from an unlock key, and sent in its place."""
 
     public_key: bytes
     verifier: bytes

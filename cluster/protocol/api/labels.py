@@ -12,10 +12,10 @@ class LabelChange(Body):
     add: Mapping[str, str] = {}
     remove: Sequence[str] = ()
     keep_services: bool = False
-    """Whether to allow a change that takes this object away from a service's deployers.
+    """Whether services may keep this object even if their operators lose access to it.
 
-    If true, the service continues to use the object although its deployers lose access. If false,
-    such a change is refused.
+    A label change can take a secret or config away from a team or deployer. By default, the change
+    is refused if one of their services still uses the object.
     """
 
 
@@ -31,8 +31,8 @@ class LabelsChanged(Written):
 class ReadOnceWarning(TypedDict):
     """Response fields that warn that a rotated secret has the label `read-once`.
 
-    The label marks a secret that a program reads only once. The fields are absent if the secret is
-    a password that a hook changes.
+    The label means that a program reads the secret only once, and so misses the new value. There is
+    no warning for a password that has a hook, because the hook sets the new password.
     """
 
     read_once: NotRequired[str]

@@ -21,8 +21,8 @@ class Lockout(TypedDict):
     certain: bool
     """Whether the program's logins are certain to fail.
 
-    False if `kind` is `wrapper` and the node has not reported whether it restarts the wrapped
-    program after a rotation.
+    A restart after the rotation would prevent the failure. This field is false if the node has not
+    reported whether it restarts the program. That happens only if `kind` is `wrapper`.
     """
 
 
@@ -36,7 +36,7 @@ class LockoutWarnings(TypedDict):
     That list has at most ten entries, and only for services that the caller may see.
     """
     login_gap: NotRequired[bool]
-    """Whether logins fail between the hook's password change and the delivery to clients.
+    """Whether logins will fail briefly, until the services receive the new password.
 
     This happens if the hook replaces an account's only password.
     """

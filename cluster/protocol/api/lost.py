@@ -32,8 +32,8 @@ class NewDelivery(TypedDict):
     """The new files that a node would get for one service if admitted after a restore.
 
     `secrets` has entries of the form NAME:VERSION. If `placed` is false, the service has no task on
-    the node yet, but may get a task there once the node is ready. If `reported` is false, the node
-    has not reported which files it has, so all of the service's files are listed.
+    the node yet, but might get a task there later. If `reported` is false, the manager does not
+    know which files the node has, and lists all of the service's files as new.
     """
 
     node: str
@@ -125,9 +125,9 @@ class Revocation(Body):
 def list_lost_versions() -> LostList:
     """List the versions that nodes have, but that the restored store lacks.
 
-    The list covers secrets and configs. It also has the versions that exist in the store but are
-    not assigned to the node that has them. It is based on reports from the nodes, including nodes
-    that are not admitted yet.
+    The list covers secrets and configs. A version is also listed if the store has it, but does not
+    assign it to that node. The data comes from the nodes' reports, even if a node is not admitted
+    yet.
     """
 
 
@@ -135,8 +135,8 @@ def list_lost_versions() -> LostList:
 def rotate_lost_versions() -> LostList:
     """Rotate the secrets that have lost versions and a rotation schedule.
 
-    Only lost versions that admitted nodes report are considered. The response is the same report as
-    from `GET /v1/lost-versions`.
+    A lost version counts only if its node has been admitted. The response is the same as for `GET
+    /v1/lost-versions`.
     """
 
 
@@ -162,6 +162,6 @@ def list_lost_credentials() -> LostCredentialList:
 def revoke_lost_credential(*, body: Revocation) -> LostCredential:
     """Revoke a PostgreSQL role that belongs to no stored secret version.
 
-    The request is refused unless every task that uses the role's secret has a version that was
-    created after the restore.
+    A hook created the role for a secret, and tasks might still log in with it. So the request is
+    refused until all tasks that use the secret have a version from after the restore.
     """

@@ -58,7 +58,7 @@ class OperatorList(TypedDict):
 
 
 class RemovedOperator(Written):
-    """A removed operator, and the objects they created that still give access, such as tokens."""
+    """A removed operator, and their leftovers, such as join tokens that still work."""
 
     name: str
     tokens: list[str]

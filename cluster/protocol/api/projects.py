@@ -16,9 +16,9 @@ class ProjectLimits(Body):
     max_bytes: int | Unset | None = UNSET
     max_services: int | Unset | None = UNSET
     closed: bool | None = None
-    """Whether the project is closed to deployers whose rights are for other labels.
+    """Whether adding the project's label to an object is restricted.
 
-    If true, such deployers cannot add the project's label to an object. Null leaves the setting
+    If true, only admins and operators with rights to that label may add it. Null leaves the setting
     unchanged.
     """
 

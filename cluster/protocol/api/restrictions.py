@@ -44,15 +44,16 @@ class RestrictionImpact(Written):
     hidden_tasks: int
     """The number of tasks omitted from `tasks` because the caller may not see their services."""
     tagged_services: list[str]
-    """Services through which an outsider could still use the newly reserved node.
+    """Other teams' services that could still run on the node after it is reserved.
 
-    Each service has a label for which the node is being reserved, but is controlled by an operator
-    who has no rights to that label.
+    A reserved node accepts every service with a certain label. These services already have that
+    label, although an operator who controls them has no rights to it.
     """
     retaining_nodes: list[str]
-    """Nodes that keep files despite the change, because a restored backup lacks the files.
+    """The nodes that keep files which the change would otherwise remove.
 
-    The nodes keep the files until an admin discards the lost versions.
+    These files contain lost versions, which a restored backup lacks. They stay until an admin
+    discards the lost versions.
     """
     needs_confirmation: bool
 

@@ -1,6 +1,13 @@
 """API operations on access rights that an admin must review.
 
-These are the rights that a restore has suspended, and the rights that a removed operator created.
+A *right* is a record that gives access, such as a team's grant or a join token. Rights need a
+review in two cases:
+
+A restore or quorum recovery can bring back rights that had been removed. So it *suspends*
+(disables) rights, until an admin *admits* (enables) or discards each of them.
+
+When an operator is removed, the rights that they created still work. An admin keeps or removes each
+of these *leftovers*.
 """
 
 from collections.abc import Sequence
@@ -12,9 +19,8 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 class Right(TypedDict):
     """An access right that an admin must review, such as a join token or a team's grant.
 
-    `command` is a list of arguments for the `strongroom` program. If a restore suspended the right,
-    the command reactivates the right. If a removed operator created the right, the command removes
-    the right.
+    `command` has the arguments of a `strongroom` command. For a right that a restore disabled, the
+    command enables it again. For a right that a removed operator created, the command removes it.
     """
 
     id: str
@@ -24,25 +30,25 @@ class Right(TypedDict):
 
 
 class WaitingRightList(TypedDict):
-    """The access rights that are suspended until an admin admits them.
+    """The access rights that a restore or quorum recovery has disabled.
 
-    The entries are ordered so that their `command` fields can be run from first to last.
+    Each entry has a command that enables the right again. Run the commands in the listed order.
     """
 
     rights: list[Right]
 
 
 class RightChoice(Body):
-    """A request to admit or discard the suspended access right that has this `id`."""
+    """A request to enable or remove a right that a restore or quorum recovery disabled."""
 
     id: str
 
 
 class DecidedRight(Written):
-    """The response to admitting or discarding a suspended access right.
+    """The response to enabling or removing a right that a restore or recovery disabled.
 
-    A right can consist of more image signatures than one request can process. `remaining` is the
-    number of signatures not yet processed. Repeat the request until `remaining` is 0.
+    A whole group of image signatures is reviewed as one right, and a large group takes several
+    requests. `remaining` counts the signatures that are left. Repeat the request until it is 0.
     """
 
     id: str
@@ -52,7 +58,7 @@ class DecidedRight(Written):
 class Leftover(Right):
     """An object that a removed operator created and that still gives access, such as a token.
 
-    This includes objects created by other operators whom the removed operator had added.
+    If the removed operator had added other operators, their objects count too.
     """
 
     left_by: str
@@ -61,7 +67,7 @@ class Leftover(Right):
 class LeftoverList(TypedDict):
     """The objects that removed operators created and that still give access.
 
-    The entries are ordered so that their `command` fields can be run from first to last.
+    Each entry has a command that removes the object. Run the commands in the listed order.
     """
 
     leftovers: list[Leftover]
@@ -96,9 +102,9 @@ def admit_right(*, body: RightChoice) -> DecidedRight:
 
 @operation("POST", "/v1/waiting-rights/discard")
 def discard_right(*, body: RightChoice) -> DecidedRight:
-    """Permanently remove a suspended access right.
+    """Permanently remove a right that a restore or quorum recovery suspended.
 
-    If the right consists of image signatures, the signatures are withdrawn.
+    For a group of image signatures, this withdraws all signatures in the group.
     """
 
 

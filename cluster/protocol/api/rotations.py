@@ -33,7 +33,8 @@ class RotationDraft(Body):
     overlap_s: float | None = None
     """How long the previous version stays valid.
 
-    0 makes the rotation urgent: it also ends the overlaps of earlier rotations.
+    0 means that the rotation is urgent. Older versions that are still in their overlap then stop
+    being valid too.
     """
     on_failure: FailureActionName | None = None
 
@@ -78,7 +79,7 @@ class Rotation(TypedDict):
     step: str
     done: bool
     settled: bool
-    """True if the rotation is done, or if all that remains is for the overlap to end."""
+    """True if the rotation is done, or is only waiting for the overlap to end."""
     version: NotRequired[int | None]
     previous: NotRequired[int]
     hook: NotRequired[str]
@@ -164,7 +165,7 @@ class RotationBacklog(TypedDict):
 
 
 class RotationStatus(RotationBacklog):
-    """A secret's rotation schedule, the progress of one rotation, and version revocations."""
+    """A secret's rotation schedule, one rotation's progress, and the hook's revocations."""
 
     schedule: Schedule | None
     rotation: Rotation | None

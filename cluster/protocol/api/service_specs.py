@@ -1,8 +1,8 @@
 """The API types for a service's spec: `ServiceDraft` in requests, `ServiceSpec` in responses.
 
 A client changes a service by reading the spec, editing it and sending it back. So each field of
-`ServiceSpec` is also a field of `ServiceDraft`. Managers of older releases refuse fields that they
-do not know, so responses include such a field only if it is set.
+`ServiceSpec` is also a field of `ServiceDraft`. The spec might go back to an older manager, which
+refuses unknown fields. Responses therefore omit newer fields unless they are set.
 """
 
 from collections.abc import Mapping, Sequence
@@ -127,7 +127,7 @@ class ServiceDraft(Body):
     certificate: bool = False
     """Whether the service gets `tls.crt`, `tls.key` and `ca.crt`."""
     logs: bool = False
-    """Whether `service logs` shows the output of the service's programs that `exec` runs."""
+    """Whether `service logs` shows this service's output. The program must run under `exec`."""
 
 
 class Reference(TypedDict):

@@ -52,7 +52,7 @@ class Service(SignedBy):
     Responses that list several services omit this field.
     """
     owner_labels: NotRequired[list[str]]
-    """The keys of the service's labels that assign it to a team, deployer or project.
+    """The label keys that determine which team, deployer or project owns the service.
 
     Responses that list several services omit this field.
     """
@@ -197,7 +197,7 @@ class ServiceIds(Written):
 
 
 class ReservedName(TypedDict):
-    """The name of a removed service, reserved for operators with rights to its `labels`."""
+    """The name of a removed service. Only operators with rights to `labels` may reuse it."""
 
     name: str
     labels: dict[str, str]

@@ -45,9 +45,9 @@ class SignOnDraft(Body):
 class Login(Body):
     """A request to exchange an OpenID Connect ID token for an operator certificate.
 
-    `csr` is a certificate signing request, as base64-encoded DER, for the public key that the ID
-    token is bound to. If `access_token` is given, the manager fetches missing claims from the
-    provider's userinfo endpoint.
+    `csr` is a certificate signing request (DER in base64). The ID token must contain the hash of
+    that request's public key. If `access_token` is given, the manager fetches missing claims from
+    the provider's userinfo endpoint.
     """
 
     id_token: str
@@ -213,9 +213,9 @@ def remove_sign_on() -> RemovedSignOn:
 def admit_operator(name: str, *, subject: str = "") -> AdmittedOperator:
     """Let a removed operator sign on again, or transfer an operator to a new identity.
 
-    A transfer is needed when users get new ids because the identity provider or client id has
-    changed. The operator's account passes to the user whose id is `subject`. Without `subject`, the
-    account passes to the next user who logs in with the same name claim as the operator.
+    When the identity provider or the client id changes, users can get new ids. A transfer gives the
+    operator's account to the user whose new id is `subject`. Without `subject`, the account goes to
+    the next user who logs in under the same name.
     """
 
 

@@ -165,8 +165,8 @@ class WithdrawalPreview(Impact):
     """The effects that withdrawing some image signatures would have.
 
     `signatures` lists the signatures to withdraw. `remaining` lists other signatures of the same
-    images. If `has_unlisted` is true, valid signatures exist that are in neither list, and they may
-    cover the same images under other digests.
+    images. `has_unlisted` is true if there are valid signatures outside both lists. An image can
+    have several digests, so those signatures might cover the same images too.
     """
 
     signatures: list[Signature]
@@ -214,9 +214,9 @@ def list_image_signatures(
 ) -> SignatureList:
     """List the image signatures of the caller's teams.
 
-    If `digest` is given, the list also covers the teams named in the signing policies of the
-    services and secrets that the caller may view. If `withdrawn` is true, withdrawn signatures are
-    included.
+    With `digest`, the list can include other teams' signatures. A team is included if it must sign
+    for a service or secret that the caller may view. If `withdrawn` is true, withdrawn signatures
+    are listed too.
     """
 
 

@@ -94,13 +94,16 @@ class ExposedSecrets(TypedDict):
 class Exposure(TypedDict):
     """The exposed secrets, grouped by why and how they must be replaced.
 
-    This list complements the status findings with the code `secret_exposed`, whose messages do not
-    name every secret.
+    The status report also warns about them with the code `secret_exposed`, but those warnings do
+    not name every secret.
     """
 
     groups: list[ExposedSecrets]
     more: int
-    """The number of exposed secrets that the caller may see, beyond the 1,000 that are listed."""
+    """The number of exposed secrets omitted because the list is limited to 1,000.
+
+    Only secrets that the caller may see are counted.
+    """
     hidden: int
     """The number of exposed secrets that the caller may not see."""
 

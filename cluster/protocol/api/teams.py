@@ -59,9 +59,10 @@ class ReachedObject(TypedDict):
     through: dict[str, str]
     """The object's labels that still give the access shown in `level`."""
     operators: list[str]
-    """The team's operators who can still access the object through another team or as deployers.
+    """The team's members who can still access the object, although the team cannot.
 
-    Empty if the team itself still has access.
+    They have access through another team, or as deployers. Empty if the team itself still has
+    access.
     """
 
 
@@ -74,7 +75,7 @@ class RemainingReach(TypedDict):
 
 
 class UpdatedTeam(Team, RemainingReach):
-    """The response to a team update: the team, and any access that outlasts a removed grant."""
+    """An updated team, and the objects that stay accessible although a grant was removed."""
 
 
 class RemovedTeam(Written, RemainingReach):
@@ -103,8 +104,8 @@ def inspect_team(name: str) -> TeamDetails:
 def update_team(name: str, *, body: TeamUpdate) -> UpdatedTeam:
     """Change a team's members, sign-on groups and grants.
 
-    The change is refused if a service of the team would keep a secret or config that the team may
-    no longer use. Set `keep_services` to allow such a change.
+    The change is refused if the team would lose access to a secret or config that its services
+    still use. Set `keep_services` to allow such a change.
     """
 
 
@@ -112,6 +113,6 @@ def update_team(name: str, *, body: TeamUpdate) -> UpdatedTeam:
 def remove_team(name: str, *, keep_services: bool = False) -> RemovedTeam:
     """Remove a team.
 
-    The request is refused if a service would keep a secret or config that its operators may no
-    longer use. Set `keep_services` to remove the team anyway.
+    The request is refused if operators would lose access to a secret or config that their services
+    still use. Set `keep_services` to remove the team anyway.
     """

@@ -53,10 +53,11 @@ class Token(Written):
     drained: bool
     reserved_for: NotRequired[list[str]]
     tagged_services: NotRequired[list[str]]
-    """Services through which an outsider could use the nodes that this token reserves.
+    """Other teams' services that could run on the nodes that join with this token.
 
-    Each service has a label in `reserved_for`, but is controlled by an operator who has no rights
-    to that label. Present only in the response to creating the token.
+    The nodes accept every service with a label in `reserved_for`. These services already have such
+    a label, although an operator who controls them has no rights to it. Present only in the
+    response to creating the token.
     """
     uses_left: int
     expires_at: str

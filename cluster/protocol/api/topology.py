@@ -101,7 +101,7 @@ class SecretSpread(TypedDict):
 class Topology(TypedDict):
     """The data for a diagram of the cluster's nodes, their managers and their secrets.
 
-    For a small cluster, `nodes` lists every node. A large cluster is summarised instead, in fields
+    With few nodes, `nodes` lists all of them. A large cluster is summarised instead, in fields
     such as `groups`, `away`, `change` and `failing`.
     """
 
