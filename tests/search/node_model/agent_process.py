@@ -30,9 +30,10 @@ _WITHOUT_EFFECT: Final = (
     *("stat", "lstat", "fstat", "list", "scandir", "read", "access", "get", "sysconf"),
     *("urandom", "fspath", "_path", "open", "close", "fsync", "major", "minor"),
 )
-"""The name prefixes of the system calls that the countdown to killing the agent ignores.
+"""The name prefixes of system calls that change nothing that the test can observe.
 
-Killing the agent before such a call leaves the same state as killing it before its next write.
+To simulate crashes, the test kills the agent just before a chosen system call. These calls are
+never chosen, because a crash there would test nothing new.
 """
 _MOUNT_CALLS: Final = {
     function.__code__ for function in (linux.attach_mount, linux.clone_mount, linux.unmount)
@@ -119,7 +120,8 @@ class _PipeConnections(ManagerConnections):
 def serve(config: AgentConfig, clock: Clock, calls: int, pipe: Connection) -> None:
     """Run the agent on the events that arrive on `pipe`.
 
-    If `calls` is N and not 0, the agent is killed just before its Nth counted system call.
+    `calls` simulates a crash. For example, 3 kills the agent just before its third system call, not
+    counting those in `_WITHOUT_EFFECT`. With 0, the agent is not killed.
     """
     os.umask(0o077)  # as under its unit
     countdown = _Countdown()

@@ -30,7 +30,7 @@ LEASES_S: Final = {"none": inf, "30s": 30.0, "default": NODE_LEASE_S, "90s": 90.
 class Reference:
     secret: str = ""
     inserts: tuple[str, ...] = ()
-    """The file names of the secrets that a template inserts; empty for a plain secret."""
+    """For a template, the file names of the secrets that fill its placeholders; else empty."""
     uid: int | None = None
     gid: int | None = None
     mode: int = 0o440

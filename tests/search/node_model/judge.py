@@ -12,7 +12,7 @@ from tests.search.node_model.violations import Violation
 from tests.search.node_model.witnesses import ACCOUNTS, Inode
 
 _CURRENT: Final = ("", "/..data")
-"""The suffixes that turn a mount's path into the two directories with the current files."""
+"""Where a mount has its current files: in its top directory, and in `..data`."""
 
 
 def find_violations(node: Node) -> Iterator[Violation]:
@@ -122,10 +122,10 @@ def _judge_socket(node: Node, place: Place, account: str) -> Iterator[Violation]
 def _judge_descriptors(
     node: Node, place: Place, contents: dict[Inode, bytes]
 ) -> Iterator[Violation]:
-    """Read through the file descriptors that programs hold open; yield any violations.
+    """Check the content of the files that test programs hold open; yield any violations.
 
-    Each file's content is also stored in `contents`, because a file with a write lease (F_SETLEASE)
-    can be read only by the lease's holder.
+    Each file's content is also added to `contents`, for other checks. Those checks cannot open a
+    file while a program has a write lease (F_SETLEASE) on it.
     """
     for held in place.descriptors:
         content, inode, names = node.run_as(held.account, witnesses.read_descriptor, held.fd)

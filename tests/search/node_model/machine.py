@@ -127,7 +127,8 @@ class NodeMachine(stateful.RuleBasedStateMachine):
     def _change_and_disturb(self, service: str, *repair: str) -> None:
         """Make a random change to `service`, followed by a random event such as an outage.
 
-        In three of four cases, the steps in `repair` are executed afterwards.
+        `repair` lists test steps that undo a problem, such as a full tmpfs. They run last, with a
+        probability of 75%.
         """
         if self._pick(True, False, False, False):
             self._hold_file(service)

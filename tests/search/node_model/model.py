@@ -42,7 +42,10 @@ class File:
 @dataclass
 class Model:
     members: Collection[int]
-    """The uids that may always enter the mount: the service's own, or all users of a container."""
+    """The uids that may always enter the directory.
+
+    For a mount, this is the service's uid. For a volume, it is every user of the container.
+    """
     assigned: Collection[File] = ()
     allowed: dict[File, float] = field(default_factory=dict)
     """Maps each file that may be readable to the time by which it must be gone.
@@ -59,7 +62,7 @@ class Model:
     There are several durations if the model cannot know which the agent uses.
     """
     swapped_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """Maps (secret name, file name) to the file's possible lease durations when it was replaced."""
+    """For each replaced file, a copy of its entry in `leases` at the time of replacement."""
     ended: dict[File, str] = field(default_factory=dict)
     """Maps each file that must no longer be readable to the reason, such as "detached"."""
 
@@ -126,9 +129,11 @@ class Model:
         self._offer_leases(files)
 
     def release_swapped(self) -> None:
-        """Stop requiring files whose secret is no longer assigned under the same file name.
+        """Stop requiring files that the current assignment removes or replaces.
 
-        The agent may erase such files early from a volume that it cannot update.
+        For example, the file `db` holds secret A, but is now assigned secret B. If the agent cannot
+        write B to a volume, it is still allowed to erase A. A new version of the same secret does
+        not count as a replacement here.
         """
         references = {file.reference for file in self.assigned}
         for file in self.allowed:
@@ -143,8 +148,9 @@ class Model:
     def pass_time(self, now_s: float, silence_s: float) -> None:
         """Advance the model to `now_s`, and stop requiring files that may have expired.
 
-        `silence_s` is the time since the last lease renewal. If any file's lease may have expired,
-        replaced files are no longer required either.
+        `silence_s` is the time since the last lease renewal. After an update, the old files must
+        normally stay readable for a minute. That requirement ends as soon as any lease might have
+        expired.
         """
         self.replaced = {file: end_s for file, end_s in self.replaced.items() if now_s < end_s}
         files = *self.current(), *self.assigned  # a new lease counts for the name at once
@@ -163,8 +169,9 @@ class Model:
     def _offer_leases(self, files: Collection[File]) -> None:
         """Add the lease durations of `files` to the possible durations in `self.leases`.
 
-        A replaced file may expire when the lease of its replacement ends, but must never stay
-        beyond the end of its own lease.
+        A new file's lease might also apply to older files of the same secret. If the new file
+        replaces a different secret, its lease can shorten the old file's lease, but never extend
+        it.
         """
         for file in files:
             self.leases.setdefault(file.reference, set())
@@ -173,10 +180,11 @@ class Model:
                     leases.add(file.lease_s)
 
     def _offer_swapped_leases(self, unless: Collection[File]) -> None:
-        """Add the original lease durations of replaced files back to `self.leases`.
+        """Allow each replaced file to expire according to its original lease again.
 
-        A replaced file is skipped if a file in `unless` has the same secret. The lease of that
-        other file applies instead, but only while that file is assigned.
+        After an update, the old file stays readable for a minute. While its secret is still
+        assigned, the old file follows that secret's current lease. `unless` lists the assigned
+        files, so old files with the same secrets are skipped.
         """
         sources = {file.source for file in unless}
         for reference in self.swapped_leases.keys() - {file.reference for file in self.current()}:

@@ -27,8 +27,9 @@ class Descriptor:
     is_orphaned: bool = False
     """Whether the agent was killed after deleting this file, but before it could empty it.
 
-    A program's lease (F_SETLEASE) delays the emptying, and a restarted agent cannot find a deleted
-    file.
+    The agent empties deleted files, so that open descriptors reveal nothing. It has to wait while a
+    program has a kernel lease (F_SETLEASE) on the file. If it is killed meanwhile, it cannot find
+    the file again.
     """
 
 
@@ -54,7 +55,7 @@ class Place:
     A restarted agent may apply any of these durations.
     """
     retry_at_s: float = 0.0
-    """The time by which the agent must have retried an update that is no longer blocked."""
+    """The deadline for the agent to retry a failed update, after the cause has been removed."""
 
     @property
     def is_unreadable(self) -> bool:
@@ -62,11 +63,14 @@ class Place:
         return any(descriptor.grip == "write-lease" for descriptor in self.descriptors)
 
     def is_hindered(self, now_s: float) -> bool:
-        """Return whether the agent may be unable to update this mount or volume at `now_s`.
+        """Return whether the agent might be unable to update this mount or volume at `now_s`.
 
-        The causes are a full tmpfs, a program's write lease on a certificate file, and a retry that
-        is not yet due. A write lease on another file is harmless, because a manager can resend that
-        file's value.
+        An update can fail if the tmpfs is full, or if a program has a write lease (F_SETLEASE) on a
+        certificate file. After the cause is removed, the result stays True until the agent's next
+        retry is due.
+
+        A write lease stops the agent from reading the file. This is harmless for ordinary secrets,
+        because a manager can send them again.
         """
         busy = {held.target for held in self.descriptors if held.grip == "write-lease"}
         return self.is_full or not busy.isdisjoint(CERTIFICATE_MODES) or now_s < self.retry_at_s
@@ -86,7 +90,8 @@ class Place:
     def list_paths(self) -> list[str]:
         """Return the paths of all files in this mount or volume.
 
-        The listing is made as root, because an account could guess a path that it cannot list.
+        This runs as root, so it includes directories that the test accounts cannot list. Files
+        there must be checked too, because an attacker could guess their paths.
         """
         return [
             path for top in (self.path, self.second_path) if top.exists() for path in _walk(top)

@@ -107,10 +107,11 @@ class Story:
             self.node.start_agent()
 
     def hold(self, name: str, target: str, grip: str) -> None:
-        """Keep the file `target` of the mount or volume `name` open, as a program would.
+        """Open a secret file and keep it open, as a program would.
 
-        `grip` names the lock or lease to take. The service's account is tried first, then the
-        account "owner".
+        `name` identifies the mount or volume, and `target` is the file name. `grip` is "open",
+        "lock", "read-lease" or "write-lease". The file is opened with the service's account or, if
+        that fails, with the test account "owner".
         """
         place = self.node.places[name]
         for account in (place.service, "owner"):

@@ -59,8 +59,9 @@ def ask_socket(path: str, names: Iterable[str]) -> dict[str, bytes]:
 def hold(path: str, grip: str) -> tuple[int, str] | None:
     """Open `path`, and try to take a lock or lease on the file.
 
-    `grip` is "open", "lock", "read-lease" or "write-lease". Returns (file descriptor, `grip`), with
-    "open" in place of `grip` if the kernel refused. Returns None if the file cannot be opened.
+    `grip` is "open", "lock", "read-lease" or "write-lease". Returns (file descriptor, `grip`). If
+    the kernel refuses the lock or lease, the second item is "open". Returns None if the file cannot
+    be opened.
     """
     try:
         fd = os.open(path, _FLAGS)
