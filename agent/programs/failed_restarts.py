@@ -32,7 +32,7 @@ class _Seen:
     same_since_s: float = math.inf
     crashed_s: float = -math.inf
     replaced_s: float = math.inf
-    """When the service received secret versions other than the versions that it crashed with."""
+    """When the service's secrets changed again after the crash. Infinite if they have not."""
 
 
 class FailedRestarts:
@@ -42,15 +42,15 @@ class FailedRestarts:
         self._file = file
         self._now_s = now_s
         self._failed = load_state(file, dict[str, str]) or {}
-        """For each failed service's id, a hash of its secrets' version numbers at the failure.
+        """The secret versions with which each service failed, keyed by service id.
 
-        Secret values are never hashed.
+        Each entry is a hash of version numbers, never of secret values.
         """
         self._seen: defaultdict[str, _Seen] = defaultdict(_Seen)
 
     @property
     def service_ids(self) -> set[str]:
-        """The ids of the services with a recorded restart failure, which may be outdated."""
+        """The ids of the services whose restart failed. Some may have recovered since."""
         return set(self._failed)
 
     def add(self, service: ServiceAssignment, mounted: Collection[str]) -> None:
@@ -78,12 +78,11 @@ class FailedRestarts:
 
         Returns a status message for the managers, which is empty once the failure is cleared.
         `programs` identifies the service's running programs and containers. `fails` says whether
-        any program or container still reports the failure.
+        any of them still reports the failure.
 
-        The failure is cleared when the same programs have run for `PROOF_S` seconds, which never
-        happens in a crash loop. The failure is also cleared `PROBATION_S` seconds after the secrets
-        change again. That delay lets systemd start the program with the new secrets, so that
-        another crash is detected.
+        The failure is cleared when the same programs have run for `PROOF_S` seconds. It is also
+        cleared if the service gets new secrets, and does not crash within `PROBATION_S` seconds.
+        That wait gives systemd time to start the program with the new secrets.
         """
         service_id, now_s = service.service_id, self._now_s()
         seen = self._seen[service_id]

@@ -116,7 +116,10 @@ def _explain_not_found(
 
 
 def _explain_denied(name: str, environment: Mapping[str, str], service: str) -> str:
-    """Return why the service may not execute a program or its interpreter, or ""."""
+    """Return why the service lacks permission to execute a program, or "" if unknown.
+
+    For a script, the interpreter is checked too.
+    """
     places = [""] if "/" in name else os.get_exec_path(environment)
     candidates = [Path(place, name) for place in places]
     # A closed directory on the PATH is to blame only if no open one has the program.

@@ -70,9 +70,9 @@ class Launch(NamedTuple):
     None means only PATH, HOME and the locale, because root's environment may contain credentials.
     """
     confirm: Callable[[], None] = lambda: None
-    """A callback that raises an error if the opened mounts may belong to a different service.
+    """A callback that checks, before the program starts, that the right mounts were opened.
 
-    It is called before the program starts.
+    It raises an error if a new service with the same name has replaced the service.
     """
     restrict: Callable[[], None] = lambda: None
     """A callback that sets the program's resource limits.
@@ -107,7 +107,7 @@ class Launch(NamedTuple):
     It is called after privileges are dropped, with the directory of the service's files.
     """
     is_job: bool = False
-    """Whether `--job` was given, so that the program ends if its output cannot be written."""
+    """Whether `--job` was given. A job is ended if its output cannot be written."""
     note_loss: Callable[[int], None] = lambda _code: None
     """A callback for when some of the program's output could not be written.
 

@@ -278,9 +278,11 @@ class Redactor:
     read a file once at startup, or reload it on every change. So each file's first value and its
     most recent values are remembered.
 
-    All output is withheld from the log while the program may know a value that this class could not
-    read. That is the case if all files were wiped, if a file is locked with F_SETLEASE, or if a
-    file was removed and its last update may have been missed.
+    This class cannot redact a value that it has not read. So no output is logged in these cases:
+
+    - All of the service's files were wiped.
+    - A program has locked a file with F_SETLEASE.
+    - A file was removed, and this class may have missed its last value.
     """
 
     def __init__(self, mount: Path) -> None:
