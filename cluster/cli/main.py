@@ -185,7 +185,10 @@ def _dispatch(words: list[str]) -> int:
 
 
 def _reordered(words: list[str]) -> list[str]:
-    """Reorder the arguments: `--context` before the command name, other common flags after it."""
+    """Move the flags that all commands share to where the parser expects them.
+
+    `--context` goes before the command's name, and the others go after it.
+    """
     from strongroom.cluster.protocol.parsing import command_first
 
     command, flags, rest = command_first(words, 2, _COMMON_FLAGS[:2], _COMMON_FLAGS[2:])

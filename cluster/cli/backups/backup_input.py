@@ -45,7 +45,7 @@ def backup_files(names: Sequence[str]) -> Iterator[list[Path]]:
 
 
 def _copy_stream(stream: BinaryIO, name: str, stack: ExitStack) -> Path:
-    """Copy a stream to a temporary file, called `name` so that errors show that name."""
+    """Copy a stream to a temporary file. `name` becomes its file name, which errors show."""
     if stream.isatty():
         raise InvalidRequest("a backup is binary data; name a file, or redirect standard input")
     if stream.read(len(MAGIC)) != MAGIC:

@@ -1,4 +1,8 @@
-"""The verbs that list, admit and discard the rights that a restore has suspended."""
+"""`strongroom backup rights`: lets an admin review access rights after a restore.
+
+A backup may contain rights that have since been withdrawn. So a restore *suspends* rights, which
+then have no effect until an admin confirms (*admits*) them. The admin can also discard them.
+"""
 
 from argparse import Namespace
 from typing import TYPE_CHECKING
@@ -51,9 +55,9 @@ def add_rights_verbs(verbs: Verbs) -> None:
 def print_rights(
     args: Namespace, rights: "Sequence[Right]", admin_socket: str | None = None
 ) -> None:
-    """Print the access rights that wait for admission after a restore.
+    """Print the access rights that a restore has disabled until an admin confirms them.
 
-    The text format shows each right's description, followed by the command that admits it.
+    In text format, each right is followed by the command that enables it again.
     """
     from strongroom.cluster.cli.shared.printed_commands import PrintedCommands
 

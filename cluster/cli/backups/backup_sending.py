@@ -58,7 +58,11 @@ def send_backup(socket_path: str, paths: list[Path], engine: str) -> None:
 
 
 def remove_unused_key(socket_path: str, key_file: str, error: errors.ClusterError) -> None:
-    """Delete the new unlock key of a refused restore, so that the same command can run again."""
+    """After a failed restore, delete the unlock key file that was created for it.
+
+    The operator can then repeat the same command. If the restore might have succeeded despite
+    `error`, the file stays and a warning is printed.
+    """
     with suppress(errors.ClusterError, OSError):
         if isinstance(error, _REFUSALS) and not isinstance(error, errors.MalformedMessage):
             status = admin_socket.send(socket_path, api.read_local_status())

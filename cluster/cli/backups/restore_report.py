@@ -19,8 +19,8 @@ from strongroom.cluster.protocol.api import admin as api
 def choose_context_name(files: ContextFiles, wanted: str | None) -> str:
     """Return an unused name for the restored cluster's context.
 
-    Raises AlreadyExists if `wanted` is taken. An existing context is never replaced, because during
-    a practice restore it belongs to the production cluster.
+    Raises AlreadyExists if `wanted` is taken. An existing context is never replaced: the restore
+    may be only a drill, and the context may still be needed for the production cluster.
     """
     if wanted is None and files.exists(DEFAULT_NAME):
         return choose_free_name("restored", files.exists)
@@ -93,9 +93,11 @@ def advise_on_old_passwords(names: Sequence[str], context: str | None = None) ->
 
 
 def _select_context(context: str) -> PrintedCommands:
-    """Return a printer for suggested commands that will run against the restored cluster.
+    """Return an object that prints suggested commands for the restored cluster.
 
-    If necessary, `context use` is printed first, or each command gets `--context`.
+    The commands must use `context`. If that is not the default context, a `context use` command is
+    printed first. If the environment selects another context, each command gets `--context`
+    instead.
     """
     settings, for_people = read_settings(), sys.stdout.isatty()
     if settings.context not in {None, context}:

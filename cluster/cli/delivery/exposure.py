@@ -54,7 +54,11 @@ def _secret_cell(receipt: api.Receipt) -> str:
 
 
 def _in_use_cell(receipt: api.Receipt) -> str:
-    """Return the IN USE cell for a delivered version: "yes", "unrevoked", "unknown" or "no"."""
+    """Return the table cell that says whether a delivered version is still in use.
+
+    The text is "yes", "no" or "unknown". It is "unrevoked" if the version is out of use but has yet
+    to be revoked at the third party.
+    """
     if receipt.get("live"):
         return "yes"
     if receipt.get("revocation_owed"):
@@ -93,7 +97,10 @@ _REPORT: Final[Columns[api.SecretOutcome]] = (
 )
 
 Place = tuple[str | None, Sequence[Volume] | None, str | None]
-"""Where a delivered file is: (node name, Docker volumes, error shown in the file's table row)."""
+"""The location of a delivered file, as (node name, Docker volumes, error).
+
+The error is the message that the file's table row already shows, if any.
+"""
 
 
 def add_where(verbs: Verbs) -> None:
@@ -149,7 +156,11 @@ def print_files(
     for_people: Columns[Row] = (),
     exact: bool = True,
 ) -> None:
-    """Print a table of files on nodes, with the containers that read them if there are any."""
+    """Print a table of delivered files, and warn about errors of their Docker volumes.
+
+    `place_of` returns the node and volumes of a row. If any file is in a volume, an extra column
+    lists the containers that read it.
+    """
     # A waiting task has no volumes, nor has a response of an older manager.
     if any(place_of(row)[1] for row in rows):
         columns = (*columns, ("CONTAINERS", lambda row: _containers_cell(place_of(row)[1] or ())))
@@ -161,7 +172,7 @@ def print_files(
 
 
 def _describe_held(args: Namespace, node: api.NodeExposure) -> str:
-    """Return how many files a node still has, and how far that number can be trusted."""
+    """Describe how many files a node still has, such as "3 files by its own report"."""
     basis = "or more" if node.get("incomplete") else "by its own report"
     if not is_for_people(args):
         return f"{cell(node.get('held'))} {basis}"
@@ -191,10 +202,9 @@ def _containers_cell(volumes: Sequence[Volume]) -> str:
 
 
 def _describe_readers(volume: Volume) -> str:
-    """Return the containers that read a volume, as text for a table cell.
+    """Return the names of the containers that read a volume, for a table cell.
 
-    A container whose file is outdated or hidden by another mount is named in the volume's error
-    message instead.
+    Containers that do not see the current file are left out. The volume's error message names them.
     """
     none = "none reads it" if volume.get("error") else "none runs"
     return " ".join(volume["containers"]) or none
@@ -306,7 +316,8 @@ def _evict(args: Namespace) -> int:
 def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.NodeExposure | None:
     """Wait up to `WIPE_S` for an evicted node to report that it wiped its files.
 
-    Returns the report of what the node has received, or None if the managers are unavailable.
+    `response` is the manager's response to the eviction. Returns a report of which secrets the node
+    has received, or None if the managers are unavailable.
     """
     end_s = connection.clock.monotonic_s() + WIPE_S
     while True:
@@ -321,10 +332,10 @@ def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.
 def _fetch_exposure(
     connection: Connection, response: api.EvictionReport, max_bytes: int = 0
 ) -> api.NodeExposure | None:
-    """Fetch the report of what an evicted node received; return None during an outage.
+    """Ask a manager which secrets an evicted node has received.
 
-    The report covers every secret and every version in use. Older receipts are included only as far
-    as `max_bytes` allows.
+    The result always lists every secret, and the versions that are still in use. Older versions are
+    added only up to a size of `max_bytes`. Returns None if the managers are unavailable.
     """
     try:
         return connection.send(api.show_node_exposure(response["id"], max_bytes=max_bytes))
@@ -337,9 +348,11 @@ def _fetch_exposure(
 def _wait_for_rotations(
     args: Namespace, connection: Connection, response: api.EvictionReport
 ) -> tuple[ExitCode, api.EvictionReport]:
-    """Wait until the evicted node's secrets are rotated, need an operator, or time runs out.
+    """Wait for the rotation of the secrets that an evicted node had.
 
-    Returns the exit code and the updated eviction report.
+    The wait ends when each secret is either rotated or needs an operator's help. It can also time
+    out. `response` is the manager's response to the eviction. Returns the exit code, and that
+    response with the latest status of each secret.
     """
     report = {cell(row.get("secret")): row for row in response["secrets"]}
     started = {name for name, row in report.items() if row.get("outcome") == _ROTATING}
@@ -385,7 +398,11 @@ def _wait_for_rotations(
 def _present_outcomes(
     exposure: api.NodeExposure, report: Mapping[str, api.SecretOutcome]
 ) -> dict[str, api.SecretOutcome]:
-    """Return the current rotation outcome of each secret of an evicted node, by secret name."""
+    """Map the name of each secret that an evicted node had to its current rotation status.
+
+    The status comes from `exposure`. Older managers do not send it, so it is then derived from
+    `report`, which has each secret's previous status.
+    """
     if "secrets" in exposure:
         return {row["secret"]: row for row in exposure["secrets"]}
     # An older manager tells only whether the node had the primary version.
@@ -399,9 +416,10 @@ def _present_outcomes(
 
 
 def _update_row(row: api.SecretOutcome, present: api.SecretOutcome | None) -> api.SecretOutcome:
-    """Return a secret's row of the eviction report, updated with its current state, `present`.
+    """Return an updated copy of one secret's row in the output of `node evict`.
 
-    The row is marked as done unless the current outcome is "rotating" or "must be rotated".
+    `present` is the secret's current status. The row is marked as done unless that status is
+    "rotating" or "must be rotated".
     """
     if present is not None and present.get("outcome") in {_ROTATING, _MUST_ROTATE}:
         return {**row, **present}

@@ -85,7 +85,11 @@ def require_confinement(connection: Connection) -> None:
 
 
 def describe_tagged(service: str) -> str:
-    """Return the warning that `service` already has the label for which a node gets reserved."""
+    """Return the warning that `service` could unexpectedly run on a reserved node.
+
+    The service already has the label that the node requires. But it is controlled by operators who
+    have no rights to that label.
+    """
     return (
         f"service {service} has the label already, so it may run there, but operators without "
         f"rights to the label control it; if that is not intended, run `strongroom service update "
@@ -133,10 +137,10 @@ def _report(
 
 
 def describe_impact(impact: api.RestrictionImpact) -> Iterator[str]:
-    """Yield lines that describe the effects of a new reservation or confinement.
+    """Yield lines that describe the effects of reserving a node or confining a secret.
 
-    The lines name the tasks that lose their files, and the services and nodes that may unexpectedly
-    retain access.
+    The first lines name the tasks that lose their files. Further lines warn about services and
+    nodes that still have access despite the restriction.
     """
     for task in impact["tasks"]:
         late = "" if task["is_connected"] else ", once that node is connected again"

@@ -1,7 +1,7 @@
 """`strongroom rollout`, and the code with which other commands wait for a rollout.
 
-When a manager accepts `secret rotate` or `service update`, the change is stored, but the nodes may
-not have it yet. A script that continued at once would still see the old value. So these commands
+When a manager accepts `secret rotate` or `service update`, the change is stored, but its delivery
+takes time. A script that continued at once would still see the old value. So these commands
 call `follow`, which polls the rollout and returns an exit code for the result:
 
     DONE            every task has the change, or `--detach` was given
@@ -166,14 +166,14 @@ def _fetch_description(connection: Connection, rollout: str) -> str:
 
 BAR: Final = 20
 _SHARE: Final = {"pending": 0.0, "released": 0.5}
-"""The filled fraction of a task's progress bar, by task state; all other states are final."""
+"""How full a task's progress bar is in each unfinished state, from 0 to 1."""
 _FAILED: Final = frozenset({"failed", "unreachable"})
 
 
 def bars(progress: api.RolloutProgress, heading: str, width: int, height: int) -> list[str]:
     """Return `heading` and one progress bar per task, as lines that fit the screen.
 
-    Failed and unfinished tasks come first, because the screen may not have room for all tasks.
+    Failed and unfinished tasks come first, because the screen may be too small for all tasks.
     """
     targets = [target for target in progress["targets"] if target.get("state") != "gone"]
     # The sort is stable: within a state the manager's order stays, so lines do not jump.
@@ -228,10 +228,13 @@ EARLY_POLL_S: Final = 2.0
 """How long to wait before printing why the rollout is delayed, such as a lack of nodes."""
 POLL_MARGIN_S: Final = 10.0
 NOTIFICATION_WAIT_S: Final = 3.0
-"""How long to wait for a program's restart or on-change command before printing a warning."""
+"""How long to wait for programs to be restarted or notified of a new value.
+
+After this time, a warning says that they may still use the old value.
+"""
 _NAMED: Final = 10
 _WAITING: Final = frozenset({"pending", "gone"})
-"""The task states that the progress output omits if they are a task's first observed state."""
+"""The task states that are not worth printing when a task is first seen."""
 
 
 class Change(NamedTuple):
@@ -245,7 +248,7 @@ class Change(NamedTuple):
 
 
 def change_of(response: api.RolloutChanged | SecretRotated | ServiceChanged) -> Change:
-    """Build a `Change`, for `follow` to wait for, from the response to a write request."""
+    """Convert the response to a write request into the `Change` that `follow` takes."""
     return Change(response.get("name", ""), response.get("rollout"), response)
 
 
@@ -290,8 +293,8 @@ def warn_of_old_values(
 ) -> None:
     """Warn about programs that may still use the old value after a rollout.
 
-    First waits up to `NOTIFICATION_WAIT_S` for restarts in progress, so that a quick restart causes
-    no warning. Updates `not_notified` in `progress`.
+    A program may be restarting right now. So this function first waits up to `NOTIFICATION_WAIT_S`.
+    It stores the latest list of affected programs in `progress["not_notified"]`.
     """
     end_s = connection.clock.monotonic_s() + min(NOTIFICATION_WAIT_S, args.timeout)
     with suppress(ClusterError):  # the rollout's result is known
@@ -416,10 +419,10 @@ class _Watch:
 def _merge_progress(
     seen: api.RolloutProgress | None, progress: api.RolloutProgress
 ) -> api.RolloutProgress:
-    """Merge the changed tasks in `progress` with the full task list from the previous poll.
+    """Return a rollout's full progress, by applying the update in `progress` to `seen`.
 
-    A rollout may have thousands of tasks. So after the first poll, the manager sends only the tasks
-    that changed, and their list indexes in `places`.
+    A rollout may have thousands of tasks, so only the first poll returns them all. Later polls
+    return only the tasks that changed. `progress["places"]` gives their positions in the full list.
     """
     places = progress.pop("places", None)
     if seen is not None and places is not None:

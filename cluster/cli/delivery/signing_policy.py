@@ -1,8 +1,9 @@
 """`--signed-by` and `--signed-by-rm`: the signing policy of a service or a secret.
 
-The managers store a policy under the name of the service or secret, separately from the spec. A
-policy can therefore be set before the service or secret is created, and is not affected by a
-rollback.
+A signing policy says who must have signed a container's image before the container gets files.
+
+Each policy is a separate record, stored under the name of the service or secret. So it can be set
+before that object is created, and a rollback does not affect it.
 """
 
 from argparse import Namespace

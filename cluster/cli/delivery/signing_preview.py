@@ -25,7 +25,7 @@ def name_services(preview: api.Impact) -> str:
 def describe_impact(preview: api.Impact) -> list[str]:
     """Return lines that name the containers and nodes that may lose files through a change.
 
-    Services that the operator may not view are only counted.
+    If the operator is not allowed to see a service, it is counted but not named.
     """
     lines = [line for service in preview["services"] for line in _describe_service(service)]
     if hidden := preview.get("hidden_services", 0):

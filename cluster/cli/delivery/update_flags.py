@@ -92,8 +92,8 @@ def add_health_flags(parser: Parser, *, change: bool) -> None:
 def command_of(given: Sequence[Sequence[str]]) -> list[str]:
     """Join the values of a repeated flag such as `--health-cmd` into one argument list.
 
-    Raises InvalidRequest if the program's name contains spaces, because it is probably a whole
-    command line. A JSON list is exempt, so that a path with spaces can be given.
+    Raises InvalidRequest if the program's name contains spaces: the user has probably passed a
+    whole command line by mistake. A path that really contains spaces can be given in a JSON list.
     """
     words = [word for part in given for word in part]
     if isinstance(given[0], _Typed) and len(words[0].split()) != 1:
@@ -141,7 +141,10 @@ def has_step_flags(args: Namespace) -> bool:
 
 
 def given_update(args: Namespace, present: UpdatePolicy | None) -> UpdateDraft | None:
-    """Return the policy `present` with the `--update-*` flags applied; None without such flags."""
+    """Return the update policy that results from applying the `--update-*` flags.
+
+    `present` is the service's current policy. Returns None if no such flag was given.
+    """
     given = UpdateDraft(
         parallelism=args.update_parallelism,
         delay_s=args.update_delay,

@@ -28,9 +28,10 @@ LONG_S: Final = 60.0
 LOG_EVERY_S: Final = 10.0
 """The interval between progress lines when standard error is not a terminal."""
 WHOLE_ROTATION_S: Final = 86_400.0
-"""The timeout for a key rotation that is done in a single request.
+"""The request timeout for a key rotation on a manager older than 0.5.0.
 
-A manager before 0.5.0 responds only at the end, and would rotate again if the request were retried.
+Such a manager responds only when the whole rotation is done. The timeout is long because a retry
+would start a second rotation.
 """
 
 
@@ -344,8 +345,9 @@ def _report(
 ) -> None:
     """Wait briefly for the managers to apply an unlock key change, and print the result.
 
-    The output names the managers that have not applied the change yet. Set `leaver` if an unlock
-    key was removed or replaced, to print what the old key can still decrypt.
+    `line` is the success message. Managers that have not applied the change yet are listed. Pass
+    `leaver=True` if a key was removed or replaced: the output then says what the old key can still
+    decrypt.
     """
     output.show_progress("waiting for the managers")
     found: api.UnlockKeyList | None
@@ -377,7 +379,11 @@ def _report(
 
 
 def _warn_of_self_unlocking(keys: api.UnlockKeyList | None, *, was_removed: bool) -> None:
-    """Warn about managers that unlock automatically with a key that is, or may be, invalid."""
+    """Warn about managers whose automatic unlocking may fail at their next start.
+
+    A manager is named if its unlock key is no longer valid. If a key was just removed
+    (`was_removed`), managers whose key is unknown are named too.
+    """
     for manager in keys.get("self_unlocking", ()) if keys else ():
         name, then = manager.get("manager"), "its next start stays locked; give it a valid key"
         if manager.get("valid") is False:

@@ -102,7 +102,10 @@ def _session_of(connection: Connection, name: str) -> object:
 
 
 def _wait_for_session(connection: Connection, name: str, before: object, end_s: float) -> bool:
-    """Return whether the node has opened a new session by the monotonic time `end_s`."""
+    """Wait until a node opens a new session, and return False on timeout.
+
+    `before` identifies the node's previous session. `end_s` is the deadline, in monotonic time.
+    """
     while _session_of(connection, name) in (None, before):
         if connection.clock.monotonic_s() >= end_s:
             return False

@@ -43,9 +43,9 @@ def add_leftover_verbs(verbs: Verbs) -> None:
 
 
 def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]", more: int) -> None:
-    """Print the commands that remove the leftovers of the removed operator `name`.
+    """Print the commands that delete a removed operator's leftovers.
 
-    `more` is the number of additional leftovers that are not in the list.
+    `name` is the operator's name. `more` is the number of leftovers that did not fit in the list.
     """
     from strongroom.cluster.cli.backups.backup_rights import print_rights
 
@@ -70,7 +70,10 @@ def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> No
 
 
 def warn_of_unknown_origins(name: str, operators: "Sequence[str]") -> None:
-    """Warn that the removed admin `name` may have added `operators`, whose origin is unknown."""
+    """Warn that it is unknown who added the given operators.
+
+    It may have been the admin who was removed, whose name is `name`.
+    """
     warn(
         f"it is not known who added {', '.join(operators)}: check that it was not {name}; the "
         "audit archives may show it"

@@ -156,10 +156,12 @@ def _get_levels(team: api.Team) -> _Levels:
 
 
 def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, list[str]]:
-    """Convert the flags of `team update` to the access levels that should be set.
+    """Return the access levels that the flags of `team update` ask for, and any warnings.
 
-    Also returns a warning for each removal that matches nothing. Groups and labels may contain
-    colons, so a removal is read as `NAME:LEVEL` only if no entry has the whole text as its name.
+    `present` has the team's current levels. Removing an entry that does not exist gives a warning.
+
+    Names may contain colons. So `--no-group a:b` removes the group `a:b` if it exists, and
+    otherwise the group `a` with the level `b`.
     """
     wanted: _Wanted = {}
     unmatched = []
@@ -185,7 +187,7 @@ def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, li
 def _named_levels(wanted: _Wanted, team: _Levels) -> _Levels:
     """Return the members, groups and grants of `team` that also appear in `wanted`.
 
-    This excludes concurrent changes to other entries from the report of an update.
+    `team update` reports only these entries, because someone else may have changed the others.
     """
     return {
         kind: {name: level for name, level in levels.items() if name in wanted[kind]}
@@ -238,7 +240,7 @@ def _list(args: Namespace) -> None:
 
 
 def _as_flags(levels: dict[str, str], implied: str = "") -> list[str]:
-    """Format members, groups or grants as `NAME:LEVEL`, omitting the `implied` level."""
+    """Format each entry as `NAME:LEVEL`, or just `NAME` if its level equals `implied`."""
     return [key if level == implied else f"{key}:{level}" for key, level in levels.items()]
 
 

@@ -211,13 +211,17 @@ def update_schedule(args: Namespace, connection: Connection) -> rotations.Schedu
 
 
 def warn_if_exposed(response: api.PrimarySet) -> None:
-    """Warn if the version that became primary has a value that an evicted node had."""
+    """Warn if an evicted node knows the value of the new primary version."""
     for line in cautions.of_exposed_value(response):
         output.warn(line)
 
 
 def warn_of_hook(response: api.SecretRotated) -> None:
-    """Warn if a manual rotation skipped the hook, or the application reads the value only once."""
+    """Warn if a manually supplied value might not take effect.
+
+    There are two cases. The secret's hook was not run, so the third party was not told. Or the
+    application reads the value only once.
+    """
     for line in (*cautions.of_skipped_hook(response), *cautions.of_read_once(response)):
         output.warn(line)
 

@@ -103,7 +103,11 @@ def show(args: Namespace) -> int:
 def warn_of_owed(
     args: Namespace, owed: Sequence[int] | None, former_hooks: Sequence[str] | None = None
 ) -> None:
-    """Warn about versions that must still be revoked, and hooks that are no longer called."""
+    """Warn about passwords that a third party still accepts.
+
+    `owed` lists the versions that have yet to be revoked. `former_hooks` lists the hooks that the
+    secret no longer uses, whose third parties will not get new values.
+    """
     if owed:
         warn(f"version {cell(owed)} must still be revoked; {_advise_inspect(args)}")
     if former_hooks:
@@ -185,10 +189,11 @@ def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBackl
 
 
 def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Rotation) -> bool:
-    """Return whether the command should watch the rollout of a secret's new version.
+    """Return whether the command should go on to watch the new version's rollout.
 
-    This applies to a staged rollout that has stopped. It also applies to a staged rollout that is
-    still running, unless the secret has a hook or `--timeout` was given.
+    Only a rollout with an update policy is watched, and only if the rotation has not succeeded yet.
+    The result is True if that rollout has stopped early, for example by being paused. If it is
+    still running, the result is True unless the secret has a hook or `--timeout` was given.
     """
     has_succeeded = rotation.get("settled") is True and rotation.get("step") != "failed"
     if has_succeeded or (found := _fetch_rollout(connection, rotation)) is None:
