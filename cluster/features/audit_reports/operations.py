@@ -72,7 +72,10 @@ VERIFIERS: Final = 6
 They run one at a time, and each reads the whole store.
 """
 RESERVED: Final = 2
-"""How many slots for audit reads, and how many for verifications, are reserved for admins."""
+"""How many of the slots for concurrent audit requests only admins can use.
+
+The number applies to reads and to verifications separately.
+"""
 _TERM: Final = re.compile(r"[A-Za-z0-9._:/@\[\]-]{1,200}")
 _END: Final = 2**62
 """A position after every audit record."""
@@ -235,7 +238,8 @@ class AuditQuery:
     async def _summarize_between_trims(self) -> ChainSummary:
         """Verify and summarize the audit chains.
 
-        Retries if the chains look damaged and old audit records were archived in the meantime.
+        If old audit records are moved to an export file meanwhile, intact chains can look damaged.
+        The verification is then repeated.
         """
         store = self._requests.store
         while True:
@@ -576,10 +580,11 @@ class AuditStatements:
 
 
 def _is_forgotten(head: StatedHead, statement: AuditStatement, chains: ChainSummary) -> bool:
-    """Return whether an audit chain may have been archived since `statement` was signed.
+    """Return whether an export of old audit records explains why a chain is missing.
 
-    That requires that the chain is gone from the store, and that old audit records were exported
-    after the signing. Nothing else deletes a chain.
+    `head` identifies a chain in the signed checkpoint `statement`. The result is true if the store
+    no longer has that chain, and an export took place after the signing. Only an export deletes a
+    chain.
     """
     if chains.checkpoint is None or head.chain in chains.heads:
         return False

@@ -97,7 +97,7 @@ class ScheduledBackups:
     """When the last backup attempt began, on the monotonic clock."""
     _has_failed: bool = field(default=False, init=False)
     _unsent: retention.StoredBackup | None = field(default=None, init=False)
-    """The last backup, for as long as `backup_command` has not stored it successfully."""
+    """The last backup, if the configured `backup_command` has yet to copy it elsewhere."""
     _keys: str = field(default="", init=False)
     """The digest of the cluster's cryptographic keys at the last successful backup."""
     _without_quorum: tuple[int, retention.StoredBackup] | None = field(default=None, init=False)
@@ -176,8 +176,8 @@ class ScheduledBackups:
     async def _back_up(self, schedule: Schedule) -> float:
         """Create a backup, pass it to `backup_command`, and return the backup's timestamp.
 
-        If `backup_command` failed for the previous backup and that backup is still current, it is
-        reused.
+        If only that command failed in the last attempt, the existing backup is passed again, unless
+        it is outdated.
         """
         store, made = self.requests.store, self._unsent
         if (
@@ -200,8 +200,8 @@ class ScheduledBackups:
     async def _create_and_delete_old(self, schedule: Schedule) -> retention.StoredBackup:
         """Create a backup, and delete expired backups.
 
-        While the cluster has no quorum, at most one backup is written for each revision of the
-        store, and nothing is deleted.
+        While the cluster has no majority, nothing is deleted. After the first backup in that state,
+        further calls raise an error until the store changes.
         """
         view = self.requests.store.view
         require_format(view, FORMAT_2, "a schedule of backups")

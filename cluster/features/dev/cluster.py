@@ -64,7 +64,7 @@ class DevCluster:
         self.isolation = ""
         """How well the agent can isolate services: one of the constants in `dev_paths`."""
         self.obstacle = ""
-        """`dev_paths.SWAP` if active swap is the reason why services are not isolated."""
+        """Why the agent cannot isolate services: `dev_paths.SWAP` for active swap, or empty."""
         self.is_swappable = True
         """Whether the kernel may swap the cluster's store and key files to disk."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}

@@ -100,7 +100,7 @@ def _find_descendants() -> Iterator[int]:
     """Yield the pids of the descendants of this process that should be terminated.
 
     These are the processes in the same process session, and Strongroom's own commands. Processes
-    that this user may not signal are skipped.
+    that this user is not allowed to signal are skipped.
     """
     children: dict[int, list[tuple[int, int]]] = {}
     for entry in Path("/proc").iterdir():

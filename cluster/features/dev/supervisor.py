@@ -210,9 +210,11 @@ def _wait_for_command(
 def _choose_shell_signal(parent: int) -> int:
     """Return the signal with which to end the dev cluster's interactive shell.
 
-    Such a shell ignores SIGTERM, so the signal is normally SIGHUP. It is SIGKILL if `strongroom
-    dev` was killed, because the user's outer shell then controls the terminal again. In a clean
-    exit, the inner shell would take the terminal away, which would end the outer shell too.
+    Such a shell ignores SIGTERM, so the signal is normally SIGHUP.
+
+    If `strongroom dev` was killed, the signal is SIGKILL. By then the user's own shell has the
+    terminal again. A dev shell that exits cleanly would take the terminal away, and so end the
+    user's shell too.
     """
     return signal.SIGHUP if os.getppid() == parent else signal.SIGKILL
 

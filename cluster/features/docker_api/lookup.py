@@ -93,7 +93,10 @@ def listed(principal: Principal, table: Named, list_page: Lister[E], wanted: Fil
 
 
 def _drop_redundant_prefixes(prefixes: Sequence[str]) -> list[str]:
-    """Return `prefixes` sorted, omitting each prefix that starts with another of the prefixes."""
+    """Return `prefixes` sorted and without redundant entries.
+
+    For example, `db` makes `db-password` redundant.
+    """
     found: list[str] = []
     for prefix in sorted(prefixes):
         if not found or not prefix.startswith(found[-1]):
@@ -104,7 +107,7 @@ def _drop_redundant_prefixes(prefixes: Sequence[str]) -> list[str]:
 def _names_by_id(principal: Principal, table: Named, prefixes: tuple[str, ...]) -> dict[str, str]:
     """Map ids to names, for the objects whose id starts with one of `prefixes`.
 
-    Objects that `principal` may not see are omitted.
+    Objects that `principal` is not allowed to see are omitted.
     """
     ids = frozenset(object_id for object_id in table.rows if object_id.startswith(prefixes))
     records = [stored.record for stored in table.intact(ids)]

@@ -1,8 +1,8 @@
-"""The routes for `docker node`, which list the managers, and the nodes as Swarm workers.
+"""The routes for `docker node`, which show managers and nodes as members of a Swarm.
 
-`docker service update` lists the nodes while it waits for the update. That must also work for
-operators who may change a service but may not list nodes. Such operators see only the nodes that
-run their services, with only the details that `service ps` shows.
+`docker service update` lists the nodes while it waits for the update. But some operators are
+allowed to change a service, and not to list nodes. They see only the nodes that run their services,
+with only the details that `service ps` shows.
 """
 
 from collections.abc import Sequence

@@ -76,10 +76,10 @@ def _list_tasks(
 def _show_outdated_as_pending(
     shown: api.DockerTask, task: Task, service: Service
 ) -> api.DockerTask:
-    """Return `shown`, with the state `pending` if the task still has an outdated service spec.
+    """Return the task in `shown`, marked `pending` if it has an outdated service spec.
 
-    Omitting the task instead would make `docker service update` report a global service's update as
-    complete too early.
+    Such a task must stay in the list. Otherwise, for a service that runs on every node, `docker
+    service update` would report success too early.
     """
     if shapes.is_up_to_date(task, service):
         return shown

@@ -20,7 +20,7 @@ SourceIds = Mapping[tuple[str, bool], str]
 FindId = Callable[[str, bool], str | None]
 """A function that takes `(name, is_config)` and returns the id of that secret or config.
 
-It returns None if the object does not exist, or if the operator may not see the object.
+It returns None if the object does not exist, or if it is hidden from the operator.
 """
 
 _NANOSECONDS: Final = 1_000_000_000
@@ -217,7 +217,7 @@ def _list_files(references: Sequence[Mapping[str, object]]) -> set[tuple[object,
 
 
 def _known_fields(sent: object, hint: object, path: str) -> object:
-    """Return the JSON value `sent`, reduced to the fields that the type `hint` declares.
+    """Return the JSON in `sent` with only the fields that its expected type, `hint`, declares.
 
     Clients differ in how they capitalise field names. So names are matched case-insensitively, as
     in the Docker Engine, and returned in the declared spelling. Raises InvalidRequest if an
@@ -295,7 +295,7 @@ def _references(
 ) -> tuple[list[Mapping[str, object]], list[str]]:
     """Convert the secrets and configs of a Docker spec to references; also return warnings.
 
-    References to file names that the service already has come first, in their current order.
+    The service's existing files stay in their current order, and new files come last.
     """
     before = {reference["target"]: reference for reference in present["references"]}
     sent = [
@@ -357,7 +357,11 @@ def _access(present: ServiceSpec, old: Reference | None, file: _File) -> Mapping
 
 
 def _owner(what: str, text: str, of_service: int, before: int | None) -> int | None:
-    """Parse a file's uid or gid from `text`. None stands for the service's own uid or gid."""
+    """Parse a file's uid or gid from `text`, or return None to use the service's own id.
+
+    Docker clients send 0 by default, so 0 or an empty text returns `before`, the file's current
+    setting.
+    """
     if text in {"", "0"}:
         return before
     if not (text.isascii() and text.isdigit() and len(text) <= _ID_DIGITS):

@@ -150,8 +150,8 @@ def _check_private(name: str, directory: Path, owner: int) -> Check:
 def _readable_by_others(directory: Path, owner: int) -> Iterator[str]:
     """Yield the paths that users other than `owner` and root may be able to read.
 
-    These are `directory` itself, unless it is private, and each file under it that such a user
-    owns.
+    `directory` is yielded if it is not private. A file under it is yielded if another user owns the
+    file.
     """
     top = directory.stat()
     if not os.access(directory, os.R_OK | os.X_OK):
@@ -297,7 +297,8 @@ def left_behind_checks(
 ) -> list[Check]:
     """Report credentials that should not remain on a manager's machine.
 
-    Searches the home directories in `places`, and `settings`, the CLI's configuration directory.
+    `places` lists the home directories to search. `settings` is the CLI's configuration directory,
+    which is searched too.
     """
     found: list[Check] = []
     closed: list[Path] = []

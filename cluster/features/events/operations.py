@@ -228,7 +228,11 @@ class Events:
         return event_of(audited, self._name_of_node)
 
     def _event_of_task(self, before: Record | None, after: Record | None) -> Event | None:
-        """Return a service update event if a task's `on_change_error` has changed, or else None."""
+        """Return an event if a task's on-change command has a new error or has recovered.
+
+        That command runs on the node when the service's files change. The event is reported as an
+        update of the service.
+        """
         old = failure_in(before.on_change_error) if isinstance(before, TaskStatusRecord) else ""
         if not isinstance(after, TaskStatusRecord) or failure_in(after.on_change_error) == old:
             return None

@@ -58,7 +58,7 @@ class RecordHistory:
         self.since = 0
         """The starting revision: `revisions()` yields only later revisions."""
         self.cut = False
-        """Whether the whole history was requested, but changes up to `since` are lost."""
+        """Whether the whole history was requested, but its oldest part is no longer available."""
 
     async def begin(self, since: int | None) -> None:
         """Load the records as of revision `since`, which is where the replay starts.
@@ -199,9 +199,8 @@ class RecordHistory:
     async def _oldest_readable(self, retained: int) -> int:
         """Return the oldest revision from which all watched records can still be decrypted.
 
-        Earlier revisions need encryption keys that have been destroyed. The search starts at
-        `retained`, the storage engine's oldest revision. It ends at the revision that stored the
-        current keyring, because that keyring decrypts everything newer.
+        `retained` is the oldest revision that the storage engine still has. The result is newer if
+        old records need encryption keys that have been destroyed.
         """
         until = self._store.keyring_revision
         lost = {
