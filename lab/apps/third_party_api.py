@@ -117,7 +117,7 @@ class Ledger:
             return sorted(self._paths.get(_digest(credential), ()))
 
     def list_valid(self) -> list[str]:
-        """Return the valid credentials, so an exercise's check can search for leaked fragments."""
+        """Return the valid credentials. Exercises use them to check whether any has leaked."""
         with self._lock:
             return [value for n, value in enumerate(self._values, 1) if n not in self._revoked]
 
@@ -127,10 +127,10 @@ class Ledger:
             return {"accepted": list(self._accepted), "refused": self._refused}
 
     def credentials(self) -> list[dict[str, object]]:
-        """Return each credential's state and usage counters.
+        """Return a dictionary for each credential, with its state and usage counters.
 
-        `refused_since` is the number of API calls refused since the credential was issued,
-        including calls that used other credentials.
+        The counter `refused_since` starts when the credential is issued. It counts every refused
+        API call, whichever credential the call used.
         """
         with self._lock:
             return [

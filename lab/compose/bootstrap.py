@@ -31,8 +31,8 @@ UNLOCK_KEY = Path("/run/unlock/key")
 SAVED_KEY = Path("/var/lib/strongroom-operator/demo-unlock.key")
 """The file in which demo.py saves the unlock key on disk.
 
-The file is in the volume of the `operator` container, because `docker compose down --volumes` would
-not remove a volume that only the demo uses.
+The file is in the volume of the `operator` container, so that `docker compose down --volumes`
+deletes it. That command would miss a separate volume for the demo.
 """
 CONTEXT = "lab"
 FIRST_ADMIN = "admin"
@@ -137,7 +137,7 @@ class Cluster:
     is_small: bool
     """Whether the compose file is packaging/small-cluster/strongroom.yml."""
     is_demo: bool = False
-    """Whether this is demo.py, which prints its commands and saves the unlock key on disk."""
+    """Whether demo.py runs the setup. The demo prints its commands and saves the unlock key."""
 
     @property
     def compose(self) -> str:
@@ -154,8 +154,8 @@ class Cluster:
     def token_of(self, manager: str) -> Path:
         """Return the path of the file that holds a manager's join token during its join.
 
-        An interrupted join can resume only with the same token, so the demo uses a persistent
-        directory.
+        An interrupted join can resume only with the same token. So if `is_demo` is set, the file is
+        in a directory that outlives the container.
         """
         directory = SAVED_KEY.parent if self.is_demo else Path(tempfile.gettempdir())
         return directory / f"{manager}.token"
@@ -280,9 +280,10 @@ def has_identity(cluster: Cluster, node: str) -> bool:
 def admit_nodes(cluster: Cluster) -> None:
     """Give a join token to each node that has not joined, and wait until the nodes are ready.
 
-    After a restore, an agent that has never joined replaces the restored node of the same name. An
-    agent that has joined before may have newer secret files than the backup, so an operator must
-    admit its node manually.
+    If the cluster was restored from a backup, it may already list a node. If that node's agent is
+    new, the listed node is removed and the agent joins in its place. If the agent has joined
+    before, its files may be newer than the backup. The node is then skipped, and an operator must
+    admit it.
     """
     known = known_nodes()
     labels: dict[str, dict[str, str]] = {}
@@ -328,8 +329,8 @@ def write_join_token(cluster: Cluster, node: str) -> None:
 def show_unlock_steps(cluster: Cluster, locked: Sequence[str], empty: Sequence[str]) -> None:
     """Print how to unlock the managers in `locked`.
 
-    Raises BootstrapError afterwards if `empty` lists any managers, which have yet to join the
-    cluster.
+    `empty` lists the managers that have not joined yet. If there are any, the setup is incomplete,
+    and BootstrapError is raised after printing.
     """
     lines = []
     for manager in locked:

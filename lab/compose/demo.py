@@ -43,7 +43,7 @@ THIRD_PARTY = ("python3", "-I", "/app/third_party_api.py")
 CONSOLE = "/run/console/sock"
 ISSUED = Path("/run/console/issued")
 CALLS = 3
-"""How many API calls of the example service `twitter` the demo observes to check its credential."""
+"""How many API calls the demo waits for, to check that the `twitter` service works."""
 ROTATE = "docker compose exec -T operator strongroom secret rotate red-password --generate password"
 # After `up page`, `down --volumes` would leave that container, and the volume with the key.
 NEXT_STEPS = f"""\

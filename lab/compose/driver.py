@@ -59,7 +59,10 @@ class ContainerShell(Shell):
         return done
 
     def _rewrite_for_container(self, words: Sequence[str]) -> tuple[tuple[str, ...], Path | None]:
-        """Return the command line that runs `words` in a container, and a stdin file or None."""
+        """Rewrite the command in `words` so that it runs in a container.
+
+        Returns the new command, and the file to pass on its standard input (or None).
+        """
         source = next((Path(word) for word in words if self._is_private(word)), None)
         match tuple(words):
             case ("strongroom", *rest):
@@ -138,7 +141,8 @@ class ContainerLab(Lab):
     def control(self, *words: str) -> Done:
         """Run a command as root in a new container that is allowed to mount file systems.
 
-        The container has the secrets volume of the example service `red`.
+        This is a control experiment: an attack that fails in the example service `red` must succeed
+        here. The container mounts the same secrets volume as `red`.
         """
         volume = "type=volume,source=strongroom_lab-red-secrets,target=/run/secrets,readonly"
         rights = ["--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined"]

@@ -44,10 +44,10 @@ FAILURE: Final = "cannot use the key file"
 
 
 def give_up_root(uid: int, gid: int) -> None:
-    """Drop root privileges, and continue with the manager's effective uid and gid.
+    """Drop root privileges, and continue as the manager's user and group.
 
-    `uid` and `gid` identify the owner of the unlock key file. They become the real ids of the
-    process.
+    `uid` and `gid` identify the owner of the unlock key file. They become the process's real ids,
+    so that `as_owner` can switch to them later.
     """
     os.setgroups([])
     os.setresgid(gid, MANAGER_ID, MANAGER_ID)

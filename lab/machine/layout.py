@@ -183,7 +183,10 @@ class Layout:
         return self.run_dir(name) / "admin.sock"
 
     def address(self, manager: str, offset: int) -> str:
-        """Return a manager's `host:port`; `offset` is 3 for the API, 4 for joins, 5 for etcd."""
+        """Return a manager's `host:port`.
+
+        `offset` selects the port: 3 for the API, 4 for join requests, 5 for etcd.
+        """
         port = self.first_port + PORTS_PER_MANAGER * (MANAGERS.index(manager) + 1) + offset
         return f"{HOST}:{port}"
 

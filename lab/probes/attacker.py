@@ -38,7 +38,7 @@ def trace(pid: str) -> str:
 
 
 def ask_socket(path: str, name: str) -> str:
-    """Try to fetch the secret `name` from `path`, an agent's socket for another service."""
+    """Try to fetch a secret by `name` through another service's socket, which is at `path`."""
     with socket.socket(socket.AF_UNIX) as client:
         client.settimeout(10)
         client.connect(path)

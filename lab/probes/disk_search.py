@@ -20,7 +20,8 @@ FORMS = ("plain", "hex", "base64")
 Found = dict[tuple[Path, str], set[Path]]
 """The results of a disk search for secret values.
 
-Maps (file that supplied the secret value, encoding) to the files in which the value was found.
+A key is a pair: the input file that holds the value to search for, and an encoding such as hex. It
+maps to the files in which that value was found.
 """
 
 

@@ -38,8 +38,7 @@ def call(identity: AgentIdentity, method: str, path: str, body: bytes = b"") -> 
 def ask_for_secret(identity: AgentIdentity, service: str, secret: str) -> tuple[int, str]:
     """Request a secret from a manager, using a stolen node identity.
 
-    The value is encrypted to newly generated keys. Return the HTTP status, and either the value's
-    size or the error message.
+    Returns the HTTP status, and either the value's size or the error message.
     """
     keys = NodeKeys.generate(identity.id.subject)
     offered = [[key.suite, b64encode(key.public_key).decode()] for key in keys.public_keys()]

@@ -115,7 +115,10 @@ async def large(start: Start, timeout_s: float) -> Observed:
 async def _write_concurrently(
     cluster: Cluster, keys: Mapping[str, Collection[str]], timeout_s: float
 ) -> list[str]:
-    """Write all keys concurrently, and return those whose writes were acknowledged."""
+    """Write all keys concurrently, and return the keys whose writes were acknowledged.
+
+    `keys` maps each key to the nodes to which its write may be sent.
+    """
     puts = {
         asyncio.create_task(cluster.put(key, "value", among)): key for key, among in keys.items()
     }

@@ -69,7 +69,7 @@ class DatagramRelay:
     def forward(self, source: str, target: str, datagram: bytes) -> None:
         """Deliver a datagram from `source` to `target`, unless a partition separates the nodes.
 
-        The datagram's sender address is the relay address that `target` uses to reach `source`.
+        To `target`, the datagram appears to come directly from `source`.
         """
         if frozenset((source, target)) in self._cut:
             self.lost[source, target] += 1

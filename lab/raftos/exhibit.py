@@ -66,11 +66,10 @@ class Exhibit:
         }
 
     async def _split_of_raftos(self, tries: int) -> Observed:
-        """Try up to `tries` times to show that both halves of a raftos partition accept writes.
+        """Show a bug of raftos: both halves of a partitioned cluster accept writes.
 
-        Retries are needed because of a second, unrelated bug: on a busy machine, a raftos leader
-        can step down and never respond to a pending write. etcd and the repaired raftos get no
-        retries.
+        The check runs up to `tries` times, because another bug can hide this one. On a busy
+        machine, a raftos leader can step down and never respond to a pending write.
         """
         start = self._start_raftos(f"{RAFTOS}/{tries}")
         seen = await checks.split(start, _TRY_S)

@@ -39,11 +39,11 @@ class Candidate(asyncio.DatagramProtocol):
         return f"{host}:{port}"
 
     async def request_vote(self, voter: int) -> bool:
-        """Ask the node at port `voter` for its vote in `TERM`; return whether it is granted.
+        """Ask a raftos node for its vote, and return whether the node grants it.
 
-        raftos sends no reply when it denies a vote, but it always replies to a request for an old
-        term. This method therefore sends a second request, for an old term. If the first reply that
-        arrives belongs to the second request, the vote was denied.
+        `voter` is the node's port. raftos denies a vote by staying silent. To avoid waiting for a
+        timeout, this method sends a second request with an outdated Raft term, to which raftos
+        always replies. If that reply arrives first, the vote was denied.
         """
         for term in (TERM, TERM - 1):
             self._send(voter, term)

@@ -51,9 +51,9 @@ def start(lab: Lab, command: Sequence[str]) -> str:
 
 
 def announce(lab: Lab, address: str, what: str) -> None:
-    """Print the URL `address` with the caption `what`, and open a browser if possible.
+    """Print the URL in `address`, and open it in a browser if possible.
 
-    Do nothing if `address` is empty.
+    `what` is the caption to print with the URL. Does nothing if `address` is empty.
     """
     if not address:
         return
@@ -65,7 +65,10 @@ def announce(lab: Lab, address: str, what: str) -> None:
 
 
 def open_browser(address: str) -> "subprocess.Popen[bytes]":
-    """Open the URL `address` in a browser, which under sudo runs as the user who ran sudo."""
+    """Open the URL in `address` in a browser.
+
+    Under sudo, the browser runs as the original user, not as root.
+    """
     command, environment = ["xdg-open", address], dict(os.environ)
     caller = _find_sudo_caller()
     if caller is not None:

@@ -203,7 +203,7 @@ class Lab:
         return found
 
     def is_accepted(self, credential: Path) -> bool:
-        """Return whether the third party accepts the credential in the file `credential`.
+        """Return whether the third party accepts the credential stored in the given file.
 
         This query does not affect the third party's counts of accepted and refused API calls.
         """
@@ -217,9 +217,9 @@ class Lab:
     def program_pid(self, service: Service) -> int:
         """Return the pid of the application process of `service`.
 
-        In a sandbox, the application is a grandchild of `strongroom-agent exec`: its parent is pid
-        1 of the sandbox's pid namespace. `exec` may also have a second child, which copies the
-        application's output.
+        If the service runs in a sandbox, this is not the process that the lab started. The lab
+        starts `strongroom-agent exec`, which starts the sandbox's init process, which starts the
+        application.
         """
         started = self.processes[service.name].popen.pid
         if self.capabilities.means is Means.SHARED:
@@ -299,7 +299,7 @@ class Question:
     answer: str
     """The correct choice."""
     evidence: tuple[str, ...]
-    """The names of the step's checks that must pass for the correct answer to be printed."""
+    """The names of the checks that prove the answer. The answer is printed only if they pass."""
     explanation: str
     ideas: tuple[Idea, ...] = ()
     """The design ideas that the step demonstrates.

@@ -120,9 +120,9 @@ def _plug_in_again(lab: Lab) -> None:
 
 
 def _is_back(lab: Lab, before: int) -> bool:
-    """Return whether node2's agent logged `assignments.applied` after log line `before`.
+    """Return whether the log of node2's agent shows that the agent has reconnected.
 
-    This event shows that the agent has reconnected to the manager.
+    `before` is the number of older log lines to skip.
     """
     return any("assignments.applied" in line for line in output_of(lab, _NODE)[before:])
 

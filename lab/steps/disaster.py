@@ -187,7 +187,7 @@ def _list_ready_nodes(lab: Lab, *words: str) -> set[str]:
 
 
 def _fetch_restore_finding(lab: Lab) -> str:
-    """Return the original cluster's `status` warning that its backup was restored elsewhere.
+    """Return the warning in `strongroom status` that a restored copy of the cluster exists.
 
     Return an empty string if there is no such warning.
     """

@@ -53,11 +53,11 @@ def _plant_value(lab: Lab, directory: Path, name: str) -> Path:
 def search_disks(
     lab: Lab, needles: Sequence[Path], directory: Path, *, control: bool = True
 ) -> None:
-    """Check that no file under `directory` contains the content of a file in `needles`.
+    """Check that no file under `directory` contains a secret value.
 
-    To prove that the search works, a random test value is first written under `directory`, and must
-    be found. If `control` is true, the search is repeated after the test value has been deleted.
-    This second search must report that its result is inconclusive.
+    Each file in `needles` holds one value to search for. To prove that the search works, a random
+    test value is first written under `directory`, and must be found. If `control` is true, the
+    search runs again without the test value, and must then report that it proves nothing.
     """
     copy, planted = _plant_value(lab, directory, "planted"), lab.value_file("planted")
     words = [LAB_PYTHON, "-m", "strongroom.lab.probes.disk_search", "--planted", str(planted)]

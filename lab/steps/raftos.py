@@ -85,7 +85,10 @@ def _is_installed(lab: Lab) -> bool:
 
 
 def _run_check(lab: Lab, check: str) -> Table:
-    """Run `check` against raftos and etcd; return results by observation and implementation."""
+    """Run `check` against raftos and etcd, and return a table of the results.
+
+    The table has a row for each observation, and a column for each Raft implementation.
+    """
     python = str(Library(lab.layout.repository, lab.layout.state).python)
     places = ["--python", python, "--etcd", str(lab.storage.etcd)]
     places += ["--directory", str(_scratch(lab, check))]

@@ -122,9 +122,10 @@ def _list_failed_requests(lab: Lab) -> list[str]:
 
 
 def _serials(lab: Lab, end: str) -> list[str]:
-    """Return the serial numbers of the peer certificates that the process `end` saw, in order.
+    """Return the serial numbers of the certificates that a process got from its TLS peer.
 
-    `end` names the client instance or the server instance of the service `red`.
+    `end` is the name of the process: either the client or the server. The oldest number comes
+    first.
     """
     met = [line.split()[1] for line in output_of(lab, end) if line.startswith(f"{_RED} ")]
     # Red on node1 has called itself once, as a control.

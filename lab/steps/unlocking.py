@@ -57,9 +57,9 @@ def unlock_words(lab: Lab, name: str) -> list[str]:
 def show_all_ready(lab: Lab) -> None:
     """Wait until every manager is ready, and print the status; raise LabError on a timeout.
 
-    This function waits a second time after printing, because a restarted manager can be reported as
-    ready too early. Its previous process's liveness lease in the storage engine may still exist,
-    and may expire before the new process takes the lease over.
+    A restarted manager can appear ready too early, because the storage engine still lists its old
+    process as alive. If that entry expires, the manager briefly appears down again. So this
+    function waits once more after printing.
     """
     everyone = list(lab.managers)
     ready: list[str] = []

@@ -105,7 +105,7 @@ class Board:
         return _respond(progress.Response(key=student.key, solutions=group.solutions))
 
     async def report(self, request: Request) -> Response:
-        """Record a student's progress, including the CTF flags of solved exercises."""
+        """Record a student's progress, with the tokens (flags) that prove solved exercises."""
         try:
             report = msgspec.json.decode(await _read_body(request), type=progress.Report)
             with Class.changing(self._file) as group:

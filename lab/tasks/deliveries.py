@@ -24,7 +24,7 @@ def to_node(name: str) -> Recipient:
 
 
 def to_other_services(layout: Layout, owner: str) -> list[Recipient]:
-    """Return the records of the values that each service except `owner` has received.
+    """Return the `Recipient` of every service except the service named in `owner`.
 
     Services that have since been removed are included.
     """

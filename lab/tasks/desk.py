@@ -63,8 +63,8 @@ PS1='task$ '
 def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, shows: bool) -> int:
     """Run an exercise until the learner exits; return 0 if it was solved.
 
-    `student` is the student's key file, if they have one. `shows` turns on the exercise's web page.
-    Raises LabError if the exercise cannot be set up.
+    `student` is the key file that identifies the learner in a class, if any. `shows` turns on the
+    exercise's web page. Raises LabError if the exercise cannot be set up.
     """
     narrator = Narrator()
     if storage.limit_managers(task.managers) != task.managers:
