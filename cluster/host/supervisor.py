@@ -25,9 +25,10 @@ class Supervisor:
     """Sends sd_notify messages to systemd. It does nothing if there is no notification socket."""
 
     def __init__(self, address: str = "", watchdog_s: float = 0.0) -> None:
-        """Create a notifier for the socket `address`: a path, or `@name` if abstract.
+        """Create a notifier that sends to the unix socket at `address`.
 
-        `watchdog_s` is systemd's watchdog timeout, or 0 if the watchdog is disabled.
+        The address is a path, or `@name` for an abstract socket. `watchdog_s` is systemd's watchdog
+        timeout, or 0 if the watchdog is disabled.
         """
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
         self._watchdog_s = watchdog_s

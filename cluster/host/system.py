@@ -29,10 +29,10 @@ class Clock:
         return time.time()
 
     def skew_s(self) -> float:
-        """Return how many seconds the system clock, which OpenSSL uses, is ahead of `now_s`.
+        """Return how many seconds the system clock is ahead of `now_s`; normally 0.
 
-        The result is 0 except on a manager that has adjusted `now_s` to match the other managers'
-        clocks.
+        If a manager's system clock is wrong, `now_s` follows the other managers' clocks instead.
+        The difference matters because OpenSSL still uses the system clock.
         """
         return 0.0
 

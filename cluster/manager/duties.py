@@ -8,9 +8,9 @@ The duties are:
 - checking signed-on operators against an LDAP directory
 - marking the nodes that were connected to a dead manager as down
 
-An election (a campaign) in the storage engine chooses the manager that performs the duties. Each
-write of a duty is conditional on that manager still holding the election's key. A manager that was
-replaced while it was paused or disconnected therefore cannot write.
+An election (a campaign) chooses the manager that performs the duties. The winner holds a key in the
+storage engine, and a duty's writes succeed only while it still holds that key. So a manager that
+was replaced while it was paused or disconnected cannot write.
 
 To show that it is alive, each manager also holds a separate liveness key in the storage engine. The
 liveness key expires soon after the manager dies.
@@ -79,10 +79,10 @@ class Duties:
     root_key_shares: RootKeyShares | None = None
     """Distributes a new root key among the managers; None if the root key cannot be replaced."""
     is_able: Callable[[], bool] = lambda: True
-    """Returns whether this manager should perform the duties.
+    """Returns whether this manager is fit to perform the duties.
 
-    The result is false if this manager cannot write to the store, or if this manager has damaged
-    records while another manager has only intact records.
+    A manager is unfit if it cannot write to the store. It is also unfit if some of its records are
+    damaged, and another manager has an intact copy of the store.
     """
     feature_duties: Mapping[str, Duty] = field(default_factory=dict)
     """The duties that optional features add, keyed by the name of their asyncio task.
@@ -225,6 +225,6 @@ class Duties:
     async def _fetch_live_managers(self) -> frozenset[ManagerId]:
         """Return the ids of the managers that are running, according to the storage engine.
 
-        This manager is always included, because it may not have registered itself as alive yet.
+        This manager is always included, because it might not have registered itself as alive yet.
         """
         return upgrade.live_managers(await self.engine.holders()) | {self.manager_id}

@@ -33,7 +33,7 @@ class ManagerParts:
     cases: UseCases
     status: StatusSource
     local_edge: Edge
-    """Identifies callers on the admin socket, as `cases.edge` does for the main API."""
+    """Identifies the caller of each request that arrives on the admin socket."""
     audit_exports: Path
     get_certificate: Callable[[], ManagerCertificate]
     """Returns the manager's TLS certificate. Raises Locked if it is not available yet."""

@@ -88,7 +88,10 @@ class ManagerCertificate:
     """
     lacks_key_file: Callable[[], bool] = bool
     _skew_s: float = 0.0
-    """How far the system clock was ahead of cluster time at the last certificate renewal."""
+    """The error of the system clock when the certificate was last renewed.
+
+    It is positive if this machine's clock was ahead of the other managers' clocks.
+    """
 
     @property
     def contents(self) -> SealFileContents:
