@@ -21,7 +21,7 @@ from strongroom.cluster.store.steps import Create, Replace, Require, Step
 from strongroom.cluster.store.view import View
 
 MAX_ENDED_TASKS: Final = 20
-"""The most ended tasks in a service's history."""
+"""The maximum number of ended tasks in a service's history."""
 MAX_FORMER_TASKS: Final = 200
 """The extra entries that a service's task history may have beyond `MAX_ENDED_TASKS`.
 
@@ -30,9 +30,9 @@ They are reserved for moved tasks whose original nodes may still be running the 
 AVOID_S: Final = 3600.0
 """How long placement avoids a node where a service was unhealthy."""
 MAX_NODES_TRIED: Final = 5
-"""The most nodes on which an unhealthy service is tried within `AVOID_S` seconds.
+"""The maximum number of nodes on which to try an unhealthy service within `AVOID_S`.
 
-Once the service has left that many nodes as unhealthy, its tasks stop moving.
+An unhealthy task can move to another node. After this many nodes, the moves stop.
 """
 
 
@@ -107,7 +107,7 @@ def nodes_with_former_tasks(view: View, service_ids: Iterable[str]) -> dict[str,
 def nodes_to_avoid(
     view: View, now_s: float, service_ids: Iterable[str]
 ) -> dict[str, frozenset[str]]:
-    """Map each service id to the nodes that the service recently left for being unhealthy."""
+    """Map each service id to the nodes from which an unhealthy task was recently moved away."""
     found = {
         stored.record.id: frozenset(
             ended.node_id for ended in stored.record.ended if _is_recently_unhealthy(ended, now_s)
@@ -132,8 +132,9 @@ def _trim_history(
 ) -> tuple[services.EndedTask, ...]:
     """Trim a service's list of ended tasks to `MAX_ENDED_TASKS` entries.
 
-    Recently unhealthy tasks have priority, followed by the newest tasks. Up to `MAX_FORMER_TASKS`
-    entries from `former_tasks` are retained in addition.
+    Tasks that were recently unhealthy are retained first, and then the newest tasks. `former_tasks`
+    holds moved tasks whose old nodes may still need the files. Up to `MAX_FORMER_TASKS` of those
+    are retained beyond the limit.
     """
     by_worth = sorted(
         range(len(ended)), key=lambda place: not _is_recently_unhealthy(ended[place], now_s)

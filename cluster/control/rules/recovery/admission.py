@@ -79,10 +79,11 @@ def accept_report(
 def check_not_replaced(node: NodeRecord, own_serials: Collection[str]) -> None:
     """Raise SessionExpired if none of an agent session's certificates is valid any more.
 
-    `own_serials` are the serials of the certificate that opened the session, and of all
-    certificates issued during the session. If it is empty, nothing is checked. Once a trust token
-    has replaced a node's key, this check stops a session with the old key from getting anything,
-    even a renewal.
+    A trust token can replace a node's key while a session with the old key is still open. That
+    session must get nothing more, not even a renewal.
+
+    `own_serials` identifies the certificates that the session has presented or received. If it is
+    empty, nothing is checked.
     """
     if own_serials and not any(serial in own_serials for serial in node.serials):
         raise SessionExpired("the node has another certificate now")

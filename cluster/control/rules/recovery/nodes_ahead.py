@@ -1,13 +1,12 @@
 """Keeps track of nodes that are *ahead*: they have seen writes that the store lacks. Pure.
 
-This happens when a manager is reverted to a snapshot, and is detected by `control.went_back`. Such
-a node must wait for admission, as after a restore. Its report could be a lie, so the node is
-otherwise treated as down, and cannot delay the cluster more than an unreachable node could. By
-admitting the node, an admin accepts the report and starts a new incarnation of the store
-(`admission`).
+This happens when a manager is reverted to a snapshot. `control.went_back` detects it from what the
+node reports. The node must then wait until an admin admits it, which also starts a new incarnation
+of the store (see `admission`). Meanwhile the node is simply treated as down, so a lying node cannot
+stall the cluster.
 
-The reports are stored as `NameRecord`s, which exist in every store format. That matters because an
-upgrade is undone by reverting to a snapshot in an older format. Source: ADR 0034.
+The snapshot may be in an older store format, because reverting is a way to undo an upgrade. So the
+reports are stored as `NameRecord`s, which exist in every format. Source: ADR 0034.
 """
 
 from enum import StrEnum
@@ -31,7 +30,7 @@ _REVERT_ID: Final = name_id(Kind.CLUSTER, "went-back")
 
 
 class Evidence(StrEnum):
-    """The kind of item that a node has although the store has no record of it."""
+    """The kind of proof that the store has lost writes, such as an unrecorded certificate."""
 
     VERSION = "version"
     REVISION = "revision"
@@ -45,14 +44,15 @@ class Ahead(msgspec.Struct, frozen=True):
     incarnation: str
     """The incarnation of the store that lost the writes."""
     shared_until_s: float
-    """A time before the snapshot to which the store was reverted.
+    """The time up to which the node and the store are known to agree on all secret versions.
 
-    The node and the store agree on all secret versions that were created before this time.
+    It is earlier than the snapshot to which the store was reverted.
     """
     first_version: int = 0
-    """The lowest number for new secret versions at the time of the node's admission.
+    """The version number from which the node and the store agree again; 0 until admission.
 
-    It is 0 while the node has not been admitted.
+    After lost writes, version numbers jump ahead so that none is reused. This is the number that
+    they had jumped to when the node was admitted.
     """
     admitted_at: float = 0.0
 
@@ -74,16 +74,17 @@ def get_report(view: View, node_id: str) -> Ahead | None:
 
 
 def get_open_report(view: View, node: NodeRecord) -> Ahead | None:
-    """Return the report of lost writes because of which `node` awaits admission, or None."""
+    """Return a node's report of lost writes if the node still awaits admission, or else None."""
     report = get_report(view, node.id) if node.waits else None
     return report if report is not None and not report.first_version else None
 
 
 def needs_incarnation(view: View, node: NodeRecord) -> bool:
-    """Return whether `node` reports that the store's current incarnation has lost writes.
+    """Return whether admitting `node` must start a new incarnation of the store.
 
-    In that case the store may have reused the numbers of lost versions, so no stored version can be
-    trusted to supersede a lost version.
+    That is so if the node reports writes that the current incarnation has lost. Until the new
+    incarnation starts, version numbers are unreliable: the store may have given a lost version's
+    number to a different value.
     """
     report = get_open_report(view, node)
     return report is not None and report.incarnation == str(
@@ -117,9 +118,10 @@ def may_differ(view: View, node_id: str, version: SecretVersion) -> bool:
 
 
 def predates_admission(view: View, node_id: str, version: SecretVersion) -> bool:
-    """Return whether `version` was created before a node that reported lost writes was admitted.
+    """Return whether `version` was created before an admin admitted the node again.
 
-    Whoever created such a version may not have known about the lost versions on that node.
+    Returns False unless the node has reported lost writes. Such a node may have versions that the
+    store lacks, and the creator of `version` might not have known about them.
     """
     report = get_report(view, node_id)
     return report is not None and (

@@ -30,9 +30,9 @@ The record's `owner` field holds the time of the restore, in Unix seconds. A `Na
 because this record type exists in every store format.
 """
 DISCARDED: Final = ServiceId("a" * 26)
-"""A placeholder service id for receipts which record that an operator discarded a lost version."""
+"""A dummy service id. A receipt with it records that an operator discarded a lost version."""
 REPORTED: Final = ServiceId("b" + "a" * 25)
-"""A placeholder service id for receipts of the lost versions that an evicted node reported."""
+"""A dummy service id. A receipt with it records that an evicted node had a lost version."""
 
 _PAUSED: Final = "rotations are paused after a restore; see `strongroom backup lost`"
 _AWAITED: Final = "a node that has the secret has not returned after the restore or recovery"
@@ -48,10 +48,11 @@ def is_copy(view: View) -> bool:
 def after_lost(view: View, now_s: float) -> int:
     """Return a version number higher than any used so far, even by versions lost in a restore.
 
-    Numbers must not be reused, because a node that has a lost version 3 would not fetch a new
-    version 3. The result is the next known number plus the cluster's age in seconds. This is high
-    enough because no secret gets more than one version per second. It also gives a different result
-    each time the same backup is restored.
+    Numbers must not be reused: a node that has a lost version 3 would not fetch a new version 3.
+
+    So this takes the first number that no stored secret has reached, and adds the cluster's age in
+    seconds. That is enough, because no secret gets more than one version per second. Restoring the
+    same backup twice also gives two different numbers.
     """
     cluster = view.cluster.rows[CLUSTER_ID].record
     known = max((stored.record.next_number for stored in view.secrets.values()), default=1)
@@ -90,8 +91,8 @@ def is_replaced(view: View, secret: secrets.SecretRecord, lost_number: int) -> b
 def is_awaited(view: View, node_id: str) -> bool:
     """Return whether a node still has to be admitted or to reconnect after a restore or recovery.
 
-    The result is False for a node that awaits admission only because it reported lost writes.
-    Otherwise any node could stall the cluster with a false report.
+    A node also needs admission when it claims that the store has lost writes (see `nodes_ahead`).
+    Such a node does not count here, or any node could stall the cluster by lying.
     """
     node = view.nodes.get_intact(node_id)
     if node is None or node.record.revoked_at is not None or get_open_report(view, node.record):
@@ -140,7 +141,7 @@ def may_be_drill(view: View) -> bool:
 
 
 def may_resume(view: View) -> bool:
-    """Return whether the rotations that a restore paused may resume.
+    """Return whether rotations may resume after a restore has paused them.
 
     They may resume once every node in the backup has reconnected or been removed, and at least one
     of those nodes was admitted.

@@ -75,11 +75,13 @@ def describe_origin(view: View, created_by: str, created_at: float = 0.0) -> str
 
 
 def choose_creator(view: View, created_by: str, through: str = "") -> str:
-    """Return the value to store in a new record's `created_by` field.
+    """Return the value for a new record's `created_by` field: normally `created_by` itself.
 
-    `through` is the id of the token or identity provider that admits the new machine or operator.
-    If an admin has accepted `through` as a leftover, the result is "", so that the new record does
-    not become a leftover too. The result is also "" if the store's format has no such field.
+    `through` identifies the token or identity provider that let the new machine or operator in.
+    Suppose that Bob created a token and was then removed, and an admin accepted the token. A node
+    that joins with it must not be listed as Bob's leftover, so the result is "".
+
+    The result is also "" before store format 3, which added the field.
     """
     departure = view.departures.get_intact(get_operator_name(created_by))
     is_accepted = departure is not None and through in departure.record.accepted
@@ -108,10 +110,11 @@ def write_departure(view: View, departure: members.DepartureRecord) -> list[Step
 
 
 def retain_departure(view: View, name: str, now_s: float) -> list[Step]:
-    """Return write steps that preserve the fact of an operator's removal when `name` is reused.
+    """Return the write steps to run before a removed operator's name is given to someone else.
 
     The new operator's record overwrites the old record, which may be the only evidence of the
-    removal. Without that evidence, the old operator's leftovers would no longer be listed.
+    removal. The steps store that evidence separately, so that the old operator's leftovers are
+    still listed.
     """
     departure = get_departure(view, name)
     if departure is None:
@@ -148,10 +151,11 @@ def find_leftovers(
 ) -> list[Leftover]:
     """Return the leftovers of one removed operator, each with a command that removes it.
 
-    Damaged records are skipped, because they give no access. `caller` is the name of the operator
-    who will run the commands. If the caller's own account is a leftover, its command accepts the
-    account instead of removing it. `creators` maps operator names to their creators, for records
-    that name no creator.
+    `caller` names the operator who will run the commands. That operator may be a leftover too, and
+    then gets a command to accept their own account instead of removing it.
+
+    Some old records do not say who added an operator. `creators` supplies that, keyed by operator
+    name. Damaged records are skipped, because they give no access.
     """
     by_operator = _group_by_operator(view, now_s, creators or {})
     return _order_for_removal(
@@ -164,7 +168,7 @@ def find_leftovers(
 
 
 def find_unknown_origins(view: View, removed: members.OperatorRecord) -> list[str]:
-    """Return the operators whose creator is unknown and could have been the admin `removed`."""
+    """Return the operators with no recorded creator whom a removed admin might have added."""
     if removed.role is not members.OperatorRole.ADMIN:
         return []
     return sorted(
@@ -178,7 +182,11 @@ def find_unknown_origins(view: View, removed: members.OperatorRecord) -> list[st
 
 
 def is_retained_token(view: View, token: members.JoinTokenRecord) -> bool:
-    """Return whether a used token must not be deleted, as it shows who re-enrolled an operator."""
+    """Return whether a used token must stay in the store as evidence.
+
+    That applies to a token that gave an existing operator a new certificate. It shows who could
+    have taken over the account.
+    """
     return not token.uses_left and _enrols_again(view, token)
 
 
@@ -243,11 +251,10 @@ def _collect_leftovers(
 
 
 def _is_from_before(view: View, creation: _Creation, departure: members.DepartureRecord) -> bool:
-    """Return whether the removed operator made `creation`, and not a later operator of that name.
+    """Return whether an object came from a removed operator, not a successor of the same name.
 
-    An object can stem from the removed operator even if it is newer than the removal, because that
-    operator's token or identity provider can still admit nodes and operators. This does not apply
-    to unlock keys.
+    The object can be newer than the removal: for example, a node may join later with the operator's
+    token. So objects count until the name is reused. Unlock keys count only until the removal.
     """
     if creation.created_at <= departure.removed_at:
         return True
