@@ -7,14 +7,16 @@ from typing import Final
 
 FLAT: Final = 1.05
 FLAT_KB: Final = 8_192
-"""The memory growth in kB that is tolerated from a run's middle third to its last third.
+"""The amount of memory growth, in kB, that is never reported as a leak.
 
-Growth is reported only if it exceeds both this amount and the relative limit `FLAT`.
+Growth is measured between the middle third and the last third of a run. A leak must exceed both
+this amount and the ratio `FLAT`.
 """
 RECEIPT_KB: Final = 2
 """The memory that a manager needs for each receipt.
 
-A receipt is retained as long as its version, so this much growth per delivery is not a leak.
+Each delivery adds a receipt, which stays until its version is deleted. The check for memory leaks
+allows for this growth.
 """
 LONG_ENOUGH_S: Final = 240.0
 """The minimum run length for checking memory; shorter runs are still filling caches."""

@@ -29,9 +29,9 @@ for more than 5 s.
 """
 _PER_ADDRESS: Final = 40
 _JOIN_ADDRESSES: Final = 2_000_000
-"""The number, as passed to `address_of`, of the first source address for join requests.
+"""The index of the first source IP address that is used for join requests.
 
-Lower numbers are used for the sessions of running agents.
+`address_of` turns an index into an address. Lower indexes are reserved for the agents' sessions.
 """
 _ADDRESSES_OF_A_CALLER: Final = 1_000
 
@@ -39,11 +39,11 @@ _ADDRESSES_OF_A_CALLER: Final = 1_000
 async def join_all(
     managers: Sequence[str], tokens: Sequence[str], places: dict[str, Path], first: int = 0
 ) -> None:
-    """Add every agent in `places`, which maps names to data directories, to the cluster.
+    """Join agents to the cluster; `places` maps each agent's name to its data directory.
 
-    One concurrent client runs for each join token in `tokens`, so that no two clients update the
-    same token's use count. The clients are numbered from `first`, and a client's number determines
-    its source addresses.
+    Several clients work in parallel. Each has its own join token from `tokens`, because concurrent
+    uses of one token would conflict in the store. The clients are numbered from `first`, and each
+    number has its own range of source IP addresses.
     """
     token = JoinToken.parse(tokens[0])
     cluster = await asyncio.to_thread(ProvenCluster.prove, managers, token.root_digest)

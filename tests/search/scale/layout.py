@@ -20,7 +20,10 @@ PAGE: Final = Path(__file__).parents[3] / "docs" / "design" / "sizing.md"
 SECTION: Final = "layout"
 MANAGERS: Final = (3, 5)
 RENEWED_AT: Final = 0.65
-"""The average fraction of its lifetime at which a certificate is renewed (0.5 to 0.8)."""
+"""The fraction of a certificate's lifetime that passes before renewal, on average.
+
+The actual fraction is between 0.5 and 0.8.
+"""
 CERTIFICATE_S: Final = 24 * 3600
 
 
@@ -50,8 +53,8 @@ class UnitCosts:
     """A manager's CPU time for delivering a rotated secret to one agent.
 
     It covers storing the receipt, sending the value, and handling the agent's report. It was
-    measured with three managers by `make bench ARGS=groups`, and multiplied by the factor by which
-    the cost grows from 500 to 5,000 agents.
+    measured with three managers by `make bench ARGS=groups`. The result was then scaled up, because
+    a delivery costs more with 5,000 agents than with 500.
     """
 
 
@@ -111,7 +114,10 @@ class Layout:
 
     @property
     def version_mb(self) -> tuple[float, float]:
-        """The size of the receipts for one secret version on all nodes, as (stored, in memory)."""
+        """The space that receipts take when one version is delivered to every node.
+
+        The result is (size in the store, size in memory).
+        """
         return (
             self.costs.sealed_kb * self.nodes / 1_000,
             self.costs.receipt_kb * self.nodes / 1_000,
