@@ -17,7 +17,10 @@ from strongroom.agent.programs.processes import is_job
 
 @dataclass(frozen=True, slots=True)
 class MountUser:
-    """A mount in another mount namespace, and that namespace's process with the lowest pid."""
+    """A mount in another mount namespace, together with a process that sees it.
+
+    The process is the one with the lowest pid in that namespace.
+    """
 
     process: Path
     mount: linux.MountEntry

@@ -25,9 +25,10 @@ from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, 
 
 _PERIOD_S: Final = 0.25
 _REPEAT_S: Final = 30.0
-"""The interval at which the agent resends `ServiceResult.fixed_programs`.
+"""How often the agent reports again which programs cannot load new secret values.
 
-Managers discard this field until the cluster's upgrade is complete.
+The report (`ServiceResult.fixed_programs`) is repeated because managers discard it while the
+cluster is being upgraded.
 """
 
 
@@ -65,7 +66,7 @@ class Notices:
         self._reported: dict[str, tuple[int, int, OnChangeResult] | None] = {}
         """For each service id, the last report sent: (connection id, spec number, result).
 
-        A manager forgets the result when the connection or the spec number changes.
+        A manager forgets the result when the agent reconnects or the service's settings change.
         """
 
     @property

@@ -123,10 +123,11 @@ class OnChange:
             )
 
     def follow(self) -> None:
-        """Cancel notifications of services that were removed or changed name, uid or gid.
+        """Cancel a service's pending notification if it was removed, renamed or given new ids.
 
-        Call it directly after each change of the mounts, before anything else runs: a new service
-        may have the name, uid and path of a removed one.
+        The ids are its uid and gid. Call this immediately after each change of the mounts.
+        Otherwise a notification could reach a new service that has the name, uid and path of a
+        removed service.
         """
         services = self._in_place()
         for service_id, before in list(self._services.items()):
@@ -258,7 +259,10 @@ class OnChange:
         return f"the command ended with exit status {code}" if code else ""
 
     def _is_replaced(self, service: ServiceAssignment, debt: _Debt) -> bool:
-        """Return whether the service has running programs, all started after its files changed."""
+        """Return whether all of the service's running programs started after its files changed.
+
+        The result is False if no program is running.
+        """
         running = self._find_identities(service)
         return bool(running) and running.isdisjoint(debt.programs)
 

@@ -141,8 +141,9 @@ class Captured:
     def finish(self, *, was_signalled: bool) -> int:
         """Restore standard output and error, and wait until the remaining output is copied.
 
-        Return 0, or a non-zero exit code if output was lost. Under `exec --job` there is no
-        timeout, to allow for a slow reader such as `less`, unless a signal ended the job.
+        Return 0, or a non-zero exit code if output was lost. The wait normally has a timeout. But
+        if a job (`exec --job`) ended without a signal, the wait is unlimited, because a slow reader
+        such as `less` may still want the output.
         """
         for number, original in self._originals.items():
             os.dup2(original, number)

@@ -4,10 +4,6 @@
 the uid is not enough: groups and capabilities can survive the change, and a setuid program could
 regain root. `drop_rights` prevents all three.
 
-`exec` needs root to arrange a program's mounts, and the program must keep none of that. Changing
-the uid is not enough: groups and capabilities can survive it, and a setuid program could give root
-back. `drop_rights` closes each of these ways.
-
 Health checks and `on-change` commands also get resource limits, from `restriction`, because they
 run in the agent's own systemd unit. Standard library only. Source: capabilities(7), getrlimit(2).
 """
