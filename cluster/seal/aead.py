@@ -154,11 +154,11 @@ def open_salted(key: SecretBytes, info: bytes, sealed: bytes, associated: bytes)
 
 
 def is_counted(sealed: bytes) -> bool:
-    """Return whether the nonce in `sealed` looks as if it starts with a `Sealer`'s counter.
+    """Return whether `sealed` probably shares its derived key with other messages.
 
-    If so, other messages may have the same salt, and the derived key is worth caching. Release
-    0.1.0 used a random nonce and a new salt for each record, so caching its derived keys is
-    useless.
+    Only such keys are worth caching. A `Sealer` uses one key for many messages, and starts each
+    nonce with a small counter. This function looks for that counter. Release 0.1.0 instead used a
+    new key and a random nonce for each record.
     """
     return int.from_bytes(sealed[SALT_SIZE : SALT_SIZE + _COUNT_SIZE]) < SEALS_PER_SALT
 

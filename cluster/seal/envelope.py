@@ -36,7 +36,7 @@ MAX_GENERATION = 2**64 - 1
 
 _HEADER = struct.Struct(">BIQ")
 _FRAMED_STATE = struct.Struct(">IIIQ")
-"""The layout of a record's key epoch and generation in the AES-GCM associated data.
+"""How a record's epoch and generation are encoded in the associated data of AES-GCM.
 
 Each number is prefixed with its length, as in `aead.frame`.
 """

@@ -96,7 +96,10 @@ class KeyText:
 
     prefix: bytes
     label: bytes
-    """A constant that is hashed into the checksum, so that another type of key fails the check."""
+    """A constant that identifies this type of key in the checksum.
+
+    It ensures, for example, that a recovery key cannot pass as an unlock key.
+    """
     article: str
     name: str
     """The name of this type of key in error messages, such as "unlock key"."""

@@ -209,8 +209,7 @@ class SealKey:
     def for_keys(self, halves: Iterable[UnlockKeyHalf], entropy: Entropy) -> "SealKey":
         """Return a new `SealKey` for a seal file that only the unlock keys in `halves` can decrypt.
 
-        A new file encryption key is generated, because the holder of a removed unlock key may know
-        the current file encryption key.
+        The seal key itself is replaced, because the holder of a removed unlock key might know it.
         """
         key = SecretBytes(entropy.token(aead.KEY_SIZE))
         slots = [
@@ -301,10 +300,12 @@ def open_seal_file(path: Path, unlock_key: UnlockKey) -> tuple[SealFileContents,
 def seal_beside(
     seal_key: SealKey, info: bytes, secret: SecretBytes, bound: bytes, entropy: Entropy
 ) -> bytes:
-    """Encrypt `secret` so that the single unlock key of a format 1 seal file can decrypt it.
+    """Encrypt `secret` for the cluster's only unlock key, without having that key.
 
-    This is used for backups of a cluster that has no stored list of unlock keys yet. The result is
-    the seal file's encrypted copy of `seal_key`, followed by `secret` encrypted with `seal_key`.
+    Backups need this while the cluster has no stored list of unlock keys. The seal file is then in
+    format 1, and its slot contains the seal key, encrypted with the unlock key. So this function
+    encrypts `secret` with the seal key, and puts a copy of the slot in front.
+
     `open_beside` needs the same `info` (the purpose) and `bound` (the associated data).
     """
     if not seal_key.start.startswith(_HEADER):

@@ -32,9 +32,9 @@ from strongroom.cluster.store.records import audit
 from strongroom.cluster.store.records.codec import decode_audit, encode
 
 AUDIT_KIND: Final = "audit"
-"""The `kind` argument for encrypting an audit record with `seal_record`.
+"""The record kind with which audit records are encrypted.
 
-The `generation` argument is then the audit record's sequence number.
+An audit record has no write counter, so its sequence number serves as its generation.
 """
 NO_DIGEST: Final = bytes(32)
 """The "previous hash" of the first record in an audit chain, which has no predecessor."""
@@ -150,11 +150,14 @@ async def read_in_commit_order(
     *,
     linearizable: bool = True,
 ) -> AsyncIterator[Entry]:
-    """Yield the encrypted records of several audit chains in commit order, up to `up_to`.
+    """Yield the encrypted records of several audit chains, merged into commit order.
 
-    `up_to` is a store revision. `behind` maps the name of each chain to the sequence number of the
-    last record to skip. Only one page of each chain is in memory at a time. If `linearizable` is
-    false, only the local etcd member is read, which works without a majority of managers.
+    `behind` maps each chain's name to a sequence number, and reading starts after that number.
+    Reading ends at the store revision given in `up_to`. Only one page of each chain is in memory at
+    a time.
+
+    If `linearizable` is false, only the local etcd member is read. That works without a majority of
+    managers.
     """
     list_page = partial(engine.list_page, limit=RECORDS_PER_PAGE, linearizable=linearizable)
     streams = [_fetch_sealed_records(list_page, keyring, *start, up_to) for start in behind.items()]

@@ -12,10 +12,10 @@ A file has a head, one frame for each audit record, and a last frame. `place` is
     frame        size u32 | sealed audit record, as (kind "audit-export", place u64 from 1)
     last frame   size u32 | sealed checkpoint record, as (kind "audit-export-end", place)
 
-`verify_archive` also checks the export files in a manager's data directory against each other and
-against the audit checkpoint in the store. The preceding export file may be on another manager. In
-that case, the first record of each chain in a file cannot be checked against its predecessor.
-Source: ADR 0011.
+A *checkpoint* here says up to which record each chain was trimmed, and names the export file. The
+store keeps the latest checkpoint. `verify_archive` compares it with a manager's files, and checks
+that each file continues the previous file. That second check is impossible if the previous file is
+on another manager. Source: ADR 0011.
 """
 
 import struct
@@ -219,7 +219,7 @@ class Archived:
     checkpoint: AuditCheckpointRecord | None = None
     """The audit checkpoint at the end of the export file; None if verification failed."""
     behind: str = ""
-    """The name of the export file whose audit chains this file continues; empty if not found."""
+    """The name of the previous export file, which this file continues; empty if not found."""
     wrong: str = ""
 
 
@@ -248,9 +248,11 @@ def verify_archive(
 ) -> list[Archived]:
     """Verify every audit export file in `directory`, and return a result for each file.
 
-    `newest` is the store's latest audit checkpoint, and `owner` is the id of the manager that
-    `directory` belongs to. If that manager wrote the checkpoint's export file and the file is
-    missing, an extra result reports this. `former` lists earlier root keys, for older files.
+    `owner` is the id of the manager that has this directory. `former` lists earlier root keys,
+    which decrypt older files.
+
+    `newest` is the store's latest checkpoint. It says which manager wrote the latest export file.
+    If that file should be here but is missing, the list ends with an extra result that says so.
     """
     root_keys = root_key, *former
     results: list[Archived] = []
@@ -275,9 +277,12 @@ def _verify_file(
 ) -> Archived:
     """Verify the audit export file at `path`, and find out which earlier file it continues.
 
-    `before` has the results for the earlier files. It is not an error if the file continues none of
-    them, because a crash while trimming the audit log can leave a file that is never continued. If
-    the store's checkpoint `newest` names this file, the file must end with that checkpoint.
+    `before` has the results for the earlier files. Finding no predecessor among them is not an
+    error. The predecessor can be on another manager, and a crash during trimming can leave a stray
+    file here.
+
+    `newest` is the store's latest checkpoint. If it names this file, the file must end with the
+    same checkpoint.
     """
     alone = _read(path, root_keys, None)
     end = alone.checkpoint

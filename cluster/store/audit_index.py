@@ -74,7 +74,7 @@ class AuditIndex:
         """
         self._opened_size = 0
         self._behind = 0
-        """The store revision up to which trimmed audit records were removed from this index."""
+        """The revision up to which the audit log is trimmed, as far as this index knows."""
 
     async def refresh(self) -> int:
         """Update the index so that it has every audit record committed before this call.
