@@ -158,10 +158,11 @@ def _roll_back(args: Namespace) -> int:
 
 
 def _validate_settings(args: Namespace) -> bool:
-    """Return whether `secret update` changes more than the confinement and signing policy.
+    """Validate the settings given to `secret update`, and return whether there are any.
 
-    If the update needs several requests, this function first has the manager validate the new
-    settings, and raises the manager's error if they are invalid.
+    The `--confine` and `--signed-by` flags do not count as settings here. Validation is done by the
+    manager, and only if the update needs several requests. The manager's error is raised if a
+    setting is invalid.
     """
     from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
 

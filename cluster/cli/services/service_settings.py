@@ -40,10 +40,11 @@ def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) 
 
 
 def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> service_specs.ServiceSpec:
-    """Predict the spec that the managers would restore in a `service rollback`.
+    """Predict the spec that a service would have after `service rollback`.
 
-    A rollback never restores a removed `--account`, and never relaxes the constraints of a service
-    that uses `--account`.
+    Normally this is the previous spec, `former`. There are two exceptions if that spec has an
+    `--account`. If the account has since been removed or changed, the result has no account.
+    Otherwise, if constraints were added, the current constraints (from `present`) stay.
     """
     if not former.get("account"):
         return former

@@ -127,7 +127,10 @@ _REMOVED: Final[Mapping[str, Sequence[str]]] = {
     "account-rm": ("account",),
     "health-none": ("health-interval", "health-timeout", "health-retries", "health-replace"),
 }
-"""For each flag that removes a setting, the conflicting flags that argparse does not catch."""
+"""Maps each flag that removes a setting to the flags that cannot be combined with it.
+
+Conflicts that argparse already detects are not listed.
+"""
 
 
 def contradiction(args: Namespace) -> str:
@@ -378,10 +381,10 @@ def add_reference_changes(parser: arguments.Parser) -> None:
 def _given_references(
     args: Namespace, present: service_specs.ServiceSpec | None
 ) -> list[service_specs.ReferenceDraft]:
-    """Return the references from `--secret` and `--config`.
+    """Return the references given with `--secret` and `--config`.
 
-    Without `--secret`, the secrets of the `present` spec are retained. Without `--config`, its
-    configs are retained.
+    `present` is the service's current spec. If either flag is missing, the current references of
+    that kind stay.
     """
     existing = references_of(present) if present is not None else []
     secrets = _of_kind(existing, config=False) if args.secret is None else args.secret
@@ -430,7 +433,10 @@ def _apply_reference_changes(
 def warn_of_lost_settings(
     spec: service_specs.ServiceSpec, changes: service_specs.ServiceDraft
 ) -> None:
-    """Warn if a file's new reference omits the owner, mode or lease that the file had."""
+    """Warn if an update would reset the owner, mode or lease of a service's file.
+
+    This happens, for example, when the user gives `--secret` again without repeating those options.
+    """
     replacements = {_target(new): new.to_json() for new in changes.references}
     for old in references_of(spec):
         settings = old.without_defaults().to_json()

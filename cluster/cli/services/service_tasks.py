@@ -19,9 +19,9 @@ class _TaskWithBlocked(api.Task):
 
 
 class _Row(TypedDict, total=False):
-    """A row of the `service ps` table.
+    """A row of the `service ps` table, which normally describes one file of one task.
 
-    A row describes one file of a task, a task that has no files, or all tasks that have no node.
+    A task without files gets a row too. Tasks that have no node share a single row.
     """
 
     service: str

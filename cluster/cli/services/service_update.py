@@ -86,9 +86,10 @@ def roll_back(args: Namespace) -> int:
 def _send_update(
     connection: Connection, args: Namespace, service: api.Service, draft: ServiceDraft
 ) -> tuple[api.Service, ServiceDraft, api.ServiceChanged]:
-    """Send the update, and retry on the new spec if the service was changed concurrently.
+    """Send a service update, and retry if someone else has changed the service meanwhile.
 
-    Returns the service as last read, the changes that were sent, and the response.
+    Each retry fetches the service again and reapplies the flags. Returns (service before the
+    update, changes sent, response).
     """
     for _attempt in range(_UPDATE_ATTEMPTS - 1):
         try:

@@ -88,7 +88,7 @@ class Parser(argparse.ArgumentParser):
         return super().format_usage()
 
     def add_argument(self, *words: str, **how: Any) -> argparse.Action:  # noqa: ANN401  # argparse's options
-        """Add an argument as argparse does; by default, a positional argument rejects ""."""
+        """Add an argument as argparse does, but reject empty positional arguments by default."""
         if not words[0].startswith("-"):
             how.setdefault("type", _not_empty)
         return super().add_argument(*words, **how)
@@ -147,7 +147,7 @@ class Parser(argparse.ArgumentParser):
         return self if verb is None else verb._find_leaf(args)  # noqa: SLF001  # of this class
 
     def refuse_words(self, extra: Sequence[str]) -> NoReturn:
-        """Exit with a usage error for the unexpected arguments `extra`, suggesting a correction."""
+        """Exit with a usage error about the unexpected arguments in `extra`, with a hint."""
         from strongroom.cluster.cli.shared.habits import advise_on_habit
         from strongroom.cluster.protocol import suggestions
 
@@ -192,7 +192,7 @@ def _not_empty(text: str) -> str:
 
 
 class _StoreAndMark(argparse.Action):
-    """Stores a flag's value, and sets `FLAG_given` to True."""
+    """Stores a flag's value, and records that it was given, as in `args.timeout_given`."""
 
     def __call__(
         self,
@@ -409,7 +409,10 @@ def add_consent(parser: Parser, change: str) -> None:
 
 
 def add_signing_policy(parser: Parser, *, change: bool) -> None:
-    """Add `--signed-by`; if `change` is true, also `--signed-by-rm`, `--dry-run` and `--yes`."""
+    """Add `--signed-by`, which requires signed container images.
+
+    For an update command, pass `change=True` to add `--signed-by-rm`, `--dry-run` and `--yes` too.
+    """
     parser.add_repeatable(
         "--signed-by",
         metavar="TEAM",
@@ -534,7 +537,10 @@ def output_format(text: str) -> str:
 
 
 def describe_absent(owner: str, noun: str, entry: str, present: Iterable[str]) -> str:
-    """Return a message that an entry does not exist, listing similar existing entries first."""
+    """Return a message such as "service web has no label env; it has team".
+
+    `present` holds the entries that exist. Those similar to `entry` are listed first.
+    """
     from strongroom.cluster.protocol.name_lists import join_first
 
     stem = re.split("[=:]", entry.lower())[0]
