@@ -1,21 +1,19 @@
 """Rotates the root key while the managers continue to serve requests.
 
-The rotation has three steps. The next action follows from the store's records and the seal file
-alone, so each step can be repeated after a crash:
+The root key encrypts the keyring, whose keys encrypt the records. A *key epoch* is one generation
+of the keyring's keys. The manager that runs the duties leads the rotation through three steps:
 
-Each step is decided from the records and the seal file, and may be repeated after a crash:
+- share: It generates the new root key. Every manager saves a copy and confirms that in its record.
+  The keyring then gets a new epoch, and is encrypted with the new root key.
+- reseal: It re-encrypts all records. Every manager deletes the old root key from its seal file.
+- drop: It waits until the old key epochs are destroyed.
 
-    step      every manager                          the manager with the duties
-    share     announces a public key, saves the      makes the new key; once every manager has it,
-              new root key that is sealed to it,     stores the keyring under it, with a new key
-              and says so in its record              epoch
-    reseal    deletes the old root key               seals every record again
-    drop                                             waits until the old key epochs are destroyed
+The next action depends only on the store and the seal file, so each step can be repeated after a
+crash.
 
-The keyring holds the keys that encrypt records; a key epoch is one generation of those keys. Anyone
-with the old root key can decrypt an old keyring, and thus all records of its epochs. The new root
-key must not be readable that way, so it is encrypted for each manager with a key pair whose private
-key exists only in that manager's memory. Source: ADR 0021.
+The new root key travels through the store, which a thief with the old root key could read. Each
+manager therefore announces a public key, and its copy is encrypted with that key. The private key
+exists only in that manager's memory. Source: ADR 0021.
 """
 
 import asyncio
@@ -93,7 +91,10 @@ class RootKeyShares:
         await self.store.update(self._decide_sharing)
 
     async def make(self, commit: Callable[[str], Write]) -> None:
-        """Generate and save a new root key, then commit the write that `commit(key_id)` returns."""
+        """Generate a new root key, save it in the seal file, and record that in the store.
+
+        `commit` takes the new key's id, and returns the write for the store.
+        """
         async with self._changing:
             # The seal file's next key may already open the store, or others may count on it.
             await self.store.barrier()
@@ -135,9 +136,10 @@ class RootKeyShares:
         await self._save(root_key)
 
     def _report(self, view: View) -> Write | None:
-        """Return the write with which this manager requests the new root key or confirms receipt.
+        """Return the write that tells the other managers whether this one has the new root key.
 
-        Returns None if this manager's record needs no change.
+        If the key is missing, the write requests it. Returns None if this manager's record needs no
+        change.
         """
         rotation, stored = keys.rotation_of(view), self._own(view)
         if stored is None:
@@ -191,15 +193,15 @@ class RootKeyDuty:
     ) -> None:
         """Create the duty that rotates the root key.
 
-        `drop_epochs` is a callback that asks the audit duty to destroy the old generations (epochs)
-        of the store's encryption keys soon.
+        The old key epochs are destroyed by another duty, the one that trims the audit log. Calling
+        `drop_epochs` asks that duty to do so soon.
         """
         self._holder = holder
         self._store, self._clock = holder.store, holder.clock
         self._shares = shares
         self._drop_epochs = drop_epochs
         self._dropping = ""
-        """The new root key's id in the last rotation for which `drop_epochs` was called."""
+        """Identifies the rotation (by key id) for which `drop_epochs` was already called."""
 
     async def run(self) -> None:
         """Carry out root key rotations until cancelled.
@@ -267,9 +269,10 @@ class RootKeyDuty:
         )
 
     def _ask_to_drop(self, rotation: cluster.RootKeyRotation) -> None:
-        """Ask the audit duty to destroy the store's old encryption keys, once per rotation.
+        """Ask the duty that trims the audit log to destroy the old key epochs.
 
-        Repeating the request would make the audit duty retry a failed audit log export too early.
+        The request is made only once per rotation. Otherwise, if that duty failed to export the
+        audit log, each new request would cut short its pause before the retry.
         """
         if self._dropping != rotation.key_id:
             self._dropping = rotation.key_id
@@ -285,7 +288,7 @@ class RootKeyDuty:
         return self._write(steps, f"new root key {key_id}")
 
     async def _replace(self, rotation: cluster.RootKeyRotation, root_key: SecretBytes) -> None:
-        """Add a new generation of keys to the store's keyring, and encrypt it with `root_key`."""
+        """Add a key epoch to the keyring, and encrypt the keyring with the new `root_key`."""
         keyring = self._store.keyring.with_new_epoch(self._shares.entropy)
         old = self._store.root_key
         former = cluster.RootKeyRecord(

@@ -115,7 +115,10 @@ class UnlockKeyFollower:
         self._config = config
         self._source_key_id = ""
         self._source_read_for: dict[str, str] | None = None
-        """The names of all unlock keys by id, as of when this manager last fetched its key."""
+        """A snapshot of the cluster's list of unlock keys, mapping id to name.
+
+        When the list changes, this manager reads its own unlock key again.
+        """
         self._file = file
         self._store = store
         self._manager_id = manager_id
@@ -151,10 +154,10 @@ class UnlockKeyFollower:
             unsubscribe()
 
     async def _wait(self, changed: asyncio.Event) -> None:
-        """Wait until `changed` is set.
+        """Wait until `changed` is set, or it is time to read the unlock key again.
 
-        If the configured source of the unlock key supplied a key that the cluster does not list,
-        the wait has a timeout, after which the source is read again.
+        The configured command or file may supply a key that the cluster does not accept. Only in
+        that case does the wait time out, so that a corrected key is noticed.
         """
         is_invalid = self._source_key_id and self._source_key_id not in (
             self._source_read_for or ()
@@ -212,10 +215,10 @@ class UnlockKeyFollower:
         await self._store.update(report)
 
     def _record_first(self, view: View) -> Write | None:
-        """Return a write that initializes the cluster's empty list of unlock keys, or None.
+        """Return a write that starts the cluster's list of unlock keys, or None if not needed.
 
-        The first entry is the key that unlocked this manager. A cluster created by release 0.1.0
-        has no other unlock key.
+        A cluster created by release 0.1.0 has a single unlock key and no list. The write lists the
+        key that unlocked this manager.
         """
         stored = view.cluster[CLUSTER_ID]
         cluster, half = stored.record, self._file.seal_key.opener
@@ -285,9 +288,10 @@ def key_source(config: Config, *, lacks_file: bool = False) -> KeySource:
 
 
 def protection(source: str) -> Unlocking:
-    """Return which attackers can read a manager's data if its unlock key comes from `source`.
+    """Rate how well a manager's data are protected if its unlock key comes from `source`.
 
-    `strongroom status` shows the result.
+    The result covers a stolen disk, a stolen machine, and an attacker who is root. `strongroom
+    status` shows it.
     """
     disk, machine, root = _AGAINST.get(source, ("unknown", "unknown", "unknown"))
     return {"by": source, "stolen_disk": disk, "stolen_machine": machine, "root": root}

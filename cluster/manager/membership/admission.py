@@ -66,7 +66,7 @@ JOIN_TTL_S = 60.0
 
 DUTY_TTL_S: Final = 10.0
 POLL_S: Final = 5.0
-"""The interval between checks for managers awaiting removal, when no manager record changes."""
+"""The maximum time between two checks for managers that are waiting to be removed."""
 RETRY_S: Final = 1.0
 
 
@@ -150,8 +150,9 @@ class ManagerAdmission:
     async def _require_etcd(self, version: str) -> None:
         """Raise Conflict if a joining manager's etcd `version` is incompatible with the cluster.
 
-        The minor version must be neither older than the local etcd nor more than one ahead of the
-        cluster's data.
+        Patch versions are ignored. The joining etcd must be at least as new as this manager's etcd.
+        It must not skip a minor version either: if the cluster's data are from 3.4, then 3.6 is
+        refused.
         """
         own = (await self.engine.status()).version
         if parse_version(version)[:2] < parse_version(own)[:2]:
@@ -173,9 +174,9 @@ class ManagerAdmission:
     ) -> api.EngineMembers:
         """Add the calling manager to etcd as a learner (non-voting), and return all etcd members.
 
-        `body.fresh` means that the calling manager has no etcd data. In that case, a learner that
-        has run before is removed and added again. A voter without data is rejected, because it has
-        lost writes that it acknowledged.
+        `body.fresh` means that the calling manager has no etcd data. If that manager has already
+        run as a member, it has lost writes that it acknowledged. A learner is then removed and
+        added again. A voter is refused with Conflict.
         """
         joiner = self._get_joining_manager(principal)
         leadership = await self.engine.campaign(
