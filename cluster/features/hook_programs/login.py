@@ -61,10 +61,14 @@ def not_checked(reason: str) -> HookResult:
 
 
 def judge_new_login(control: Login, new: Login, advice: str = "") -> HookResult:
-    """Return a result that says whether the login `new` has verified the new password.
+    """Decide from two test logins whether a new password works.
 
-    `control` is a login with the current password, for comparison. Raises CredentialRefused, with
-    `advice` appended to the message, if the new password would lock clients out.
+    `new` is a login with the new password. `control` is a login with the current password, for
+    comparison. If they prove nothing, the result says so.
+
+    Raises CredentialRefused, with `advice` appended to the message, if the new password would lock
+    clients out. Raises HookFailed if the new password is correct, but only the current password
+    opens a database session.
     """
     if new.is_accepted:
         return HookResult()
@@ -80,10 +84,11 @@ def judge_new_login(control: Login, new: Login, advice: str = "") -> HookResult:
 
 
 def judge_revoked_login(credential: Credential, revoked: Login, control: Login) -> HookResult:
-    """Return a result that says whether the login `revoked` proves that a password is invalid.
+    """Decide from two test logins whether a revoked password has stopped working.
 
-    `control` is a login with a valid password, for comparison. Raises HookFailed if the revoked
-    password still works.
+    `revoked` is a login with that password. `control` is a login with a valid password, for
+    comparison. If they prove nothing, the result says so. Raises HookFailed if the revoked password
+    still works.
     """
     if revoked.has_valid_password:
         raise HookFailed(

@@ -83,7 +83,10 @@ class LostCredentials:
         return {**row, "detail": "revoked", "open_sessions": sessions}
 
     def _find_unusable(self) -> Iterator[api.LostCredential]:
-        """Yield a "not checked" row for each hook that is in use but this manager cannot run."""
+        """Yield a "not checked" row for each hook that this manager cannot run.
+
+        Hooks that no secret uses are ignored.
+        """
         secrets = (stored.record for stored in self.requests.store.view.secrets.intact())
         users = {hook_of(secret): secret.name for secret in secrets if hook_of(secret)}
         for hook, secret in sorted(users.items()):
@@ -154,9 +157,9 @@ class LostCredentials:
         return ""
 
     async def _record_revocation(self, principal: Principal, row: api.LostCredential) -> None:
-        """Remove the warning about a now revoked PostgreSQL role from its secret's record.
+        """Stop `strongroom status` from warning about a PostgreSQL role that is now revoked.
 
-        The warning is in `other_passwords`, and is shown by `strongroom status`.
+        The warning is removed from the secret's record.
         """
         role, hook = row["credential"], Resource("hook", row["hook"])
         note = describe_stray_role(role)

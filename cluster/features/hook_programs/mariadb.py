@@ -53,7 +53,10 @@ _COMPATIBLE: Final = frozenset({NATIVE, "unix_socket", "named_pipe", "gssapi"})
 """The supported authentication plugins: `mysql_native_password`, and passwordless plugins."""
 _BUILT_IN: Final = _COMPATIBLE | {"mysql_old_password"}
 _MOST_FAILED_LOGINS: Final = 16
-"""An upper bound on the consecutive failed logins that a hook call and its retries cause."""
+"""The maximum number of failed logins in a row that the hook can cause, with retries.
+
+If MariaDB would block the account after fewer failures, the hook skips its test logins.
+"""
 
 
 @dataclass(slots=True, repr=False)
@@ -283,9 +286,9 @@ async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResul
 
 
 def _was_refused_unchanged(found: _Inspection, call: HookCall) -> bool:
-    """Return whether the account fails the checks at the start of a rotation's `prepare` step.
+    """Return whether a rotation of this account is refused before it changes anything.
 
-    If so, `prepare` has changed nothing, and there is nothing to roll back.
+    In that case, a failed rotation has left nothing to roll back.
     """
     try:
         _check_setup(found, call)
@@ -337,7 +340,7 @@ def _is_own_account(found: _Inspection) -> bool:
 def _is_first_generated_version(call: HookCall) -> bool:
     """Return whether the version being replaced is version 1 and looks randomly generated.
 
-    Such a value is probably not the account's real password.
+    Such a value was probably generated when the secret was created, and never set in the database.
     """
     return call.previous.version == 1 and any(
         map(GENERATED.fullmatch, passwords_of([call.previous]))

@@ -93,9 +93,9 @@ async def change(server: Server, call: contract.HookCall, timeout_s: float) -> c
 async def test(server: Server, call: contract.HookCall, timeout_s: float) -> contract.HookResult:
     """Check that a rotation would work, without changing any existing password.
 
-    The SQL statements run in a transaction that is rolled back, and a login is tried. An
-    uncommitted role cannot log in, so a hook that uses one role per version also creates and drops
-    a temporary role. Raises HookFailed.
+    The SQL statements run in a transaction that is rolled back. A login is tested too. If the hook
+    creates a role for each version, that login uses a temporary role, which must be committed and
+    is dropped afterwards. Raises HookFailed.
     """
     found = await _inspect(server, timeout_s)
     if server.type == ONE_ROLE:
@@ -275,7 +275,10 @@ def _name_other_logins(found: _Inspection, valid_roles: set[str]) -> tuple[str, 
 
 
 async def _log_in_as_version(found: _Inspection, values: list[str]) -> Login:
-    """Try to log in with the first secret value in `values` whose PostgreSQL role exists."""
+    """Try to log in as the PostgreSQL role of a secret version.
+
+    `values` contains the values of several versions. The first version that has a role is used.
+    """
     for value in values:
         if (role := _role_of(found.server, value)) in found.version_roles:
             return await found.log_in(role, value[ROLE_SUFFIX_SIZE:])

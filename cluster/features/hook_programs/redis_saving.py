@@ -171,8 +171,8 @@ async def _explain_harm(
 async def _count_modules_of_start(server: Server, info: Mapping[str, str]) -> int:
     """Count the modules that Redis loaded at startup and that CONFIG REWRITE would save.
 
-    Only the count can be compared with the `loadmodule` lines of the configuration file, because
-    INFO does not show a module's path.
+    If the configuration file has fewer `loadmodule` lines, some modules were defined elsewhere.
+    Comparing paths instead is impossible, because INFO does not show them.
     """
     if info.get("redis_version", "").startswith("6."):
         return 0  # it saves none
@@ -220,9 +220,9 @@ def _includes_users(directives: _Directives, depth: int) -> bool:
 async def _has_users_from_elsewhere(server: Server, in_file: set[str]) -> bool:
     """Return whether Redis has users from an included file or from its command line.
 
-    `in_file` contains the users of the main configuration file. The result is True if the number of
-    other users exceeds the number of ACL SETUSER calls. This is the only way to detect `--user`
-    arguments, because Redis overwrites its command line.
+    Redis overwrites its command line, so such users can only be detected by counting. `in_file`
+    lists the users of the main configuration file. Each ACL SETUSER call may have created one more
+    user. Any further users must come from elsewhere.
     """
     users, requirepass, statistics = await redis_client.execute(
         server, ("ACL", "LIST"), ("CONFIG", "GET", "requirepass"), ("INFO", "commandstats")

@@ -25,9 +25,10 @@ A shorter password could equal a user or host name by chance, so it counts only 
 
 
 def find_copies(entries: Sequence[Entry], attached: Collection[str]) -> Iterator[tuple[Entry, str]]:
-    """Yield `(entry, name)` whenever an entry's value contains the secret variable `name`.
+    """Yield each entry whose value contains another secret, with that secret's variable name.
 
-    `attached` contains the names of the variables that earlier imports gave to the service.
+    For example, DATABASE_URL may contain DB_PASSWORD. `attached` names the variables that the
+    service already has from earlier imports.
     """
     texts = {
         entry.key: _read_start(entry) for entry in entries if not is_part_of(entry.key, entry.field)

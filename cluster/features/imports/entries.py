@@ -41,8 +41,8 @@ class Entry(NamedTuple):
     field: str = ""
     """The name of the file in which a service gets this value, or "" to use `key`.
 
-    It is set for a value from a Kubernetes Secret, whose `key` also includes the Secret's name, and
-    for a piece of a value that is stored separately for a template.
+    For example, `password` in the Kubernetes Secret `db` has the key `db-password`, but the file
+    name `password`.
     """
     expansions: tuple[Expansion, ...] = ()
     """The variables that were expanded into the value, with their positions.
@@ -50,7 +50,7 @@ class Entry(NamedTuple):
     They are ordered from left to right, and a variable precedes the variables nested in it.
     """
     ambiguity: str = ""
-    """The syntax, such as "a backslash", that other `.env` parsers read differently, or ""."""
+    """The part of this value that `.env` parsers disagree on, such as "a backslash", if any."""
 
     @property
     def target(self) -> str:

@@ -30,9 +30,9 @@ from strongroom.cluster.store.view import View
 
 _ALL_SECRETS: Final = Resource(Kind.SECRET.value)
 MAX_TARGETS: Final = 500
-"""The limit on how many service tasks one request that rotates several secrets may update.
+"""The maximum number of tasks that a batch of rotations may affect.
 
-Other requests wait while such a request is processed.
+The limit exists because other requests wait while the batch is processed.
 """
 
 R = TypeVar("R", bound=PrimarySet)
@@ -111,9 +111,9 @@ class Imports:
     ) -> Result[api.MarksCompared]:
         """Find out which secrets still have the values that the client wants to import.
 
-        `marks` pairs each secret's name with a keyed digest, which is compared with the digest
-        stored for the primary version. Secrets that this operator may not compare are omitted from
-        the response, as if they did not exist.
+        `marks` pairs each secret's name with a keyed digest of the client's value. That digest is
+        compared with the stored digest of the primary version. If the operator lacks the right to
+        compare a secret, it is treated as if it did not exist.
         """
         principal = context.principal
         self.requests.check(principal, Action.SECRET_COMPARE, _ALL_SECRETS)
