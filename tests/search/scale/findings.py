@@ -15,8 +15,8 @@ this amount and the ratio `FLAT`.
 RECEIPT_KB: Final = 2
 """The memory that a manager needs for each receipt.
 
-Each delivery adds a receipt, which stays until its version is deleted. The check for memory leaks
-allows for this growth.
+Each delivery adds a receipt, which is stored for as long as the version is. The check for memory
+leaks allows for this growth.
 """
 LONG_ENOUGH_S: Final = 240.0
 """The minimum run length for checking memory; shorter runs are still filling caches."""

@@ -38,7 +38,8 @@ from tests.search.stories.stage import ACCOUNTS, Stage
 BEHIND_S: Final = 16 * HOUR
 """How far in the past the simulated clock starts.
 
-This is more than any test advances the clock, and less than the lifetime of a node's certificate.
+No test advances the clock this far, so simulated time never overtakes real time. The value is also
+less than the lifetime of a node's certificate.
 """
 _LAGS_S: Final = {"lagging": 2.0, "far-behind": 20.0}
 _LATE_WRITES_S: Final = (10.001, 0.0, 12.0)

@@ -197,7 +197,10 @@ def prune(story: Story, secret: str, by: str) -> None:
 
 
 def add_waiting_secrets(story: Story, count: str) -> None:
-    """Create `count` unused secrets whose first rotation stays open for an overlap of one day."""
+    """Create `count` unused secrets, each with a hook and an overlap of one day.
+
+    The long overlap leaves their first rotations unfinished for the rest of the test.
+    """
     require(len(story.seen.secrets) < 12)
     for _ in range(int(count)):
         story.run_and_wait(
@@ -207,20 +210,21 @@ def add_waiting_secrets(story: Story, count: str) -> None:
 
 
 def _require_delivered(story: Story, secret: Secret) -> None:
-    """Skip the step if a node is unreachable and the model may not know the value of `secret`.
+    """Skip the step if a node is unreachable and the value of `secret` is uncertain.
 
-    The value is uncertain during a rotation, and until a generated value has appeared in a node's
-    file.
+    The model learns a generated value by reading a node's file. The value is uncertain until then,
+    and also during a rotation.
     """
     if story.model.away:
         require(secret.value and not story.seen.secrets[secret.name].is_busy)
 
 
 def _is_overtaken(secret: Secret, said: str) -> bool:
-    """Return whether the output `said` shows that a queued rotation superseded a manual change.
+    """Return whether a manual change of `secret` was superseded by a queued rotation.
 
-    A manual change of `secret` unblocks a queued rotation, which may then start before the nodes
-    have confirmed the manual change.
+    A queued rotation can start as soon as the operator changes the secret by hand. It may then
+    replace the operator's value before the nodes confirm that value. `said` is the command's error
+    output, which reports this.
     """
     return bool(secret.queued or secret.requests) and "superseded by a newer change" in said
 
@@ -246,10 +250,11 @@ def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: st
 
 
 def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -> None:
-    """Check that a rotation reached some node, and that no reachable node has the old value.
+    """Check that a command which reported success really replaced the value of `secret`.
 
-    For a rollback, `earlier` is the restored value. An unreachable node that still has that value
-    counts as reached.
+    Every reachable node must have dropped the old value. If all of the secret's nodes are
+    unreachable, the command should not have succeeded. The exception is a rollback to a value that
+    one of those nodes still has. `earlier` is the value that a rollback restored.
     """
     model, files = story.model, story.stage.read_files()
     detail = f"exit code 0, but every node of {secret.name} is away"
@@ -329,8 +334,8 @@ def toggle_unhealthy_service(story: Story) -> None:
 def evict(story: Story, node: str) -> None:
     """Run `node evict --rotate`, and check the command's report.
 
-    If the command succeeds, every value that the node had must be revoked or out of use, unless its
-    secret is reported as "must be rotated".
+    After a successful eviction, each value that the node had must be useless to a thief: revoked,
+    or no longer in use. Otherwise the report must list the secret as "must be rotated".
     """
     model = story.model
     _require_spare(story, node)
@@ -410,7 +415,7 @@ def _require_spare(story: Story, node: str) -> None:
 
 
 def change_grant(story: Story, team: str, level: str) -> None:
-    """Give `team` the access `level` to the objects of the cluster's only other team."""
+    """Set the access that `team` has to the other team's objects. The test has two teams."""
     (other,) = MEMBERS.keys() - {team}
     require(story.model.grants.get((team, other), "none") != level)
     flag = f"--no-grant team={other}" if level == "none" else f"--grant team={other}:{level}"

@@ -20,10 +20,11 @@ from tests.search.stories.story import Wait
 
 
 def judge(wait: Wait) -> list[Violation]:
-    """Check the observations saved in `wait` against the model, and return the violations.
+    """Check saved observations against the model again, and return the violations.
 
-    If an observation has violations that waiting cannot fix, these are returned at once. Otherwise
-    the violations of the last observation are returned.
+    After each step, the test polls the cluster until it matches the model. `wait` holds the
+    observations from one such period. Normally only the last observation counts. If an earlier
+    observation has permanent violations, those are returned instead.
     """
     violations = []
     for saved in wait.comparisons:

@@ -19,7 +19,7 @@ _LEASE_OVER_S: Final = 32
 def toggle_lease(story: Story, secret: str, seconds: str) -> None:
     """Create the global service `LEASED`, or remove it if it exists.
 
-    The service's file with `secret` is wiped when its lease of `seconds` expires.
+    The service uses `secret` with a lease. `seconds` is the length of that lease.
     """
     model = story.model
     if LEASED in model.services:
@@ -35,7 +35,7 @@ def toggle_lease(story: Story, secret: str, seconds: str) -> None:
 
 
 def fail_manager(story: Story, which: str, how: str, seconds: str) -> None:
-    """Make one more manager fail if a majority remains, and wait for `seconds`."""
+    """Make a manager fail, and wait for `seconds`; skip this if no majority would remain."""
     stage, failed = story.stage, story.model.outages.managers
     name = stage.find_duty_holder() if which == "duties" else story.seen.sessions.get(which, which)
     require(name in stage.addresses and name not in failed)

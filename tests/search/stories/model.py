@@ -50,9 +50,10 @@ class Version:
     owed: bool = False
     """Whether the managers must revoke the version, because a rotation by hook replaced it."""
     may_wait: bool = False
-    """Whether this version's revocation may stay pending, provided that `status` reports it.
+    """Whether the managers are allowed to postpone revoking this version.
 
-    This is allowed after an operator ran `secret rotate --give-up`, or stored the same value again.
+    They are after `secret rotate --give-up`, or if an operator stored the same value again.
+    `strongroom status` must then report the pending revocation.
     """
     awaits_task: bool = False
     """Whether this replaced version must stay valid until a task has received the new version."""
@@ -74,10 +75,10 @@ class Secret:
     next_at: float = math.inf
     """The time of the next scheduled rotation, as the managers last reported it."""
     seen_due_at: float = math.inf
-    """The last time, after a restore, at which a scheduled rotation was due but had not run.
+    """When the test last saw that a scheduled rotation was due but had not run yet.
 
-    After a restore the checks do not wait for rotations, so the rotation may have happened at any
-    later time.
+    This is set only after a restore, when the test does not wait for rotations. If a new version
+    appears later, the model knows that the rotation happened after this time.
     """
     requests: list[float | None] = field(default_factory=list)
     """The overlap, in seconds, of each requested rotation that may still happen.
@@ -91,9 +92,9 @@ class Secret:
     exposed: set[str] = field(default_factory=set)
     """Values that a node had when it was evicted."""
     marked: set[str] = field(default_factory=set)
-    """The values that the managers know to be exposed by an evicted node.
+    """The values in `exposed` that the managers must recognise as exposed.
 
-    This excludes values that were destroyed before the eviction.
+    They cannot recognise a value that they had destroyed before the node was evicted.
     """
     revoked: set[str] = field(default_factory=set)
     """Passwords that Redis was seen to refuse."""
@@ -181,7 +182,10 @@ class Secret:
         self.unnoticed.add(password)
 
     def cut_overlaps(self, now: float, *, certainly: bool) -> None:
-        """Record that this secret's overlaps may end at `now`, or must end if `certainly`."""
+        """Record that this secret's overlaps are allowed to end early.
+
+        If `certainly` is true, they are required to end by `now`.
+        """
         for number, version in self.versions.items():
             version.valid_until, version.awaits_task = 0.0, False
             if certainly and number != self.primary:
@@ -252,7 +256,7 @@ class Observation:
     mounted: Mapping[Place, int] = field(default_factory=dict)
     """The version in each secret file, according to `service ps`.
 
-    All services are included only after a restore.
+    After a restore, this covers every service. At other times it is incomplete.
     """
     lost: frozenset[tuple[str, str, str, int]] = frozenset()
     """A (node, service, secret, version) tuple for each file that `backup lost` lists."""
@@ -336,7 +340,7 @@ class Model:
         return {*self.nodes_of(replace(self.services[PLACED], nodes=NODES))}
 
     def followers(self, secret: Secret) -> list[Place]:
-        """Return the (node, service, file name) of each file that has `secret` without a pin."""
+        """Return (node, service, file name) for each file that follows the primary of `secret`."""
         return [
             (node, service, secret.name)
             for node, service, referred, pin in self.references()
