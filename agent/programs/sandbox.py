@@ -211,10 +211,9 @@ def _is_orphan(alive: int) -> bool:
 def _run_warden(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int) -> int:
     """Run a health check or on-change command in the pid namespace of a running program.
 
-    This process, the *warden*, kills all of the command's processes when the command exits or when
-    the warden receives SIGTERM. The kernel sends that signal if the supervisor dies. The warden
-    stays root, so that the service cannot kill it. The warden is also a subreaper: it adopts the
-    command's orphans instead of the namespace's pid 1.
+    This process, the *warden*, adopts the command's orphans. It kills all of the command's
+    processes when the command exits. It also kills them on SIGTERM, which the kernel sends if the
+    supervisor dies. The warden stays root, so that the service cannot kill it.
     """
     # All processes here are the service's; `forbid_tracing` would hide them with hidepid.
     mount_namespace.mount_proc("")

@@ -156,10 +156,9 @@ async def _finish(work: Coroutine[None, None, None]) -> None:
 async def _end(supervisor: Supervisor) -> None:
     """Kill the command that `supervisor` runs, with all of the command's children.
 
-    The supervisor's child is signalled first, which ends every process of the command (see
-    `agent.programs.sandbox`). The supervisor reaps its child once those processes are gone. Killing
-    the supervisor is the last resort, because this machine's pid 1 would then adopt the child. In a
-    container, pid 1 may be the agent, which would never reap the child.
+    The supervisor is killed last, so that it can reap its child (see `agent.programs.sandbox`).
+    Otherwise pid 1 would adopt the child. In a container, pid 1 may be the agent, which would leave
+    the child as a zombie.
     """
     if supervisor.is_running() and _kill_children(supervisor.pid):
         await _wait(supervisor)

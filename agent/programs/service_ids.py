@@ -3,8 +3,8 @@
 An operator who may change a service can run health checks and on-change commands under the
 service's uid and gid. If these ids belonged to an account, the commands could use that account's
 files and sockets, and could often become root. So a service needs either unused ids or an account
-that an admin has chosen. If a service fails this check but was mounted before the check existed,
-the service keeps its files, but its commands do not run.
+that an admin has chosen. If an already mounted service fails this check, it keeps its files, but
+its commands do not run.
 
 Accounts may come from a directory service (nsswitch.conf(5)) that responds slowly or never. Lookups
 have a timeout, so that they do not delay the wiping of files or the expiry of leases. Until the
@@ -36,9 +36,9 @@ WITHHELD: Final = "withheld"
 The check's `url` field then holds the reason.
 """
 FRESH_S: Final = 60.0
-"""How long the agent caches the finding that no account has a service's uid or gid.
+"""How long the agent remembers that no account has a service's uid or gid.
 
-The cache saves a lookup for most deliveries.
+Most updates of the service's files then need no account lookup.
 """
 LOOKUP_TIMEOUT_S: Final = 5.0
 """The timeout for looking up the services' uids and gids in the user database."""
@@ -50,7 +50,7 @@ class Facts:
     """The results of looking up services' uids, gids and accounts on this machine."""
 
     owners: Mapping[tuple[int, int], str] = field(default_factory=dict)
-    """For each (uid, gid), a message that says why a service may not use them, or ""."""
+    """For each (uid, gid), the reason why services must not use it, or "" if it is free."""
     accounts: Mapping[str, tuple[int, int] | None] = field(default_factory=dict)
     """The (uid, gid) for each account name, or None if the account does not exist."""
 
@@ -95,8 +95,9 @@ class NodeIds:
     ) -> Collection[ServiceAssignment]:
         """Return `services`, restricting each service whose uid or gid is not allowed.
 
-        Such a service either gets a `fault`, or loses its health check and on-change commands.
-        `mounted` holds the ids of the services that are already mounted, which keep their files.
+        Such a service is either refused (its `fault` field says why), or loses its health check and
+        on-change commands. `mounted` has the ids of the services that are already mounted. Those
+        keep their files.
         """
         self.have_checked = True
         if is_late := self.has_late_result:
@@ -138,8 +139,9 @@ def with_allowed_ids(
 ) -> ServiceAssignment:
     """Return `service`, adjusted to the results of the account lookups in `known`.
 
-    A service that names an account gets that account's uid and gid. A service whose ids are not
-    allowed either gets a `fault`, or loses its health check and on-change commands.
+    A service that names an account gets that account's uid and gid. If a service's ids are not
+    allowed, it is either refused (its `fault` field says why), or loses its health check and
+    on-change commands.
     """
     if service.account:
         return _as_account(service, known)
@@ -154,7 +156,11 @@ def with_allowed_ids(
 
 
 def _is_allowed(service: ServiceAssignment, known: Facts) -> bool:
-    """Return whether `known` shows the service's account to exist, or its uid and gid unused."""
+    """Return whether the lookup results in `known` allow the service to run.
+
+    If the service names an account, that account must exist. Otherwise the service's uid and gid
+    must be unused.
+    """
     if service.account:
         return known.accounts.get(service.account) is not None
     return known.owners.get((service.uid, service.gid), _UNKNOWN) == ""

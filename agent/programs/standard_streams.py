@@ -30,9 +30,10 @@ _STREAMS: Final = (0, *_OUTPUT)
 _PIPEFS_MAGIC: Final = 0x50495045
 _OWNER, _GROUP, _OTHERS = stat.S_IRWXU, stat.S_IRWXG, stat.S_IRWXO
 _LENT: Final = stat.S_ISVTX
-"""The mode bit that shows another `exec` that a stream's group is changed only temporarily.
+"""The mode bit that `exec` sets on a stream while it has changed the stream's group.
 
-The sticky bit has no meaning of its own for FIFOs and terminals.
+A second `exec` can then see that the group is temporary. The sticky bit is used because it has no
+other meaning for FIFOs and terminals.
 """
 
 
@@ -51,7 +52,7 @@ def capture_output(launch: Launch) -> "Captured | None":
     """Redirect standard output and error through a copying process, if that is necessary.
 
     It is necessary if the output is retained for log requests, or goes to a file that the service
-    may not open. Return None if nothing was redirected. See `output_copy.capture`.
+    cannot open. Return None if nothing was redirected. See `output_copy.capture`.
     """
     if launch.log_socket is not None:
         from strongroom.agent.programs.log_keeper import keep_log  # noqa: PLC0415  # on use only: `exec` starts fast
@@ -128,7 +129,7 @@ def _lend_to_group(stream: int, gid: int) -> Iterator[None]:
 def _needs_copy(stream: int, launch: Launch) -> bool:
     """Return whether the service's output to `stream` must go through a copying process.
 
-    This is so for a file or FIFO that the service may not open, and whose group cannot safely be
+    This is so for a file or FIFO that the service cannot open, and whose group cannot safely be
     changed.
     """
     is_file = stat.S_ISREG(os.fstat(stream).st_mode) or _is_named_fifo(stream)

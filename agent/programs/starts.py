@@ -43,7 +43,8 @@ class Start(NamedTuple):
     versions: Mapping[str, str]
     """The secret version that each file held when the program started, by file name.
 
-    This recognises a file that a rollback has rewritten with the same version.
+    After a rotation and a rollback, a file has a new inode but its old content. The version shows
+    that the program is still up to date.
     """
 
 

@@ -131,9 +131,8 @@ class _Supervisor:
     def _wake_watches(self) -> None:
         """Resume the paused periodic checks on their original schedule.
 
-        Checking immediately would detect new files later, not sooner. The first directory event
-        arrives before the agent has published the files, so the check would find nothing and then
-        wait a whole period.
+        The checks do not run immediately, because this process is woken while the agent is still
+        writing the new files. An immediate check would find nothing, and then wait a whole period.
         """
         now_s = _now_s()
         for watch in self._idle:
