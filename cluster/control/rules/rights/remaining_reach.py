@@ -23,7 +23,7 @@ from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import View
 
 MOST_NAMED: Final = 200
-"""The most still-accessible objects to list in the response when a team loses a grant.
+"""The maximum number of objects to list as still accessible when a team loses a grant.
 
 The size is limited because the response is stored for retries.
 """
@@ -55,8 +55,9 @@ def record_former_labels(view: View, principal: Principal, steps: Sequence[Step]
 def find_remaining_reach(view: View, before: TeamRecord, after: TeamRecord) -> RemainingReach:
     """Return the objects that a team or its members can still access despite a lost grant.
 
-    `before` and `after` are the team's record before and after the change. Each object has or had
-    the lost grant's label, and now gives more access through another label than through that label.
+    `before` and `after` are the team's old and new records. For example, if the team loses
+    `env=prod`, a secret with that label may still be accessible through `team=shop`. A secret from
+    which a member has removed `env=prod` is returned too.
     """
     found: dict[tuple[str, str], ReachedObject] = {}
     for rights, lost, operators in _list_losses(view, before, after):
@@ -132,10 +133,11 @@ def _in_reach(view: View, rights: Principal) -> Iterator[_Labelled]:
 def _find_granting_labels(
     rights: Principal, labels: Mapping[str, str], level: Level
 ) -> dict[str, str]:
-    """Return the labels that give the operator `rights` access at `level` to an object.
+    """Return the labels through which an operator has `level` access to an object.
 
-    `labels` are the object's labels. If no team grant gives that level, the operator is a deployer,
-    and the labels of the deployer's scope are returned.
+    `rights` describes the operator, and `labels` are the object's labels. The access normally comes
+    from a team's grant. Otherwise the operator is a deployer, and the deployer's own labels are
+    returned.
     """
     grants = {k: v for k, v in labels.items() if rights.grants.get((k, v)) is level}
     return grants or dict(rights.labels)

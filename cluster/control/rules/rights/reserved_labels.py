@@ -20,7 +20,7 @@ from strongroom.cluster.store.view import View
 def may_give(principal: Principal, label: tuple[str, str]) -> bool:
     """Return whether an operator may put `label` on a service if nodes are reserved for it.
 
-    The operator needs `control` access to the label, or must be a deployer whose scope includes it.
+    The operator needs `control` access to the label. A deployer may also use their own labels.
     """
     is_own = principal.role is Role.DEPLOYER and label in principal.labels.items()
     return is_own or in_reach(principal, dict([label]), Level.CONTROL)
@@ -33,7 +33,7 @@ def check_given_labels(
     after: Mapping[str, str],
     now_s: float,
 ) -> None:
-    """Raise PermissionDenied if `principal` adds a label of others' reserved nodes to a service.
+    """Raise PermissionDenied if a new label would let a service use another team's nodes.
 
     `before` and `after` are the service's old and new labels.
     """
@@ -111,10 +111,11 @@ def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
 
 
 def _have_different_owners(owners: Iterable[frozenset[int]]) -> bool:
-    """Return whether any two services each have an owner that the other service lacks.
+    """Return whether any two services belong to different teams.
 
-    `owners` has one set of owners per service. A set that is a subset of another does not count, so
-    a single team plus a platform team that controls everything gives False.
+    `owners` has one set of owners per service. Two sets count as different only if neither contains
+    the other. So {shop, platform} and {blog, platform} differ, but {shop, platform} and {platform}
+    do not.
     """
     seen: set[frozenset[int]] = set()
     for current in owners:

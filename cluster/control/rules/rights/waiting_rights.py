@@ -1,8 +1,8 @@
 """Suspends access rights after a restore or recovery, and lists them for admission. Pure.
 
 After a restore or quorum recovery, the store may contain rights that had since been revoked. So
-every right is suspended until an admin admits it. The table shows how a suspended right is stored;
-*parked* means moved to a separate record.
+every right is *suspended*: it has no effect until an admin approves (*admits*) it. The table lists
+the rights, and shows how each is stored meanwhile. *Parked* means moved to a separate record.
 
     right                    while suspended                 before format 3
     node                     `NodeRecord.waits`              the same

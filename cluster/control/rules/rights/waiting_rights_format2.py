@@ -1,14 +1,15 @@
 """Stores suspended access rights in store format 2, which has no fields for them. Pure.
 
-The rights are *parked*: stored as JSON in the `owner` field of `NameRecord`s whose ids no real
-object can have. Releases before 0.4.0 never read these records, but still encrypt, re-encrypt, back
-up and restore them. In contrast, those releases would drop an unknown field on their next write,
-and would lose an unknown record type in a key rotation.
+A restore *suspends* team memberships and keys: they have no effect until an admin admits them. In
+format 2, managers older than 0.4.0 may share the store. They would drop an unknown field on their
+next write, and lose an unknown record type in a key rotation.
 
-Rights are parked only at the moment of suspension. They stay parked until an admin admits or
-discards them, even after `upgrade finish`. Meanwhile an older manager may change teams and keys, so
-the functions here ignore parked rights that such changes have superseded. The functions also merge
-parked rights with the suspended rights in the regular fields of format 3. Source:
+So the rights are *parked*: stored as JSON in the `owner` field of `NameRecord`s whose ids no real
+object can have. Old managers never read these records, but do preserve them.
+
+A right stays parked until an admin admits or discards it, even after the upgrade to format 3. So
+the functions here read both the parked rights and the fields of format 3. They ignore a parked
+right that an old manager has made obsolete by changing the team or key. Source:
 docs/reference/formats.md.
 """
 
@@ -74,9 +75,9 @@ def park_memberships(
 def drop_parked_memberships(
     view: View, team: TeamRecord, members: Collection[str], groups: Collection[str] = ()
 ) -> list[Step]:
-    """Return the write steps that delete suspended `members` and `groups` of a team.
+    """Return the write steps that delete `members` and `groups` from a team's parked rights.
 
-    Only the separate record that store format 2 uses for suspended memberships is changed.
+    The team's own record is not changed.
     """
     parked = _read(view, _team_id(team), _ParkedTeam)
     if parked is None or not (parked.members.keys() & members or parked.groups.keys() & groups):
@@ -133,10 +134,9 @@ def park_keys(view: View, keys: ParkedKeys) -> list[Step]:
 
 
 def drop_parked_unlock_keys(view: View, keys: Collection[UnlockKeyEntry]) -> list[Step]:
-    """Return the write steps that delete the suspended unlock keys that match one of `keys`.
+    """Return the write steps that delete the parked unlock keys that match any of `keys`.
 
-    Keys match by name or by public key. Only the separate record that store format 2 uses for
-    suspended keys is changed.
+    Two keys match if they have the same name or the same public key.
     """
     parked = _get_parked_keys(view)
     others = without_superseded(parked.unlock_keys, keys)

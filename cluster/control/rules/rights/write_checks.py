@@ -48,8 +48,10 @@ def sees_project(principal: Principal, project: ProjectRecord) -> bool:
 def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step]:
     """Raise QuotaReached if `steps` would exceed a project's quota.
 
-    Returns steps that rewrite the checked projects, so that concurrent additions conflict. A write
-    that adds nothing always passes, even if the project is over its limit.
+    A write that adds nothing always passes, even if the project is over its limit.
+
+    Two concurrent requests could each fit the quota, but exceed it together. So this returns a
+    no-op write for each checked project, which makes such transactions conflict.
     """
     if not (view.projects.rows or view.projects.has_damage):
         return []

@@ -172,9 +172,10 @@ def _judge_files(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Return `target` with its state updated by whether the task has received the new files.
+    """Update a target's state according to whether its task has the new files.
 
-    This is for rollouts without an update policy, so there is no timeout.
+    Returns the updated target. This is for rollouts without an update policy, so there is no
+    timeout.
     """
     status = facts.status.get(TaskId(task.id))
     if status is None:
@@ -193,11 +194,13 @@ def _judge_programs(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Return `target` with its state updated by whether its programs picked up the new files.
+    """Update a target's state according to whether its programs picked up the new files.
 
-    This is for rollouts without an update policy, once the files are in place. The target is done
-    when its programs have been restarted or notified. After the timeout `patience_s` it is done
-    anyway, unless a program has failed. The start of the wait is stored in `target.healthy_since`.
+    Returns the updated target. This is for rollouts without an update policy, once the files are in
+    place. The target is done when its programs have been restarted or notified. After a timeout it
+    is done anyway, unless a program has failed.
+
+    `target.healthy_since` is reused here to store when the wait began.
     """
     uptake = _find_routine_uptake(rollout, facts.status[task.id], facts)
     if uptake is version_uptake.Uptake.COMPLETE or (spec := facts.spec_of(task)) is None:
@@ -249,7 +252,7 @@ def _judge_follower(
 ) -> deliveries.RolloutTarget:
     """Return `target` with its state updated from its files, ignoring its health check.
 
-    This is for tasks of other teams' services, which may not block the secret owner's rollout.
+    This is for tasks of other teams' services, which must not block the secret owner's rollout.
     """
     status = facts.status.get(TaskId(task.id))
     if status is not None and _has_change(rollout, task, status, facts):
@@ -303,7 +306,8 @@ def _judge_with_policy(
 def _proof_time_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> float:
     """Return how long a rollout should wait to see whether a restarted program keeps running.
 
-    Returns 0 if the task has a health check, or its agent does not report the program as unproven.
+    The wait is needed only while the agent reports that the program could still fail early.
+    Otherwise, or if the task has a health check, the result is 0.
     """
     spec = facts.spec_of(task)
     is_checked = spec is not None and spec.health is not None
@@ -333,7 +337,7 @@ def _is_late(
     facts: rollouts.Facts,
     now_s: float,
 ) -> bool:
-    """Return whether the timeout `patience_s` has passed since `target` was sent the change.
+    """Return whether a task has run out of time to apply the change that it was sent.
 
     After a restore, the timeout starts again when the target's node reconnects.
     """
@@ -584,9 +588,9 @@ def _release_next_group(
 ) -> deliveries.RolloutRecord:
     """Release the change to the canaries or to the next group of tasks, if that is due.
 
-    No group may be in progress. `own` are the rollout's targets, except those of other teams'
-    services that the secret's owner has overruled. The overruled services get the change after all
-    of `own`.
+    Call this only when the previous group has finished. The group is chosen from `own`, which holds
+    all targets except those of followers (other teams' services that must not block the rollout).
+    Followers get the change last.
     """
     started = [
         target
@@ -659,10 +663,10 @@ def _release_group(
 def _finish(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
-    """End a rollout whose reachable tasks have all had the change, if nothing else is pending.
+    """End a rollout after its last group, unless it still has something to wait for.
 
-    Tasks on nodes that are down are skipped, but only if at least one other task has succeeded or
-    failed. Otherwise the change is untested, and the rollout keeps waiting.
+    The rollout does not normally wait for nodes that are down. But it does if no task has tried the
+    change yet, because the change is then untested.
     """
     left_behind = [
         target for target in rollout.targets if target.state is deliveries.TargetState.UNREACHABLE

@@ -126,9 +126,10 @@ class Facts:
     is_awaited: Callable[[str], bool] = lambda _node_id: False
     """A function that says whether a node has yet to reconnect after a restore or recovery."""
     returned_at: Callable[[deliveries.RolloutTarget], float] = lambda _create_target: 0.0
-    """A function that returns when a rollout target's node reconnected after a restore.
+    """A function that returns when a task's node reconnected after a restore or recovery.
 
-    It returns 0 unless the target was sent the change before that restore or quorum recovery.
+    The task's timeout starts again at that time. This matters only for a task that was sent the
+    change before the restore, so the function returns 0 for other tasks.
     """
     ownership: Ownership | None = None
     """Determines which services belong to teams other than the secret's owner.
@@ -236,7 +237,10 @@ def affects(rollout: deliveries.RolloutRecord, task: TaskRecord, facts: Facts) -
 
 
 def supersede(view: View, by: deliveries.RolloutRecord) -> list[Replace]:
-    """Return the write steps that end the unfinished rollouts superseded by the rollout `by`."""
+    """Return the write steps that end the unfinished rollouts which a newer rollout replaces.
+
+    `by` is the newer rollout.
+    """
     return [
         Replace(
             stored,
@@ -565,9 +569,10 @@ def _create_target(
 
 
 def _unless_good(number: int, good: int) -> int | None:
-    """Return the version or spec `number` to store for a task, or None if it equals `good`.
+    """Return a task's old version or spec number for storing, or None if it equals `good`.
 
-    `good` is the default, which is stored once for the whole rollout.
+    Most tasks start from `good`, the last successful version or spec. The rollout stores that
+    number once, so only the exceptions are stored per task.
     """
     return None if number == good else number
 
@@ -621,8 +626,9 @@ def _find_good_spec(
 ) -> deliveries.EarlierSpec:
     """Return the service's last known good spec, which a rollback should restore.
 
-    This is normally `left`, the spec that is being replaced. If `unfinished`, the rollout of
-    `left`, has not succeeded yet, the spec from before that rollout is returned.
+    This is normally `left`, the spec that is being replaced. But that spec may still be rolling
+    out, and `unfinished` is then its rollout. Unless that rollout has already succeeded on all
+    reachable tasks, the spec from before it is returned.
     """
     if unfinished is None or _is_proven(unfinished):
         return left
@@ -631,7 +637,7 @@ def _find_good_spec(
 
 
 def _as_nodes_see(spec: ServiceSpec) -> ServiceSpec:
-    """Return a copy of `spec` with the fields cleared that are not sent to agents."""
+    """Return a copy of `spec` in which only the fields that agents receive are set."""
     return msgspec.structs.replace(
         spec, constraints=(), replicas=None, labels={}, update=UpdatePolicy()
     )
