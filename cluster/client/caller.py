@@ -1,7 +1,7 @@
 """Lets root access a user's files with that user's uid and gids.
 
 A symbolic link in the user's home directory then cannot trick root into writing a file that the
-user may not write. Also, new files are owned by the user.
+user cannot write. Also, new files are owned by the user.
 """
 
 import os
@@ -32,10 +32,13 @@ def find_caller() -> pwd.struct_passwd:
 
 
 def find_home_owner(directory: Path) -> pwd.struct_passwd | None:
-    """Return the user whose home contains a directory, so that root can write as that user.
+    """Return the user whose home contains `directory`, so that root can write as that user.
 
-    Returns None if this process is not root's, or the directory is in no user's home. Also returns
-    None if root owns the directory, unless the path to it has a symbolic link.
+    Returns None if there is no need to switch users:
+
+    - This process does not run as root.
+    - The directory is not in an ordinary user's home.
+    - Root owns the directory, and no symbolic link lies between the home and the directory.
     """
     if os.getuid() != 0:
         return None

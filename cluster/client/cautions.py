@@ -17,7 +17,7 @@ from strongroom.cluster.protocol.lockouts import describe_lockout
 
 
 def of_exposed_value(response: secrets.PrimarySet) -> Iterator[str]:
-    """Warn if the version that became primary has a value that an evicted node had."""
+    """Warn if an evicted node knows the value of the new primary version."""
     if holder := response.get("exposed_by"):
         known = f"node {holder} had when it was evicted"
         if holder == FORMER_MANAGER:
@@ -109,7 +109,7 @@ def is_removed_secret(row: Receipt) -> bool:
 
 
 def of_removed_secrets(exposure: NodeExposure) -> Iterator[str]:
-    """Warn if a node had secrets that an eviction cannot rotate, because they were removed."""
+    """Warn if a node had secrets that no longer exist, and so cannot be rotated."""
     shown = (cell(row.get("secret")) for row in exposure["receipts"] if is_removed_secret(row))
     if names := sorted({*shown, *exposure.get("removed_left_out", ())}):
         yield (

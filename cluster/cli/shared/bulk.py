@@ -174,15 +174,19 @@ def list_users(usage: Usage) -> list[str]:
 
 
 def with_others(names: Sequence[str], others: int | None) -> list[str]:
-    """Return `names`, preceded by an entry that counts the names hidden from the operator.
+    """Return `names`, with a first entry such as "3 of others" if some names are hidden.
 
-    The count comes first, so that it remains visible if the list is truncated.
+    `others` is the number of names that the operator is not allowed to see. The entry comes first,
+    so that it remains visible if the list is truncated.
     """
     return [f"{others} of others", *names] if others else list(names)
 
 
 def names_cell(names: Sequence[str] | None, others: int | None) -> str:
-    """Join `names` for a table cell, adding the count of `others` hidden from the operator."""
+    """Join `names` for a table cell, as in "web,api and 3 more".
+
+    `others` is the number of further names that the operator is not allowed to see.
+    """
     listed = ",".join(names or ())
     if not others:
         return listed

@@ -25,7 +25,7 @@ _BEFORE_VALUE: Final = {"label": "=", "member": ":", "group": ":", "grant": ":"}
 
 
 class Difference(TypedDict):
-    """A group of settings of one category that changed alike, such as all added labels."""
+    """A group of similar changes to an object's settings, such as all the added labels."""
 
     change: str
     """How the entries changed: `added`, `attached`, `removed`, `detached` or `changed`."""
@@ -73,8 +73,9 @@ def _format_entry(kind: str, name: str, *values: Value) -> str:
 def describe(differences: Sequence[Difference], replaced: Collection[str] = ()) -> list[str]:
     """Return a line of text for each difference.
 
-    `replaced` names the flags, such as `label`, that replaced a whole list. If entries were removed
-    from such a list, the line also suggests the `-add` form of the flag.
+    A flag such as `--label` replaces a whole list, which may remove entries by surprise. `replaced`
+    names such flags that the user gave. If they removed entries, the line suggests the flag that
+    extends the list, such as `--label-add`.
     """
     lines = []
     for difference in differences:

@@ -1,7 +1,7 @@
 """Lays out the help: an introduction for newcomers, and long pages that begin with examples.
 
-Programs may parse the help through a pipe. So the introduction is shown, and hand-formatted text is
-rewrapped, only if the output is a terminal.
+Programs may parse the help through a pipe. So two things happen only on a terminal: the
+introduction is shown, and hand-formatted text is rewrapped.
 """
 
 # ruff: noqa: SLF001  # argparse has no public way to reorder the flags of a parser

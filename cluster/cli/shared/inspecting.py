@@ -30,7 +30,10 @@ def inspect_each(
 
 
 def print_inspected(args: Namespace, operation: object, content: Mapping[str, object]) -> None:
-    """Print an inspected object, using the terminal layout for `operation` where applicable."""
+    """Print the response of an `inspect` request.
+
+    `operation` is the API operation that was called. It selects the layout on a terminal.
+    """
     if output.is_for_people(args):
         from strongroom.cluster.cli.shared.inspect_views import VIEWS
 

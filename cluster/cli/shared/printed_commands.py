@@ -44,7 +44,7 @@ class PrintedCommands:
         say(f"  {self.format(words)}")
 
     def show_rights(self, rights: Iterable["Right"]) -> None:
-        """Print each suspended access right's description and the command that admits the right."""
+        """Describe each access right that a restore disabled, with the command to enable it."""
         for right in rights:
             self.show(right["command"], right["description"])
 
