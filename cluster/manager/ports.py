@@ -30,10 +30,10 @@ class Ports:
         return self._listeners
 
     def reserve_peer(self) -> None:
-        """Reserve etcd's peer port, if it is free, until `release_peer` lets etcd bind the port.
+        """Reserve etcd's peer port, if it is free, until `release_peer` is called.
 
-        A manager without etcd data reserves nothing, because several such managers may be
-        configured with the same unused port.
+        A manager without etcd data reserves nothing. It does not use the port, so other managers on
+        the same machine may be configured with the same one.
         """
         if self._peer is None and has_member_log(self._config):
             with contextlib.suppress(Unavailable):

@@ -7,10 +7,10 @@ The joining manager stores its keys in a new seal file before it sends its reque
 request has the same keys and gets the same reply. The join token contains a digest of the root
 certificate, which proves that the reply comes from the right cluster.
 
-Local etcd data are valid only for the membership that they were created under. If the member was
-removed between two attempts, the local data are wiped. If a learner has lost its data, the learner
-is removed and added again, because the leader would otherwise assume that the learner still has the
-writes it acknowledged. Source: etcd's learner design.
+Between two attempts, the cluster may have removed the learner. Its local etcd data are then useless
+and are wiped. Conversely, the learner may have lost its data. It is then removed and added again,
+so that the leader does not assume that it still has the writes it acknowledged.
+Source: etcd's learner design.
 """
 
 import asyncio
@@ -299,7 +299,7 @@ async def _request_learner(
 ) -> tuple[dict[str, str], bool]:
     """Call `joiner.become_learner`, retrying if this manager's new certificate is rejected.
 
-    The manager that handles the request may not have learned of the admission yet.
+    The manager that handles the request might not have learned of the admission yet.
     """
     for _ in range(ADMISSION_ATTEMPTS):
         try:
@@ -361,9 +361,11 @@ async def finish_interrupted_join(
 ) -> unlock.SealFileContents:
     """Return the seal file's `contents` with this manager's join marked as complete.
 
-    This handles a crash after the promotion to an etcd voter but before the update of the seal
-    file. The other managers are not consulted, because they may have no quorum until this manager
-    runs. Raises Conflict if this manager is not a voter, in which case the join must be repeated.
+    A joining manager can crash after becoming an etcd voter, but before updating its seal file.
+    This function repairs that. It does not ask the other managers, because they may have no quorum
+    until this manager runs.
+
+    Raises Conflict if this manager is not a voter. The join must then be repeated.
     """
     if not await _is_voter(config, started):
         await started.stop()

@@ -1,24 +1,22 @@
 """Replaces all cryptographic keys in a backup, for `backup restore --new-authorities`.
 
-The keys are replaced as the restore reads the backup, so no old key is ever active in the new
-store. Record keys encrypt the records. The index key derives each record's engine key, which is the
-name under which the storage engine stores the record.
+This option is for a restore after a theft. The keys are replaced while the backup is read, so the
+new store never uses an old key. The changes are:
 
-    in the backup                      in the result
-    root, control, workload authority  new ones; the old control certificates verify old checkpoints
-    record keys                        a new one
-    index key                          a new one, so every stored entry has a new engine key
-    unlock keys, recovery keys         the new unlock key alone
-    join tokens, stored responses      none
-    versions of secrets                marked as exposed, with the digests of their values
+- All three CAs are new. The old control CA certificates are saved to verify old checkpoints.
+- The records are encrypted with a new key.
+- The index key is new. It derives the name (engine key) under which each record is stored.
+- The new unlock key replaces all unlock keys and recovery keys.
+- Join tokens and stored API responses are dropped.
+- Secret versions are marked as exposed, and digests of their values are recorded.
 
 Even without this option, a restore creates a new root key, etcd CA and manager TLS key, and forgets
 the serial numbers of the old certificates.
 
-Audit records stay unchanged, so that their digests still match the signed checkpoints. They refer
-to records by the old engine keys, which a manager's startup check ignores. This module therefore
-verifies the backup against the audit records itself, and adds an audit chain that lists every
-record under its new engine key.
+Normally, a manager compares its records with the audit log at startup. But the old audit records
+refer to the old engine keys, and cannot be edited without breaking the signed checkpoints. This
+module therefore makes that comparison itself. It then adds an audit chain that lists every record
+under its new engine key.
 
 The restored store always has the newest format, because it needs fields of format 3 and no older
 manager will read it. Source: docs/how-to/disasters.md#restore-after-a-theft.

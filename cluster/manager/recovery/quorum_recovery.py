@@ -25,11 +25,11 @@ recovery. `clean_up` completes the recovery, in the same process or at the next 
 blocks, so run it in a thread.
 
 The new cluster starts the next incarnation with a new generation of encryption keys. It has no
-other managers and no join tokens. The surviving manager may have missed the revocation of an access
-right, so rights are suspended as in a restore. The certificates of operators and nodes are
-suspended only on request. Suspension is part of step 3, so it precedes the first request served.
-The etcd cluster id changes, so old members cannot connect (`require_not_superseded`). Source: ADR
-0015, etcd's disaster recovery.
+other managers and no join tokens. The etcd cluster id changes, so old members cannot connect.
+
+One of the lost writes may have revoked somebody's access. Step 3 therefore disables rights such as
+team memberships until an admin confirms them. On request, it also locks out operators and nodes.
+Source: ADR 0015, etcd's disaster recovery.
 """
 
 import asyncio
@@ -114,7 +114,7 @@ class RecoveryDirectory:
         return self.config.engine_dir / "given-up"
 
     def require_space(self, what: str = "the recovery", copies: int = COPIES) -> None:
-        """Raise Conflict if the disk has no room for `copies` copies of etcd's data directory."""
+        """Raise Conflict unless there is room to copy etcd's data directory `copies` times."""
         member_bytes = 0
         for path in self.member.rglob("*"):
             with suppress(FileNotFoundError):  # a running member deletes old logs
@@ -158,9 +158,11 @@ class RecoveryDirectory:
     def _remove_old_data(self) -> None:
         """Delete the storage engine's old data after a committed recovery.
 
+        This includes any SQLite file left over from a migration. That file names the old etcd
+        cluster, and would stop the manager from starting with the new one.
+
         The directory `given-up` is deleted last, because its presence shows that cleanup is
-        unfinished. An SQLite file left over from a migration is deleted too. That file records the
-        old etcd cluster's id, so the manager would refuse to start with the recovered cluster.
+        unfinished.
         """
         for path in self.config.engine_dir.glob(f"{engine_start.SQLITE_FILE}*"):
             path.unlink()
@@ -286,12 +288,15 @@ class Recovery:
     unlock_key: UnlockKeyHalf | None = None
     """The public half of the key that unlocked this manager.
 
-    The recovery suspends all other unlock keys.
+    After the recovery, all other unlock keys are disabled until an admin confirms them.
     """
     awaits_admission: bool = False
     """Whether the recovery locks out operators and nodes until they are admitted again."""
     review: Review | None = field(default=None, init=False)
-    """The access rights, operators and nodes to review after the recovery. Set by `run`."""
+    """The rights, operators and nodes that an admin should check after the recovery.
+
+    `run` sets this field.
+    """
     place: RecoveryDirectory = field(init=False)
     _running: list[engine_start.StartedEngine] = field(default_factory=list)
 
