@@ -256,7 +256,7 @@ class Observation:
     mounted: Mapping[Place, int] = field(default_factory=dict)
     """The version in each secret file, according to `service ps`.
 
-    After a restore, this covers every service. At other times it is incomplete.
+    Normally this covers only the service `PLACED`. After a restore, it covers every service.
     """
     lost: frozenset[tuple[str, str, str, int]] = frozenset()
     """A (node, service, secret, version) tuple for each file that `backup lost` lists."""

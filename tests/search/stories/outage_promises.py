@@ -30,10 +30,10 @@ def find_violations(model: Model, seen: Observation) -> Iterator[Violation]:
 
 
 def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Place, Contents]:
-    """Return the allowed contents of each file: `assigned`, corrected for unreachable nodes.
+    """Return the contents that each file is allowed to have during an outage.
 
-    An unreachable node keeps the files that it had when its outage began, except that files with a
-    lease may disappear.
+    Normally these are the contents in `assigned`. An unreachable node gets no updates, so it must
+    keep the files that it had when its outage began. Only files with a lease may disappear.
     """
     allowed = {at: contents for at, contents in assigned.items() if at[0] not in model.away}
     for fault in model.outages.nodes.values():

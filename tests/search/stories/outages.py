@@ -27,5 +27,8 @@ class Outages:
 
     @property
     def disturbed(self) -> set[str]:
-        """The nodes that are, or just were, cut off, and so may lose leased files and tasks."""
+        """The nodes that are in an outage, or have only just recovered.
+
+        These nodes are allowed to lose their tasks, and any files that have a lease.
+        """
         return self.nodes.keys() | self.returning

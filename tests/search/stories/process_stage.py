@@ -178,7 +178,10 @@ class ProcessStage(Stage):
         return [row["id"] for row in rows if row["role"] == role]
 
     def find_rotation(self, role: str) -> dict[str, Any] | None:
-        """Return the API's entry for the new CA of `role` during a CA rotation, or else None."""
+        """Return the API's description of a CA rotation in progress, or None if there is none.
+
+        `role` selects the CA, for example "root".
+        """
         rows = self.call("GET", "/v1/authorities")["authorities"]
         return next((row for row in rows if row["role"] == role and row["step"]), None)
 

@@ -59,8 +59,9 @@ def names(finding: str, name: str) -> bool:
 def is_reported(secret: Secret, seen: Observation, subject: str) -> bool:
     """Return whether `strongroom status` reports a problem with `secret`.
 
-    The message must name the secret and match the regular expression `subject`. A message with only
-    the number of failing rotations is also accepted, if `secret ls` shows this secret as failing.
+    The message must name the secret and match the regular expression `subject`. Sometimes `status`
+    only counts the failing rotations, and refers to `secret ls`. That is accepted if `secret ls`
+    shows this secret as failing.
     """
     if any(
         names(finding, secret.name) and re.search(subject, finding) for finding in seen.findings
@@ -140,9 +141,10 @@ def _check_programs(model: Model, seen: Observation) -> Iterator[Violation]:
 def _check_revoked_pin(
     model: Model, secret: Secret, number: int, seen: Observation
 ) -> Iterator[Violation]:
-    """Check that `status` names each service that pins the revoked version `number`.
+    """Check that `status` warns about each service that pins a revoked version.
 
-    An exposed password is revoked even if a service of a team other than its owner pins it.
+    `number` is the revoked version. A pin normally prevents revocation. However, one team's pin
+    cannot keep another team's exposed password valid.
     """
     value = secret.versions[number].value
     is_stored_twice = sum(version.value == value for version in secret.versions.values()) > 1

@@ -49,7 +49,7 @@ class Recovery:
     def reported(self) -> dict[Place, HeldFile]:
         """Return the files with lost versions that `backup lost` must list.
 
-        These are the results of `retained`, except on nodes that cannot connect to a manager.
+        Files on a node that cannot connect are left out, because no manager can know about them.
         """
         return {at: held for at, held in self.retained().items() if at[0] not in self.distrusting}
 

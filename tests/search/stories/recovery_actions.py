@@ -100,8 +100,11 @@ def recover_quorum(story: Story) -> None:
 def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
     """Return the unlock key and the recovery key that are valid after a restore.
 
-    The unlock key is the key that the restore used or created. A recovery key stays valid if it was
-    never removed.
+    `in_backup` holds the keys at the time of the backup. `used` says which of them decrypted the
+    backup. With "unlock", that key stays valid. With "recovery", the restore creates a new unlock
+    key.
+
+    The recovery key stays valid only if it has not changed since the backup.
     """
     keys = copy.deepcopy(story.model.keys)
     is_new = used == "recovery"
@@ -116,7 +119,7 @@ def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
 
 
 def _held_files(story: Story, restored: Model, survivors: set[str]) -> dict[Place, HeldFile]:
-    """Return the secret and version in each file of the nodes `survivors`, before a restore.
+    """Return the secret files that the nodes in `survivors` have just before a restore.
 
     A file is marked as lost if its version is missing from `restored`, the model of the backup.
     """
@@ -195,9 +198,10 @@ def _admit_teams(story: Story) -> None:
 
 
 def _evict_again(story: Story, node: str) -> None:
-    """Evict a node that did not survive the restore, and join a new node under its name.
+    """Evict `node` from the restored cluster, and join a new node with the same name.
 
-    The manual prescribes this for a node that was evicted after the backup.
+    A restore brings back nodes that were evicted after the backup was made. The manual tells
+    operators to evict them again.
     """
     story.run(f"node evict {node}")
     story.stage.note(f"{node} joins again with an empty data directory")

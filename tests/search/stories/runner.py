@@ -24,7 +24,10 @@ from tests.search.stories.story import NotApplicableError, Story, ViolationError
 
 STORIES_PER_SEED: Final = 1_000
 SHORT_PATIENCE_S: Final = 4.0
-"""How long to wait for a violation to disappear if its type has already failed this run."""
+"""A shorter timeout for the cluster to match the model.
+
+It applies to types of violation that this run has already found, so that repeats waste little time.
+"""
 
 
 @dataclass(frozen=True)

@@ -230,8 +230,8 @@ class Stage(abc.ABC):
     def observe(self, model: Model) -> Observation:
         """Return a snapshot of the cluster's files, Redis passwords and API responses.
 
-        The progress of rotations is read first, so a rotation that is reported as finished has
-        already changed the files and passwords in the snapshot.
+        The snapshot is not atomic, so the order matters: the state of rotations is read first. If
+        it says that a rotation has finished, the files and passwords already show the result.
         """
         began_s = time.monotonic()
         rotations = {name: self.call("GET", f"/v1/secrets/{name}/rotation") for name in ACCOUNTS}

@@ -127,8 +127,8 @@ def shrink(
 def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]]:
     """Yield shorter or simpler variants of `steps`, with the largest removals first.
 
-    Each variant is paired with the `size` for the next call, which limits how many consecutive
-    steps are removed at once.
+    `size` is the maximum length of a block of steps to remove. Each item is (variant, new size). If
+    the caller continues with that variant, it should pass the new size.
     """
     last = len(steps) - 1  # the step that showed the failure stays
     for secret in _secrets(steps):
