@@ -70,7 +70,11 @@ def describe_versions(service: wire.ServiceAssignment) -> dict[str, str]:
 
 
 def share_inserts(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-    """Return `service` with equal template placeholders sharing one object, to save memory."""
+    """Return an equal copy of `service` that uses less memory.
+
+    Each template lists its *inserts*: the secrets and configs that fill its placeholders. The copy
+    stores equal inserts only once.
+    """
     if not any(file.template for file in service.files):
         return service
     shared: dict[wire.Inserted, wire.Inserted] = {}
@@ -194,8 +198,8 @@ def _list_actions(
 def _owner(service: wire.ServiceAssignment) -> tuple[str, int, int, bool]:
     """Return a service's name, uid, gid, and whether it has an image signing policy.
 
-    A change of any of these requires a new mount. With a signing policy, the agent owns the files,
-    and programs that are already running must lose access.
+    If any of these changes, the service needs a new mount. For example, when a signing policy is
+    added, the agent becomes the owner of the files, and running programs must lose access.
     """
     return (service.name, service.uid, service.gid, service.signing is not None)
 

@@ -55,9 +55,9 @@ class Connection:
     capabilities: tuple[str, ...] = ()
     """The capabilities that the manager announced in its Welcome."""
     held_parts: tuple[wire.Held, ...] = ()
-    """The rest of the list of this node's secret versions, if too long for the Hello message.
+    """The messages with the node's secret versions that did not fit into the Hello message.
 
-    These messages are sent after the manager's Welcome.
+    The agent sends them after it receives the manager's Welcome message.
     """
     parts: list[tuple[wire.ServiceAssignment, ...]] = field(default_factory=list)
     """The services from each ManifestPart message, buffered until the manifest is complete."""
@@ -123,7 +123,7 @@ class Renewal:
     successor_at_s: float | None = None
     successor: int | None = None
     has_certificate: bool = False
-    """Whether a renewed certificate has arrived, so even a working connection is replaced."""
+    """Whether the node's new certificate has arrived. The agent must then reconnect to use it."""
 
     @property
     def is_under_way(self) -> bool:

@@ -28,14 +28,19 @@ def list_targets(service: wire.ServiceAssignment) -> set[str]:
 
 
 def as_assigned(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-    """Return `service` with all its assigned files, even if the manager is withholding them."""
+    """Return `service` with all the files that it should have.
+
+    If a manager cannot deliver a service's files, it lists them in `withheld` instead of `files`.
+    The result has them in `files`.
+    """
     return service if service.withheld is None else replace(service, files=service.withheld)
 
 
 def loses_files(earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment) -> bool:
-    """Return whether `newer` removes or renames a file of `earlier`, or changes its secret.
+    """Return whether a service loses a file in the update from `earlier` to `newer`.
 
-    A new version of the same secret does not count.
+    Renaming a file counts as a loss, and so does switching it to another secret. A new version of
+    the same secret does not.
     """
     references = {(file.secret_id, file.target) for file in newer.files}
     return earlier.certificate > newer.certificate or any(
@@ -56,10 +61,10 @@ def find_other_secrets(earlier: wire.ServiceAssignment, secret_ids: AbstractSet[
 def select_remaining(
     earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment
 ) -> wire.ServiceAssignment:
-    """Return `earlier` without the files containing a secret that `newer` has removed.
+    """Return the old assignment, `earlier`, without the files that must be erased at once.
 
-    A file that `newer` replaces under the same name remains. The leases of the remaining files are
-    updated from `newer`.
+    Those files contain a secret that was removed in `newer`. A file remains if `newer` only puts
+    another secret under the same file name. The remaining files get their leases from `newer`.
     """
     if newer.fault and newer.uid < 0 and newer.withheld is None:
         return earlier  # a manager's placeholder that does not say what is assigned
@@ -87,10 +92,10 @@ def select_remaining(
 
 
 def _choose_lease(file: wire.FileSpec, assigned: Sequence[wire.FileSpec]) -> wire.FileSpec:
-    """Return the file whose lease should apply to `file`, which was renamed or replaced.
+    """Choose the lease for an old `file` that an update renames or replaces.
 
-    The candidates are `file` itself and the `assigned` files with the same secret or the same name.
-    The candidate with the shortest lease is returned.
+    `assigned` lists the new files. Those with the same secret or file name are compared with
+    `file`, and the file with the shortest lease is returned.
     """
     related = [f for f in assigned if f.secret_id == file.secret_id or f.target == file.target]
     leased = (candidate for candidate in (file, *related) if candidate.wipe_on_lease_loss)
