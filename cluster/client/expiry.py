@@ -13,10 +13,10 @@ from strongroom.cluster.protocol.certificate_dates import CLOCK_ADVICE, describe
 from strongroom.cluster.protocol.fallback_addresses import has_local_manager
 
 WRAPPED_CONTEXT: Final = "STRONGROOM_WRAPPED_CONTEXT"
-"""The environment variable that names the context of the small cluster's wrapper script.
+"""The environment variable in which the small cluster's wrapper script names its context.
 
-Commands run through the wrapper can reach the admin socket, so this context's certificate can be
-renewed without sudo.
+That script gives commands access to the admin socket. So the advice on renewing this context's
+certificate needs no sudo.
 """
 
 
@@ -31,7 +31,8 @@ def read_beginning_s(context: Context) -> float:
 def describe_expiry(context: Context, files: ContextFiles, now_s: float | None = None) -> str:
     """Return the error message for an expired operator certificate, with advice on renewal.
 
-    Only the command that the user should run is in backticks, not commands for an admin.
+    In the message, backticks mark only the command that the reader should run. A command that an
+    admin must run for them has no backticks.
     """
     ended = f"the certificate of operator {context.operator} has expired"
     if context.sign_on is not None:

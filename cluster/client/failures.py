@@ -21,7 +21,10 @@ _EXIT_CODES: Final[tuple[tuple[type[errors.ClusterError], ExitCode], ...]] = (
     (errors.TooManyRequests, ExitCode.UNAVAILABLE),
 )
 _OF_STREAMS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
-"""The errno values of routine I/O failures, whose messages omit the source code location."""
+"""The errno values of ordinary I/O failures, such as a full disk.
+
+These are not bugs, so the error message shows no source location.
+"""
 _LOCAL_TIMEOUT_S: Final = 2.0
 _NOT_TRUSTED: Final = (
     "check the address and the clocks; if the cluster was restored from a backup or has a new "

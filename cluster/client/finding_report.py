@@ -62,7 +62,10 @@ def is_exposure(finding: Finding) -> bool:
 
 
 def describe_problem(finding: Finding) -> str:
-    """Return a status finding's text, capitalised unless it may start with an object's name."""
+    """Return the text of a problem that `status` has found.
+
+    The first letter is capitalised, except in texts that can begin with a name such as `web`.
+    """
     problem = finding.get("problem") or finding.get("why") or ""
     return capitalise(problem) if finding.get("code") in _BEGIN_WITH_WORD else problem
 

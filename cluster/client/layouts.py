@@ -39,9 +39,10 @@ def print_rows(
 ) -> None:
     """Print `rows` as a table, as JSON, or with `-q` as one name per line.
 
-    The name is `key(row)`, by default the first column. On a terminal, each column in `for_people`
-    replaces the column with the same heading, or else is appended. If `exact` is true, a terminal
-    shows absolute times and complete lists.
+    `key` returns a row's name for `-q`; the default is the first column.
+
+    Two arguments apply only on a terminal. `for_people` adds columns, or replaces those with the
+    same heading. `exact` shows absolute times, and does not shorten lists.
     """
     if args.quiet:
         key = key or columns[0][1]
