@@ -33,12 +33,11 @@ def explain(view: View, rollout: RolloutRecord) -> str:
 
 
 def explain_retained(view: View, rollout: RolloutRecord, *, names_files: bool) -> str:
-    """Return a message about nodes that stall a rollout because they hold lost versions.
+    """Return a message about nodes that stall a rollout after a restore, or "" if none do.
 
-    Returns "" if there are no such nodes. The manager ignores agents' reports about versions that
-    the store does not know (`dispatcher.assignments.is_about`). So a task with such a version can
-    confirm neither its files nor its health. With `names_files`, the message also names the
-    secrets.
+    Such a node still has versions that the restored store lacks. The manager ignores reports about
+    unknown versions (`dispatcher.assignments.is_about`), so the rollout never learns that the
+    node's tasks have succeeded. If `names_files` is true, the message also names the secrets.
     """
     silent = filter(_is_silent, rollout.targets)
     held = {target: list_retained(view, target.node_id, target.service_id) for target in silent}

@@ -28,10 +28,10 @@ from strongroom.cluster.store.view import RecordChange, View
 
 RECHECK_S: Final = 60.0
 COLLECT_S: Final = 0.5
-"""How long a rollout batches agents' reports while other tasks of the group have yet to report.
+"""How long a rollout collects agents' reports before it processes them together.
 
-The next group could not start in that time anyway. So batching delays only the displayed progress
-and the reaction to a failure.
+This applies only while some tasks of the current group have yet to report. The next group could not
+start then anyway, so only the displayed progress and the reaction to a failure are delayed.
 """
 _OF_TASKS: Final = frozenset({Kind.TASK, Kind.TASK_STATUS})
 _OF_NODES: Final = frozenset({Kind.NODE, Kind.NODE_STATUS})
@@ -219,10 +219,10 @@ class RolloutWindow:
     def _find(
         self, state: TargetState, is_follower: bool, without: Collection[int] = ()
     ) -> Iterator[int]:
-        """Yield the indexes in `rollout.targets` that have `state`, in ascending order.
+        """Yield the indexes of the rollout's targets that are in `state`, in ascending order.
 
-        `is_follower` selects the tasks of other teams' overruled services instead of the ordinary
-        tasks. Indexes in `without` are skipped.
+        `is_follower` selects either the ordinary targets or the followers: other teams' tasks that
+        must not block the rollout. Indexes in `without` are skipped.
         """
         code, place = _CODES[state, is_follower], -1
         while (place := self._codes.find(code, place + 1)) >= 0:
@@ -230,7 +230,7 @@ class RolloutWindow:
                 yield place
 
     def _index(self, rollout: RolloutRecord, places: Iterable[int]) -> None:
-        """Update the index after the entries of `rollout.targets` at `places` have changed."""
+        """Update the index for changed targets. `places` has their positions in the rollout."""
         changed = []
         for place in places:
             target = rollout.targets[place]

@@ -82,8 +82,8 @@ def _find_lockout(view: View, service: ServiceRecord, secret: SecretRecord) -> L
 def _list_fixed(view: View, task: TaskRecord, targets: set[str]) -> Iterator[tuple[str, bool]]:
     """Yield the task's programs that would not notice a change to a file in `targets`.
 
-    Each item is (program name, whether the problem is certain). The name is empty for a shell
-    wrapper that reads the secrets when a container starts.
+    Each item is (program name, whether the problem is certain). An empty name stands for a
+    container whose start script reads the secrets only once.
     """
     if (status := view.task_statuses.get_intact(task.id)) is None:
         return

@@ -70,7 +70,7 @@ def admit_request(
     *,
     is_urgent: bool,
 ) -> Admission:
-    """Decide whether to start the rotation `wanted`, merge it into `running`, or queue it."""
+    """Decide whether a requested rotation starts, joins the running rotation, or is queued."""
     now_s = wanted.started_at
     # Writing the secret's record makes one of two concurrent requests conflict.
     secret = msgspec.structs.replace(stored.record, updated_at=now_s)
@@ -150,7 +150,7 @@ def end_for_next(
 
 
 def end_on_request(view: View, running: secrets.RotationRecord, now_s: float) -> WriteState:
-    """Return the next state of the rotation `running` after an operator has cancelled it."""
+    """Return the next state of a running rotation after an operator has cancelled it."""
     if view.format >= FORMAT_3 and running.step is secrets.RotationStep.RETIRE:
         # Its revocation is reported by itself, and only until it is done.
         return _end_rotation(running, secrets.RotationStep.FAILED, GIVEN_UP, now_s)
@@ -183,7 +183,7 @@ def _may_join(
     running: secrets.RotationRecord,
     wanted: secrets.RotationRecord,
 ) -> bool:
-    """Return whether the request `wanted` can be merged into the rotation `running`.
+    """Return whether the running rotation can also fulfil a new request (`wanted`).
 
     Both must use the same generator and hook, and no node may have the new value yet.
     """
@@ -206,9 +206,9 @@ def _with_terms_of(
 def _merge_requests(
     queued: secrets.QueuedRotation | None, wanted: secrets.RotationRecord
 ) -> secrets.QueuedRotation:
-    """Merge the request `wanted` into the rotation that is already `queued`, if any.
+    """Merge a new rotation request (`wanted`) into the queued rotation, if there is one.
 
-    The options of `wanted` take precedence.
+    The new request's options take precedence.
     """
     first = queued or secrets.QueuedRotation(
         wanted.id, wanted.generator, wanted.started_at, wanted.started_by, wanted.request_id

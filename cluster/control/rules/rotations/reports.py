@@ -31,7 +31,7 @@ from strongroom.cluster.store.view import View
 REPORTED_OVERDUE_S: Final = 30.0
 """How late a scheduled rotation must be before it is reported as overdue."""
 MAX_NAMED: Final = 20
-"""The most problems with rotations and revocations that `strongroom status` lists individually."""
+"""The maximum number of rotation and revocation problems that `strongroom status` lists."""
 REVOKED_SHOWN: Final = 5
 """The maximum number of completed revocations shown in a secret's rotation status."""
 _ORDINARY: Final = frozenset(
@@ -87,13 +87,13 @@ def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.Rota
 
 
 def _list_other_passwords(secret: SecretRecord) -> list[str]:
-    """Describe the unknown passwords that the secret's account at the third party also accepts.
+    """Describe any extra passwords that the third party accepts for the secret's account.
 
-    The secret's hook wrote these descriptions at the last revocation. It identifies each password
-    by its position in the account's password list, because even part of a hash would help to guess
-    the password. Adding a version can shift the positions, so that a description points to a
-    password in use. If a version was added since, each description is therefore prefixed with a
-    warning.
+    The hook found them during the last revocation. It refers to each by its position in the
+    account's password list, because even part of a hash would help an attacker.
+
+    A new version can shift the positions, and an operator might then delete the wrong password. So
+    if a version was added since, each description starts with a warning.
     """
     newest = max(secret.versions, key=lambda version: version.number)
     checked_at = max(
@@ -150,7 +150,7 @@ def describe_revocation(
 def findings(view: View, principal: Principal, now_s: float) -> Iterator[Finding]:
     """Yield `status` findings about rotations and revocations, the most severe first.
 
-    Only secrets that `principal` may see are covered. Root on the admin socket may not see the
+    Only secrets that `principal` may see are covered. Root on the admin socket must not see the
     names of secrets, and gets only a count of the problems.
     """
     secrets = {

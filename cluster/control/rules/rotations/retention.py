@@ -34,10 +34,10 @@ from strongroom.cluster.store.view import Stored, View
 
 MAX_ACTIVE: Final = 40
 CROWDED: Final = 10
-"""The number of active versions at which a rotation first retires the secret's unneeded ones."""
+"""If a secret has this many active versions, a rotation first retires those not needed."""
 WARNING_S: Final = 7 * 86_400.0
 NAMED: Final = 20
-"""The most expiring or expired versions that `strongroom status` lists individually."""
+"""The maximum number of expiring or expired versions that `strongroom status` lists."""
 _ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
 
 
@@ -76,7 +76,7 @@ def retire_unneeded(
 
 
 def needed_versions(view: View, secret: SecretRecord) -> frozenset[int]:
-    """Return the versions that may be neither retired nor destroyed now."""
+    """Return the versions that must not be retired or destroyed now."""
     secret_id = SecretId(secret.id)
     services = [stored.record for stored in view.services_referring_to(secret_id)]
     needed = needed_by_specs(secret, services) | needed_by_rollouts(view, secret)
@@ -86,9 +86,9 @@ def needed_versions(view: View, secret: SecretRecord) -> frozenset[int]:
 def needed_by_rollouts(view: View, secret: SecretRecord) -> frozenset[int]:
     """Return the secret's versions that an unfinished rollout may deliver or roll back to.
 
-    A rollout without an update policy delivers only the new version, to all tasks at once. For such
-    a rollout, the previous version is included only if that version has no overlap period.
-    Otherwise an offline node could extend the overlap by keeping the rollout unfinished.
+    There is one exception, for a rollout that updates all tasks at once. If the replaced version
+    has an overlap, it is left out, so that it retires on time. Otherwise an offline node could keep
+    it valid by keeping the rollout unfinished.
     """
     needed: set[int] = set()
     for rollout in (stored.record for stored in view.open_rollouts()):
@@ -118,7 +118,7 @@ def retire_steps(view: View, stored: Stored[SecretRecord], after: RetireResult) 
 def value_removals(
     view: View, secret_id: SecretId, numbers: Collection[VersionNumber]
 ) -> list[Remove]:
-    """Return the write steps that delete the stored values of the secret's versions `numbers`."""
+    """Return the write steps that delete the stored values of the versions in `numbers`."""
     found = (view.secret_values.version(secret_id, number) for number in numbers)
     return [Remove(stored) for stored in found if stored is not None]
 

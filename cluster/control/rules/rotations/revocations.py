@@ -143,7 +143,7 @@ def count_failing(secret: secrets.SecretRecord) -> int:
 
 
 def check_nothing_owed(secret: secrets.SecretRecord) -> None:
-    """Raise Conflict if a rotation has left a revocation pending, so the secret must stay.
+    """Raise Conflict if the secret cannot be removed yet, because a revocation is pending.
 
     Versions that were replaced manually do not count, because the operator who replaced them is
     expected to update the third party too.
@@ -172,10 +172,11 @@ def unrevoked_versions(secret: secrets.SecretRecord) -> list[int]:
 def with_hook_changed(
     view: View, before: secrets.SecretRecord, after: secrets.SecretRecord, operation: str
 ) -> secrets.SecretRecord:
-    """Return the secret `after` with its pending revocations updated for a change of hook.
+    """Update a secret's pending revocations when its hook is replaced or removed.
 
-    If the hook of `before` was removed or replaced, that hook still has to revoke the current
-    primary version once the version is replaced.
+    `before` and `after` are the secret's old and new records. Returns an updated copy of `after`.
+    The old hook stays responsible for the current primary version, and must revoke it once a newer
+    version replaces it.
     """
     hook, number = hook_of(before), after.primary.number
     if hook == hook_of(after) or view.format < FORMAT_3:
@@ -187,10 +188,10 @@ def with_hook_changed(
 def with_primary_replaced(
     view: View, before: secrets.SecretRecord, after: secrets.SecretRecord, operation: str
 ) -> secrets.SecretRecord:
-    """Return the secret `after` with its revocations updated for a new primary version.
+    """Update a secret's pending revocations when its primary version changes.
 
-    A revocation is scheduled for the primary version of `before`. Any pending revocation of the new
-    primary version is cancelled.
+    `before` and `after` are the secret's old and new records. Returns a copy of `after` in which
+    the old primary version is waiting to be revoked, and the new primary version is not.
     """
     if view.format < FORMAT_3:
         return after
@@ -209,10 +210,11 @@ def with_primary_replaced(
 def with_successor_confirmed(
     secret: secrets.SecretRecord, rotation: secrets.RotationRecord
 ) -> secrets.SecretRecord:
-    """Return `secret` updated after its hook has confirmed the new version of `rotation`.
+    """Return a copy of `secret` that records that the rotation's new version works.
 
-    The hook's pending revocations record that version as their replacement, and can be tried
-    immediately.
+    Old versions are not revoked until the hook has confirmed a replacement. So the new version is
+    noted as the replacement in each of this hook's pending revocations, and any retry delay is
+    cleared.
     """
     if secret.primary.number != rotation.version:
         return secret
@@ -228,7 +230,7 @@ def with_successor_confirmed(
 def with_revocation(
     secret: secrets.SecretRecord, owed: secrets.OwedRevocation
 ) -> secrets.SecretRecord:
-    """Return `secret` with the pending revocation `owed` added.
+    """Return a copy of `secret` with `owed` added to its pending revocations.
 
     An existing entry for the same version and hook is replaced.
     """
@@ -365,11 +367,13 @@ def _revocation_of(
 
 
 def _has_usable_successor(secret: secrets.SecretRecord, owed: secrets.OwedRevocation) -> bool:
-    """Return whether the version that replaced `owed.version` is still a working credential.
+    """Return whether a working replacement exists for the version that is to be revoked.
 
-    The replacement must be primary, or be an older version whose own revocation has not begun. If
-    `owed` undoes a failed rotation, the replacement must be primary, because the hook may make it
-    the account's only password.
+    `owed.successor` is the replacement. It works if it is primary, or if it is waiting to be
+    revoked too but the hook has not tried yet.
+
+    When a failed rotation is undone, only a primary replacement counts, because the hook may make
+    it the account's only password.
     """
     if owed.successor == secret.primary.number:
         return True
@@ -393,7 +397,7 @@ def _state_without_successor(
 
 
 def _is_changing_credential(rotation: secrets.RotationRecord) -> bool:
-    """Return whether `rotation` has added a credential at the third party, not yet confirmed.
+    """Return whether `rotation` has added a credential that the hook has yet to confirm.
 
     Other revocations must then wait, because their hook calls might remove the new credential.
     """

@@ -660,11 +660,12 @@ def waits_for_first_task(
 def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> bool:
     """Return whether revoking version `number` must wait because a program fails to restart.
 
-    If a program fails with the new primary version, the operator may need an old version for a
-    rollback. While the rotation is running, all old versions are protected. Afterwards only the
-    previous primary version is protected, so that a permanently broken program cannot keep ever
-    more credentials valid. Before store format 3 the result is always False, because a pending
-    revocation could not be handed to the next rotation.
+    If a program fails with the new version, the operator may need to roll back. So old versions
+    stay valid while the rotation is running, unless they are exposed. After the rotation, only the
+    previous primary version stays valid. Otherwise a permanently broken program would block every
+    revocation.
+
+    The result is always False before store format 3, which added the list of pending revocations.
     """
     rollout = find_paused_by_program(view, secret.id)
     if rollout is None or rollout.policy is not None:
@@ -702,7 +703,7 @@ def pinned_now(view: View, secret_id: SecretId) -> frozenset[int]:
 
 
 def pinned_against_revocation(view: View, secret: secrets.SecretRecord) -> frozenset[int]:
-    """Return the versions that may not be revoked, because a service pins them.
+    """Return the versions that must not be revoked, because a service pins them.
 
     Pins by other teams' services are ignored if the secret has `owner_decides` set, or if the
     version is exposed.
