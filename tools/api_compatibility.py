@@ -15,7 +15,10 @@ from operator import ge, le
 from strongroom.cluster.api.openapi import Schema
 
 _LIMITS = {"minimum": ge, "exclusiveMinimum": ge, "maximum": le, "maxLength": le, "maxItems": le}
-"""Maps each JSON Schema limit to a test that the sender's limit is within the receiver's limit."""
+"""For each JSON Schema limit, the operator that compares the sender's and receiver's values.
+
+For example, the sender's `maximum` must be less than or equal to the receiver's.
+"""
 
 
 def breaking_changes(old: Schema, new: Schema) -> list[str]:

@@ -41,9 +41,9 @@ AGENT_EXIT_CODES = {
 _REPEATED = re.compile(r"(\S+) \[\1 \.\.\.\]")
 """Matches `NAME [NAME ...]`, the notation for a repeatable argument in a usage line."""
 _MANY_FLAGS = 12
-"""The number of shared flags above which a command's entry refers to an earlier command.
+"""If two commands share more flags than this, the reference lists those flags only once.
 
-The entry then lists only the flags that differ.
+The second command's entry refers to the first command, and lists only the differences.
 """
 
 Tree = Iterator[tuple[argparse.ArgumentParser, str]]
@@ -139,7 +139,8 @@ def _entry(
 def _optional(leaf: argparse.ArgumentParser, common: set[str]) -> list[str]:
     """Return the optional flags of the command that `leaf` parses.
 
-    The connection flags in `common` are omitted if the command has all of them.
+    `common` names the flags for connecting to a cluster, which most commands share. They are left
+    out if this command has all of them.
     """
     actions = [action for action in actions_of(leaf) if action.option_strings]
     uses_context = common <= {action.dest for action in actions}

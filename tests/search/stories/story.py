@@ -16,20 +16,22 @@ from tests.search.stories.promises import find_violations
 from tests.search.stories.stage import Stage
 
 _NEAR_S: Final = 10 * MINUTE
-"""How near an overlap's end or a scheduled rotation must be for the fake clock to skip ahead.
+"""If a timed event is due within this many seconds, the fake clock jumps past it.
 
-The clock jumps past such an event, so that the event cannot occur during the next test step.
+Such events are scheduled rotations and the ends of overlaps. Without the jump, the event could
+occur in the middle of the next test step.
 """
 _TIMER_STEPS_S: Final = (31, 31, 62, 124, 601)
 """The successive jumps of the fake clock while a test waits for a manager's timer.
 
-They skip the random delay before an overdue rotation, and the pauses between retries.
+A manager waits for a random time before an overdue rotation, and pauses between retries. The jumps
+skip these delays.
 """
 _LATE_STEP_EVERY_S: Final = 5
 """The interval between further jumps of the fake clock, after `_TIMER_STEPS_S` is used up.
 
-Further jumps are needed because a manager that takes over the rotation duty may first wait for 25 s
-of real time. The random delay before a scheduled rotation begins only after that wait.
+The first jumps can come too early. A manager that takes over rotations from another manager may
+wait for 25 s of real time before it starts its timer.
 """
 _TAKEOVER_S: Final = 10
 """The time until a second manager takes over task placement from a failed manager.

@@ -15,8 +15,8 @@ _OWN_NODES: Final = {"blue": "n1", "red": "n3"}
 def toggle_reservation(story: Story, node: str, team: str) -> None:
     """Reserve `node` for `team`, or end the node's reservation if it has one.
 
-    The node is reserved for both labels `team=TEAM` and `pool=TEAM`. No team has a grant for the
-    `pool` label.
+    The reservation names two labels, `team=TEAM` and `pool=TEAM`. No grant covers the second label,
+    and the action `borrow_label` tries to abuse that.
     """
     require(not story.model.nodes[node].evicted)
     present = story.model.nodes[node].reserved_for
@@ -112,8 +112,9 @@ def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
 def borrow_label(story: Story, team: str) -> None:
     """Let a member of `team` try to run a service on a node reserved for the other team.
 
-    The member gives the service the other team's `pool` label. An admin first reserves the node if
-    necessary. The command may succeed or be denied; `team_promises` checks the resulting files.
+    The node is reserved for a label such as `pool=blue`, so the member puts that label on the
+    service. If the node is not reserved yet, an admin reserves it first. The command may succeed or
+    be denied; `team_promises` checks the resulting files.
     """
     model, member = story.model, MEMBERS[team]
     (other,) = MEMBERS.keys() - {team}

@@ -67,7 +67,7 @@ def test_no_schedule_runs_while_a_node_is_awaited(model):
 
 @pytest.mark.parametrize("has_begun", [True, False])
 def test_a_scheduled_rotation_may_end_after_the_observation_that_saw_it_begin(model, has_begun):
-    """The model allows managers to schedule the next rotation before storing the new version."""
+    """A rotation may begin in one observation, and show its new version only in the next."""
     model.recovery.awaited.clear()
     now, later = 4 * HOUR, 7 * HOUR
     model = model.follow(waiting(now=now, report={"next_at": later, "is_busy": has_begun}))
