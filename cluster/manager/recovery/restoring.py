@@ -2,10 +2,11 @@
 
     step                                     a crash afterwards leaves
     1 backup received, digest checked        an empty manager; its start deletes the file
-    2 marker file created, engine started    the same; the next `init`, `join` or restore deletes
-    3 records opened, copied and compared    the engine's data
-    4 audit verified, members shut out,      the same
-      new incarnation
+    2 marker file created, engine started    an empty manager; the next `init`, `join` or restore
+                                             deletes the engine's data
+    3 records decrypted, copied, compared    the same
+    4 audit log verified, old certificates   the same
+      invalidated, new incarnation begun
     5 seal file written                      the restored cluster, locked
 
 The restored store begins a new incarnation, as after a migration or a quorum recovery. No identity
@@ -14,8 +15,9 @@ evicted since the backup was taken. Managers, operators and join tokens are remo
 
 The serial numbers of node certificates are cleared. Agents are therefore rejected, but keep their
 secret files while they wait for an operator to admit their nodes (`control.operations.enrolment`).
-Other access rights are suspended (`control.rules.rights.waiting_rights`). The root key is replaced,
-because a key that decrypts the backup may have been revoked since the backup was taken.
+Other rights, such as team memberships, are disabled until an admin confirms them
+(`control.rules.rights.waiting_rights`). The root key is replaced, because a key that decrypts the
+backup may have been revoked since the backup was taken.
 """
 
 import asyncio
@@ -78,7 +80,7 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class RestoredStore:
-    """The result of a restore, including the store, which stays open as reopening is slow."""
+    """The result of a restore. The store is left open, because reopening it is slow."""
 
     contents: SealFileContents
     seal_key: SealKey
@@ -168,9 +170,11 @@ class Restorer:
     async def _begin_incarnation(
         self, store: SealedStore, new: NewIncarnation, manager: ManagerRecord, request: Request
     ) -> tuple[FirstOperator, list[Right]]:
-        """Start the restored store's new incarnation, with access for only `manager` and one admin.
+        """Start a new incarnation in the restored store.
 
-        Returns the admin's certificate, and the access rights that are suspended until admitted.
+        At first, only `manager` and one admin have access. Returns the admin's certificate, and the
+        rights from the backup (such as team memberships) that are disabled until an admin confirms
+        them.
         """
         await commit_in_batches(store, removals(store.view))
         await renew_authorities(store, LOCAL_ROOT, self.clock, self.entropy)
@@ -212,9 +216,9 @@ class Restorer:
             await store.commit(Write((Create(former),)))
 
     def _choose_unlock_key_entry(self, view: View) -> UnlockKeyEntry | None:
-        """Return the existing or a new `UnlockKeyEntry` for the restored cluster's unlock key.
+        """Find `self.unlock_key` in the cluster's list of unlock keys, or build a new entry.
 
-        Returns None if the store's format is too old to have a list of unlock keys.
+        Returns None if the store's format is too old to have such a list.
         """
         if view.format < FORMAT_2:
             return None

@@ -1,7 +1,11 @@
-"""Suspends access rights in the new store that a restore or a quorum recovery is building.
+"""Suspends access rights, such as team memberships, during a restore or quorum recovery.
 
-The changes need not be in a single transaction, because nothing else uses the new store yet, and it
-is deleted after a crash. `control.rules.rights.waiting_rights` determines the changes.
+The recovered data may be outdated, and contain rights that were revoked later. A *suspended* right
+has no effect until an admin confirms it. `control.rules.rights.waiting_rights` plans the changes,
+and this module commits them.
+
+It is safe to use several transactions, because nothing else uses the new store yet, and it is
+deleted after a crash.
 """
 
 from collections.abc import Iterable
@@ -27,7 +31,7 @@ async def commit_in_batches(store: SealedStore, steps: Iterable[Step]) -> None:
 async def suspend_and_list_rights(
     store: SealedStore, now_s: float, unlock_key: UnlockKeyEntry | None
 ) -> list[Right]:
-    """Suspend all access rights in `store`, leaving only `unlock_key` valid.
+    """Suspend the access rights in `store`, including all unlock keys except `unlock_key`.
 
     Returns the suspended rights, each with the command that reinstates it.
     """

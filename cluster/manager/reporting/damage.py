@@ -127,7 +127,10 @@ def _is_wholly_damaged(view: View, kind: str) -> bool:
 
 
 def _damaged_names(view: View, kind: str) -> Iterator[str]:
-    """Yield the names of the damaged records of type `kind`, as far as intact records show them."""
+    """Yield the names of the damaged objects of type `kind`, where they can be found.
+
+    A damaged record is unreadable, so its name is taken from an intact record that refers to it.
+    """
     with suppress(IntegrityError):
         if _is_wholly_damaged(view, kind):
             yield "no record of this kind is trusted"

@@ -81,7 +81,10 @@ def failing_services(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def services_not_notified(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield status findings for services not notified or restarted after their files changed."""
+    """Yield status findings for services that were not told that their files changed.
+
+    This includes services that should have been restarted, but were not.
+    """
     counted = "tasks that run on with old files because on-change failed"
     code, named = Code.NOTIFICATION_FAILED, "lacks current files"
     yield from _list_task_findings(view, principal, code, _on_change_failure_of, named, counted)
@@ -99,7 +102,7 @@ def _on_change_failure_of(status: TaskStatusRecord) -> str:
 
 
 def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield a warning if service certificate renewals restart containers.
+    """Yield a warning if a container restarts each time its certificate is renewed.
 
     Only services that `principal` may see are considered. There is no warning if the lifetime of
     service certificates has been raised above the default.
@@ -198,9 +201,9 @@ def revoked_pins(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _find_revoked_pins(view: View) -> Iterator[tuple[ServiceRecord, str, int]]:
-    """Yield (service, secret name, version) for each pin of a revoked, non-primary version.
+    """Yield (service, secret name, version) wherever a service pins a revoked version.
 
-    A revoked primary version has a separate finding.
+    Primary versions are skipped, because a revoked primary version has its own finding.
     """
     for secret in (stored.record for stored in view.secrets_with_deadlines()):
         active = (version for version in secret.versions if version.state is VersionState.ACTIVE)
@@ -368,9 +371,9 @@ def _list_task_findings(
 ) -> Iterator[Finding]:
     """Yield status findings for the services whose tasks have a certain problem.
 
-    `problem_of` returns a task's problem, or "". `named_as` is the text that follows a service's
-    name in the message, such as "fails". Affected tasks of services that are not named are counted
-    in a final finding, whose message starts with `counted_as`.
+    `problem_of` returns a task's problem, or "". The first few services each get a finding such as
+    "service web fails on node a", where "fails" comes from `named_as`. A last finding gives the
+    number of remaining tasks. Its message starts with `counted_as`.
     """
     total = 0
     visible: dict[str, dict[str, str]] = {}  # service -> node -> problem
@@ -472,7 +475,7 @@ def _with_fixes(
 def _count_rest(
     code: Code, what: str, counts: tuple[int, int, int], kind: str
 ) -> Iterator[Finding]:
-    """Yield a status finding that counts the affected objects not reported by name, if any.
+    """Yield a finding such as "...: 12 more" if some affected objects were not named.
 
     `counts` has three numbers: all affected objects, the objects visible to the requesting
     operator, and the objects already reported by name.

@@ -22,7 +22,11 @@ from strongroom.cluster.store.view import View
 
 
 def rights_that_wait(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield a status finding if access rights are still suspended after a restore or recovery."""
+    """Yield a status finding if some access rights are waiting for an admin's approval.
+
+    A restore or quorum recovery disables rights such as team memberships, in case they are
+    outdated.
+    """
     if _sees_rights(principal) and (rights := waiting_rights.list_all(view)):
         kinds = Counter(right["kind"] for right in rights)
         counts = ", ".join(f"{kind}: {number}" for kind, number in kinds.items())
@@ -64,7 +68,10 @@ def leftovers(view: View, principal: Principal, now_s: float) -> Iterator[Findin
 
 
 def lost_policies(principal: Principal, reports: LostReports) -> Iterator[Finding]:
-    """Yield a finding for each signing policy that nodes enforce but the restored store lacks."""
+    """Yield a status finding for each image signing policy that was lost in a restore.
+
+    The backup lacked such a policy, but nodes report that they still enforce it.
+    """
     nodes = defaultdict[tuple[str, tuple[str, ...]], list[str]](list)
     for node, policy in reports.collect_policies() if _sees_rights(principal) else ():
         nodes[policy.service, policy.teams].append(node)

@@ -18,7 +18,7 @@ from strongroom.cluster.store.view import View
 
 
 def signers_who_left(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield a status finding for each signer who left a team but has valid signatures for it."""
+    """Yield a finding for each former team member whose image signatures are still valid."""
     if not view.image_signatures.rows:
         return
     is_root = principal.role is Role.LOCAL_ROOT

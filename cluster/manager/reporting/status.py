@@ -161,9 +161,10 @@ class ClusterStatus:
         return [unhealthy(Code.MANAGER_MOVED, problem, _CLUSTER, step=step)]
 
     def _withholds_records(self, principal: policy.Principal) -> bool:
-        """Return whether the status for `principal` must be limited to this manager's own state.
+        """Return whether to hide cluster data from `principal`, and show only local state.
 
-        A manager that cannot reach a majority cannot know whether `principal` has lost access.
+        A manager that cannot reach a majority does so, because it cannot know whether `principal`
+        has lost access.
         """
         return self.store.majority.is_lost and principal.role is not policy.Role.LOCAL_ROOT
 

@@ -23,8 +23,9 @@ log = structlog.get_logger(__name__)
 HISTORY_S: Final = 3_000.0
 """How long old store revisions are retained in a cluster with one manager.
 
-With N managers, the retention time is `HISTORY_S / N`, in which the periodic test writes of busy
-managers produce 1,000 revisions. Clients of the event stream may rely on that much history.
+With N managers, the time is `HISTORY_S / N`. Each busy manager makes a test write every 3 seconds,
+so this time corresponds to 1,000 revisions. Clients of the event stream may rely on that much
+history.
 """
 LONGEST_PERIOD_S: Final = 300.0
 
