@@ -307,7 +307,7 @@ def _parse_backup_keep(text: str) -> int:
 
 
 def _parse_command(key: str, text: str) -> tuple[str, ...]:
-    """Split the command in the setting `key` into arguments, using shell quoting rules."""
+    """Split a command into arguments as a shell would. `key` is the setting's name."""
     try:
         found = tuple(shlex.split(text))
     except ValueError:  # an open quote

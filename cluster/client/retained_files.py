@@ -22,7 +22,8 @@ def find_holders(
 ) -> dict[str, set[str]]:
     """Map the name of each secret with lost versions to the nodes that still have them.
 
-    `secret` (a name or id), `service` and `node` are optional filters.
+    `listed` is the manager's list of lost versions. `secret` (a name or id), `service` and `node`
+    are optional filters.
     """
     holders: dict[str, set[str]] = {}
     for row in listed["lost"]:
@@ -35,9 +36,10 @@ def find_holders(
 
 
 def warn_of_retained_files(connection: Connection, service: str) -> None:
-    """Warn if nodes retain a removed service's files because the restored store lacks them.
+    """Warn if some files of a removed service will stay on the nodes.
 
-    Only admins and auditors get this warning.
+    These files hold lost versions, which stay until an operator discards them. Only admins and
+    auditors get this warning.
     """
     if connection.context.role not in SEEING_ALL:
         return

@@ -12,7 +12,7 @@ _OVER: Final = frozenset({"done", "gone", "back"})
 def is_rollback(rollout: Rollout) -> bool:
     """Return whether a rollout takes a secret back to an older version.
 
-    This includes a rollout whose field `before` is None, which undoes an unfinished rollout.
+    Undoing an unfinished rollout counts too. In that case, `rollout["before"]` is None.
     """
     if rollout.get("what") != "rotate" or "before" not in rollout:
         return False
@@ -55,9 +55,10 @@ def list_missing(progress: RolloutProgress) -> list[str]:
 
 
 def describe_failed_program(progress: RolloutProgress) -> str:
-    """Explain that a program failed after a secret's rotation, and how to recover.
+    """Return a message if a rollout was paused because a program failed with the new value.
 
-    Returns "" unless the rollout is paused and has no update policy.
+    The message says how to recover. Returns "" if the rollout is not paused, or if it has an update
+    policy.
     """
     if progress.get("state") != "paused" or progress.get("policy"):
         return ""
@@ -70,10 +71,11 @@ def describe_failed_program(progress: RolloutProgress) -> str:
 
 
 def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
-    """Describe how far a paused rollout got and why, such as "on 2 of 3 nodes: REASON".
+    """Describe where a rollout was paused and why, such as "on 2 of 3 nodes: REASON".
 
-    Only nodes where the change works are counted. If a task failed, the text also names the other
-    nodes that received the change, because their programs may be reading a wrong value.
+    The count includes only nodes where the change works. But pausing does not undo deliveries. So
+    if a task failed, the text also names the nodes that got the change without confirming that it
+    works.
     """
     text = f"on {describe_reach(progress)}: {reason}"
     targets = progress["targets"]
@@ -85,7 +87,7 @@ def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
 
 
 def describe_revoked(version: int | None, repair: str) -> str:
-    """Return a warning that `version` was revoked, which advises running the command `repair`."""
+    """Return a warning that `version` was revoked. `repair` is the command to suggest."""
     return (
         f"version {version} was revoked, so logins with it fail; to replace it with a value that "
         f"works, run `{repair}`"
@@ -102,7 +104,7 @@ def is_way_back_safe(progress: RolloutProgress) -> bool:
 
 
 def describe_exposed_before(progress: RolloutProgress) -> str:
-    """Return a warning if a rollback of the rollout returns to an exposed version, or ""."""
+    """Return a warning if rolling back would restore a version known to a thief, or ""."""
     if not progress.get("before_exposed"):
         return ""
     return (

@@ -11,7 +11,10 @@ from strongroom.cluster.protocol.api import rotations as api
 
 QUEUED: Final = "queued"
 _UNDER_WAY: Final = frozenset({"due", "failing", "waiting"})
-"""The states in which a version's revocation is in progress, not postponed by an overlap."""
+"""The states of a revocation that is in progress.
+
+A revocation that is postponed until the overlap ends does not count.
+"""
 
 
 def describe_queue(name: str, started: api.RotationStarted) -> str:
@@ -118,7 +121,7 @@ def _not_checked(check: api.LoginCheck) -> str:
 def describe_remains(
     progress: api.RotationStatus, rotation: api.Rotation, revoked: list[api.RevokedVersion]
 ) -> Iterator[str]:
-    """Yield warnings about access to the third party that remains after a secret's rotation.
+    """Yield warnings if old credentials still work at the third party after a rotation.
 
     The warnings cover unrevoked versions, open login sessions and other valid passwords.
     """

@@ -38,9 +38,9 @@ def references_of(spec: ServiceSpec) -> list[ReferenceDraft]:
 def find_removed(references: Sequence[ReferenceDraft], name: str) -> list[ReferenceDraft]:
     """Return the references that `--secret-rm NAME` or `--config-rm NAME` should remove.
 
-    `name` is matched against the names of secrets or configs, and only if none matches, against
-    file names. The order matters when a new secret is mounted under the name of the secret that it
-    replaces.
+    `name` is first taken as the name of a secret or config. If nothing matches, it is taken as a
+    file name. For example, if the secret `db` is replaced by `db2` with the file name `db`,
+    removing `db` must select only the old secret.
     """
     return [found for found in references if found.source == name] or [
         found for found in references if (found.target or found.source) == strip_directory(name)

@@ -8,7 +8,7 @@ from strongroom.cluster.client.terminal_table import NOTHING, TIME, describe, pa
 
 _INDENT: Final = "  "
 _SHOWN_WHEN_ZERO: Final = {"checked", "gid", "keep", "size", "uid", "verified"}
-"""The fields that are printed even if their value is False or 0, which hides other fields."""
+"""The fields that are printed even if they are False or 0. Other such fields are hidden."""
 _PAIRS: Final = {"labels"}
 """The dict fields that are printed as KEY=VALUE pairs, because users choose their keys."""
 

@@ -29,7 +29,10 @@ TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 _PERSON: Final = re.compile(r"spiffe://[^/ ]+/(operator|manager|node)/")
 _GAP: Final = "  "
 _FEW: Final = 4
-"""The threshold N for a sparse table column: at most N rows, or 1 in N rows, have a value."""
+"""The number of rows that counts as "few" when a table is fitted to the terminal.
+
+It also serves as a ratio: a column is mostly empty if at most one row in four has a value.
+"""
 
 _NAMING: Final = {"ID", "NAME", "NODE", "SECRET", "SERVICE"}
 _STATES: Final = {"AVAILABILITY", "HEALTH", "NODE STATE", "OUTCOME", "STATE", "STEP", "VERDICT"}
@@ -40,9 +43,10 @@ _LAST: Final = {"MOUNTED", "TARGET", "VERSION"}
 A column loses this priority if it is mostly empty, or has the same value in every row.
 """
 _NEEDED: Final = {"DESIRED", *_SENTENCES, *_STATES, *_LAST}
-"""The columns that are printed below their rows, not omitted, when a table is too wide.
+"""The columns whose values must be shown even if a table is too wide.
 
-A column that is also in `_MINOR` may still be omitted.
+If such a column does not fit, each value is printed below its row. The exception is a column that
+is also in `_MINOR`, which may be omitted.
 """
 _MINOR: Final = (
     "ACKNOWLEDGED",
@@ -126,7 +130,7 @@ def _describe_one(heading: str, value: object, *, exact: bool) -> str:
 
 
 def paint(heading: str, text: str) -> terminal.Span:
-    """Return `text` as a `Span`, coloured if the column `heading` shows states."""
+    """Return a cell's `text` as a `Span`, coloured if its column shows states."""
     if heading == "TASKS" and "failing" in text:
         return terminal.Span(text, terminal.Tone.BAD)
     return terminal.Span(
@@ -196,7 +200,7 @@ def _place_columns(columns: Sequence[_Column], room: int, *, exact: bool) -> Non
 
 
 def _rank(column: _Column) -> tuple[object, ...]:
-    """Return the sort key for the order in which columns leave a table that is too wide."""
+    """Return a column's sort key, which decides what is removed first from a wide table."""
     heading = column.heading
     minor = _MINOR.index(heading) if column.is_minor else len(_MINOR)
     is_cheap = _is_rare(column) or _is_shared(column)
