@@ -38,9 +38,10 @@ It is also the timeout of a check while the storage engine has no leader.
 IDLE_WRITE_S: Final = 120.0
 """The interval between test writes to the store while the manager is idle."""
 TESTS_PER_FILLER: Final = 2.4
-"""The number of test writes that fill as much of etcd's log as one dummy condition does.
+"""The number of skipped test writes for which one unit of padding makes up.
 
-`_take_filler` pads a transaction with such conditions to make up for skipped test writes.
+etcd's log must keep growing, so that old ciphertext is pushed out of it. After skipping test
+writes, a manager therefore pads the next one (see `_take_filler`).
 """
 SLOW_TEST_S: Final = 15.0
 """The timeout of a test write to the store while the storage engine has a leader."""
@@ -76,9 +77,9 @@ class Writability:
     _key: bytes = field(init=False)
     _write_due_s: float = -math.inf
     _moment: int = 0
-    """The value of `SealedStore.moment()` at the last test write.
+    """The store's activity counter, `SealedStore.moment()`, as of the last test write.
 
-    A different current value means that a transaction, successful or not, has happened since.
+    If the counter has changed since, a transaction was attempted, so the manager is not idle.
     """
     _left_out: int = 0
     """The number of test writes skipped since a test write was last sent to the store."""
@@ -166,10 +167,11 @@ class Writability:
         return ""
 
     def _take_filler(self) -> list[interface.Absent]:
-        """Return dummy transaction conditions that are as large as the skipped test writes.
+        """Return padding for the next test write, to make up for the skipped ones.
 
-        Old ciphertext leaves etcd's write-ahead log only when newer entries displace it, so the log
-        must keep growing. Conditions suit this purpose because etcd writes them only to that log.
+        Old ciphertext stays in etcd's write-ahead log until newer entries push it out, so the log
+        must keep growing. The padding consists of dummy transaction conditions, which etcd writes
+        to the log but not to the database.
         """
         count, self._left_out = math.ceil(self._left_out / TESTS_PER_FILLER), 0
         return [interface.Absent(self._key.ljust(interface.MAX_KEY_BYTES, b"\0"))] * min(

@@ -161,10 +161,10 @@ class ClusterStatus:
         return [unhealthy(Code.MANAGER_MOVED, problem, _CLUSTER, step=step)]
 
     def _withholds_records(self, principal: policy.Principal) -> bool:
-        """Return whether to hide cluster data from `principal`, and show only local state.
+        """Return whether the status must show only this manager's own state to `principal`.
 
-        A manager that cannot reach a majority does so, because it cannot know whether `principal`
-        has lost access.
+        A manager that cannot reach a majority does not know whether an operator has lost access. It
+        then shows the cluster's data only to root on the admin socket.
         """
         return self.store.majority.is_lost and principal.role is not policy.Role.LOCAL_ROOT
 

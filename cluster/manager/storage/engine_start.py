@@ -388,11 +388,11 @@ async def wait_for_keyring(
 
 
 def open_keyring(contents: SealFileContents, wrapped: bytes) -> tuple[Keyring, SealFileContents]:
-    """Decrypt the keyring `wrapped` with a root key from the seal file's `contents`.
+    """Decrypt the encrypted keyring in `wrapped` with a root key from the seal file.
 
-    Returns the keyring, and `contents` updated so that the root key that worked is the current root
-    key. The update matters if the manager was killed during a root key rotation. Raises OpenFailed
-    if decryption fails.
+    If the manager was killed during a root key rotation, `contents` has both the old and the new
+    root key, and both are tried. Returns the keyring, and `contents` with the working key marked as
+    current. Raises OpenFailed if decryption fails.
     """
     try:
         root_key, keyring = unwrap_with_either(contents.root_key, contents.next_root_key, wrapped)

@@ -56,9 +56,10 @@ class NewIncarnation:
     If not, nodes may have secret versions that the copy lacks.
     """
     pauses_rotations: bool = False
-    """Whether to pause secret rotations, because the backed-up cluster may still be running.
+    """Whether to pause automatic rotations of secrets.
 
-    See `control.rules.recovery.restored`.
+    A restored cluster may be only a test copy, and must not change passwords that the original
+    cluster still uses. See `control.rules.recovery.restored`.
     """
 
     async def begin(
@@ -116,9 +117,11 @@ class NewIncarnation:
     def _reset_outdated(self, view: View) -> Iterator[Step]:
         """Yield the record changes for a copy of the store that may lack recent writes.
 
-        Every node's state becomes unknown, and secret rotations are paused if `pauses_rotations` is
-        set. In store format 1, each secret's next version number is also raised past any lost
-        versions. Newer formats store that number once, in the cluster's record.
+        Every node's state becomes unknown. Rotations are paused if `pauses_rotations` is set.
+
+        The lost writes may have created secret versions, whose numbers must not be used again. In
+        store format 1, this method therefore raises each secret's next version number. Newer
+        formats need no such change, because the cluster's record has one minimum for all secrets.
         """
         now_s, replaced = self.clock.now_s(), msgspec.structs.replace
         for status in list(view.node_statuses.values()):
@@ -213,7 +216,11 @@ def parse_tombstone(text: str) -> Tombstone:
 
 
 async def check_migrated_to(config: Config, started: engine_start.StartedEngine) -> None:
-    """Raise IntegrityError if the store was migrated to a different etcd cluster than `started`."""
+    """After a migration from SQLite, check that the manager uses the right etcd data.
+
+    The old SQLite file names the etcd cluster that received the store. Raises IntegrityError if
+    `started` is a different cluster.
+    """
     text = await asyncio.to_thread(tombstone_of, config.engine_dir / engine_start.SQLITE_FILE)
     if text is None or started.etcd is None:
         return

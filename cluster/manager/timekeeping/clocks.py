@@ -49,9 +49,9 @@ REMEMBER_S: Final = 900.0
 This lets a manager that is restarting still count toward the majority's time.
 """
 START_S: Final = 15.0
-"""How long a starting manager delays the duties while no majority agrees on the time.
+"""How long a starting manager waits for a majority to agree on the time.
 
-The delay is needed because managers never all start at the same moment.
+It runs no duties while it waits. The wait gives the other managers time to start too.
 """
 FEWEST_TO_OUTVOTE: Final = 3
 
