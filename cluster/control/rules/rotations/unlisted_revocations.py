@@ -1,9 +1,11 @@
 """Finds old versions that a hook still has to revoke after an upgrade of the store. Pure.
 
 From store format 3 on, each secret has a list of its pending revocations. Earlier formats had no
-such list, so each upgraded store is searched once to fill the lists, whichever release finished the
-upgrade. After that search, a replaced version is neither listed nor revoked in only two cases: an
-operator abandoned the revocation, or a version in use has the same value. Source:
+such list. So an upgraded store is searched once to fill the lists, even if an earlier release did
+the upgrade.
+
+From then on, a replaced version stays on the list until it is revoked. There are two exceptions: an
+operator abandons the revocation, or a version in use has the same value. Source:
 docs/how-to/hooks.md#owed-revocations.
 """
 
@@ -23,7 +25,7 @@ from strongroom.cluster.store.steps import Create, Replace, Step
 from strongroom.cluster.store.view import View
 
 LISTED: Final = NameRecord(id=name_id(Kind.CLUSTER, "revocations-listed"), owner="")
-"""The record which marks that all pending revocations from before store format 3 are recorded.
+"""A marker record which shows that the one-time search for pending revocations is done.
 
 Managers of older releases ignore this record.
 """
@@ -31,7 +33,7 @@ _CONFIRMED: Final = frozenset({secrets.RotationStep.RETIRE, secrets.RotationStep
 
 
 def listing_steps(view: View) -> Iterator[Step]:
-    """Yield the write steps that record the revocations pending since before store format 3.
+    """Yield the write steps that fill in the secrets' lists of pending revocations.
 
     The last step creates the marker record `LISTED`, so that the store is searched only once.
     """
@@ -48,7 +50,7 @@ def listing_steps(view: View) -> Iterator[Step]:
 
 
 def first_hook_steps(view: View) -> list[Step]:
-    """Return the write step that creates the marker `LISTED`, if no secret has a hook yet.
+    """Return a write step that marks the one-time search as done, if no secret has a hook.
 
     A store without hooks has no pending revocations, so it need not be searched for any.
     """
@@ -85,9 +87,10 @@ def _with_unlisted(view: View, secret: secrets.SecretRecord) -> secrets.SecretRe
 
 
 def _may_be_accepted(version: secrets.SecretVersion, last: secrets.RotationRecord | None) -> bool:
-    """Return whether the third party may still accept a replaced version that can be revoked.
+    """Return whether an old version may still work at the third party, and needs revoking.
 
-    `last` is the secret's latest rotation.
+    A destroyed version is skipped, because it can no longer be revoked. `last` is the secret's
+    latest rotation.
     """
     if (
         version.state is secrets.VersionState.PRIMARY

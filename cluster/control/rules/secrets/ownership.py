@@ -62,10 +62,12 @@ class Ownership:
         self._view = view
 
     def is_foreign(self, secret: SecretRecord, service_id: str) -> bool:
-        """Return whether a service belongs to a team or deployer that does not own the secret.
+        """Return whether a service belongs to someone other than the secret's owner.
 
-        That is so if somebody who can change the service may only use the secret, or if nobody who
-        controls the service controls the secret. A service that only admins control is not foreign.
+        This looks at the teams and deployers that control the service. It is foreign if any of them
+        has only `use` access to the secret. It is also foreign if none of them controls the secret.
+
+        A service that only admins control is never foreign.
         """
         service = self._view.services.get_intact(service_id)
         if service is None:

@@ -26,9 +26,10 @@ from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 MAX_DROPPED_ROLLBACKS: Final = 64
-"""The maximum number of services whose previous spec is discarded when a secret is removed.
+"""The maximum number of services that can lose their rollback when a secret is removed.
 
-The limit exists because the secret and these services are changed in a single transaction.
+If a service's previous settings use the secret, those settings must be discarded. All of this has
+to fit into one transaction.
 """
 _NAMED: Final = 5
 
@@ -76,8 +77,9 @@ def removal_obstacle(
 ) -> str:
     """Return a text that lists what prevents the removal of a secret or config, or "".
 
-    The list has the services that use the secret or config, now or in an unfinished update, and the
-    tasks of removed services that may still have it. The strings in `more` are appended.
+    A service prevents the removal if it uses the object, even if only in an unfinished update. So
+    does a removed service's task that may still have the file. `more` holds further reasons to
+    list.
     """
     visible, others = services_in_reach(principal, holding_services(view, secret_id))
     uses = [_describe_use(service, secret_id) for service in visible]
@@ -130,7 +132,7 @@ def drop_rollbacks(principal: Principal, services: Sequence[Stored[ServiceRecord
 def check_label_change(
     view: View, principal: Principal, source: VersionedRecord, labels: Mapping[str, str]
 ) -> None:
-    """Check that the labels of the secret or config `source` may be replaced by `labels`.
+    """Check that a secret or config (`source`) may get `labels` as its new labels.
 
     Raises Conflict if a team or deployer would lose access to `source` while one of their services
     uses it.
@@ -167,11 +169,12 @@ def check_label_change(
 def is_handed_back(
     view: View, principal: Principal, before: Mapping[str, str], after: Mapping[str, str]
 ) -> bool:
-    """Return whether a change of labels only removes an object from the principal's project.
+    """Return whether a change of labels just takes an object out of the operator's project.
 
-    Another team or deployer must still control the object afterwards. Normally, operators may not
-    remove a label that gives them control. This case is allowed, because other teams' services may
-    prevent the object's removal, and the object would then use the project's quota forever.
+    Operators normally cannot remove the label that gives them control of an object. But they also
+    cannot delete an object that another team's service uses, so it would count against their quota
+    forever. They may therefore remove the project's label, provided that another team or deployer
+    still controls the object.
     """
     return (
         after.items() < before.items()
@@ -224,7 +227,7 @@ def _advise_removal(view: View, service: ServiceRecord, source: VersionedRecord,
 
 
 def _templates_inserting(view: View, service: ServiceRecord, source: VersionedRecord) -> list[str]:
-    """Return the names of a service's templates that insert a secret or config."""
+    """Return the names of a service's templates that have a placeholder for `source`."""
     references, is_config = service.spec.references, isinstance(source, ConfigRecord)
     names = set()
     for reference in references:
@@ -275,8 +278,8 @@ def _is_entitled(
 def find_parties(view: View, changed: TeamRecord | None = None) -> list[Principal]:
     """Return a principal for each distinct set of rights among teams, members and deployers.
 
-    An operator's rights include the grants of all their teams. `changed` replaces the stored team
-    with the same id.
+    An operator's rights include the grants of all their teams. To preview a change to a team, pass
+    the team's new record as `changed`.
     """
     teams = {stored.record.id: stored.record for stored in view.teams.values()}
     if changed is not None:

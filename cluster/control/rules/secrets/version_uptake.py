@@ -29,9 +29,9 @@ class Uptake(Enum):
 def uptake_of(notice: str, *, has_hook: bool = False) -> Uptake:
     """Translate an agent's report on restarts and notifications into an `Uptake`.
 
-    A notification whose first attempt failed may never reach the program, so it normally does not
-    count as pending. It does count if `has_hook` is true, because the secret's hook would otherwise
-    revoke a value that the program still uses.
+    The agent retries a failed notification, but it may never succeed. So a rollout normally does
+    not wait for it. It does wait if the secret has a hook (`has_hook`), because the hook would
+    otherwise revoke a value that the program still uses.
     """
     parts = notices.parts_of(notice)
     if notices.RESTART_FAILED in parts:

@@ -49,7 +49,7 @@ MAX_EXPIRY_S: Final = 100 * 366 * 86_400.0
 
 
 NO_TERMS: Final = VersionTerms()
-"""The options of a request that sets neither `keep`, overlap, expiry nor any similar option."""
+"""The default: a request that sets no options for retention, overlap or expiry."""
 
 
 def check_terms(terms: VersionTerms) -> VersionTerms:
@@ -494,8 +494,9 @@ def needed_by_specs(
 ) -> frozenset[int]:
     """Return the versions that must not retire, because `services` refer to them.
 
-    All pinned versions are included. If a reference has the option `previous`, the former primary
-    version is included too, unless an overlap sets the time at which it retires.
+    All pinned versions are included. A service can also ask for the previous version, with the
+    option `previous`. That version is then included too, unless it has an overlap and so retires at
+    a fixed time.
     """
     secret_id = SecretId(secret.id)
     all_services = tuple(services)
