@@ -1,12 +1,12 @@
 """Stores the signing policies that say which container images may get a service's files.
 
-A mount's manifest lists only the teams that must sign, so the manifest always matches the mounted
-files. The digests of the signed images are stored by this module instead. There are many digests,
-they change independently of the files, and withdrawing a signature must take effect even if the
-files cannot be replaced.
+A policy names the teams that must sign an image, and lists the digests of the signed images. The
+teams are also saved with the service's files, in the mount's manifest. The digests are saved only
+here, because they are many and change independently of the files. Also, withdrawing a signature
+must work even if the files cannot be replaced.
 
-The policies are saved on disk. After a reboot, and before it reaches a manager, the agent thus
-knows which containers must not start with an empty volume.
+The policies are saved on disk. So after a reboot, the agent knows without a manager which
+containers must not start with an empty volume.
 """
 
 from collections.abc import Iterable

@@ -1,8 +1,8 @@
 """Small JSON files that preserve the agent's state across restarts.
 
-A full or damaged disk must neither stop the agent nor delay the withdrawal of a secret. If a file
-is missing, the calling code assumes no knowledge, and so approves no container on that basis. The
-`area` parameter of both functions is the prefix of their log event names.
+A full or damaged disk must neither stop the agent nor delay the withdrawal of a secret. So callers
+must stay safe if a file is lost: for example, container images then count as unchecked. The `area`
+parameter of both functions is the prefix of their log event names.
 """
 
 from contextlib import suppress

@@ -48,12 +48,12 @@ class TrustHandover:
     ) -> AgentIdentity:
         """Exchange a trust token for a new node identity, and save it for installation.
 
-        `addresses` are managers as host:port, and default to the stored addresses. If this machine
-        has no identity, `name` is the node that it replaces. The call is safe to repeat after a
-        lost response.
+        `addresses` lists managers as host:port, and defaults to the stored addresses. The call is
+        safe to repeat after a lost response.
 
-        Raises NotFound if this machine has not joined a cluster, PermissionDenied if the token is
-        for another cluster or node, and Unavailable if no manager can handle the request.
+        A machine that has never joined can take the place of a lost node. It must pass `addresses`
+        and that node's `name`, or NotFound is raised. Raises PermissionDenied if the token is for
+        another cluster or node, and Unavailable if no manager can handle the request.
         """
         old = self._data.load_identity()
         if old is None and not (name and addresses):
@@ -145,11 +145,14 @@ class TrustHandover:
 
 
 def superseded_by(trusted: RevisionPair, highest: RevisionPair) -> RevisionPair:
-    """Return `highest`, lowered if necessary so that the node accepts the revision `trusted`.
+    """Return the node's highest revision, reset if it would make the node refuse the cluster.
 
-    A stolen copy of the cluster, or a copy from a restore drill, may have shown the node a higher
-    incarnation counter than the real cluster has. The lowered revision keeps its incarnation id, so
-    the manager can still tell that the node's files come from another incarnation.
+    A node refuses revisions older than `highest`. But `highest` may come from a restored copy of
+    the cluster, such as a stolen copy or a test. The real cluster's revision, `trusted`, would then
+    look too old.
+
+    A reset keeps the incarnation id, so the manager can still tell that the node's files come from
+    another history of the store.
     """
     cluster = Incarnation(trusted.counter, trusted.unique)
     if cluster.supersedes(Incarnation(highest.counter, highest.unique)):

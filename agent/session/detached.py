@@ -30,8 +30,8 @@ def list_targets(service: wire.ServiceAssignment) -> set[str]:
 def as_assigned(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
     """Return `service` with all the files that it should have.
 
-    If a manager cannot deliver a service's files, it lists them in `withheld` instead of `files`.
-    The result has them in `files`.
+    If the node has no room for a service's files, the manager lists them in `withheld` instead of
+    `files`. The result has them in `files`.
     """
     return service if service.withheld is None else replace(service, files=service.withheld)
 

@@ -46,9 +46,10 @@ class Verdict(Enum):
     CURRENT = auto()
     OLDER = auto()
     FOREIGN = auto()
-    """The revision belongs to a different history of the store than the node has accepted.
+    """The revision comes from another history of the store, such as from before a restore.
 
-    Its incarnation has a lower counter than the node's, or the same counter but a different id.
+    Each history (incarnation) has a counter and an id. This revision's counter is lower than the
+    node's, or is equal but comes with a different id.
     """
 
 
@@ -77,7 +78,7 @@ class AssignmentState:
         Secrets that have since been removed from the service are omitted.
         """
         self._outdated: tuple[wire.ServiceAssignment, ...] = ()
-        """The mounted assignments that have leased files and still await an update."""
+        """The mounted services that have files with a lease, and are not up to date yet."""
         self.unreadable: frozenset[wire.VersionKey] = frozenset()
         """The secret versions that a manager must resend, because their files cannot be read."""
         self._leased = _with_leases(self.desired.values())
@@ -86,7 +87,10 @@ class AssignmentState:
         self._failed: dict[str, tuple[wire.ServiceAssignment, str]] = {}
         """The assignment and error message of each persistently failing service, by its id."""
         self._retries: dict[str, int] = {}
-        """For each service id, how often values discarded to save memory were requested again."""
+        """How often the agent has requested each service's values again, by service id.
+
+        That is necessary when the agent has discarded the values to save memory.
+        """
         self._request_ids: tuple[str, ...] = ()
         """The ids of the API requests whose changes have not reached the mounts yet."""
 
@@ -118,7 +122,7 @@ class AssignmentState:
         return known if known is not None and known == service else share_inserts(service)
 
     def discard(self, keys: Iterable[wire.VersionKey]) -> None:
-        """Discard the buffered values of the versions `keys`, so that a manager resends them.
+        """Discard the buffered values of the versions in `keys`, so that a manager resends them.
 
         This is used, for example, for values that could not be decrypted.
         """
@@ -155,7 +159,11 @@ class AssignmentState:
     def with_retained(
         self, services: Mapping[str, wire.ServiceAssignment]
     ) -> dict[str, wire.ServiceAssignment]:
-        """Return `services`, adding the mounted files that the manager told the node to retain."""
+        """Return `services`, plus the mounted files that the node must keep after a restore.
+
+        A restored backup may lack a version that this node has. The manager then tells the node to
+        keep its existing file.
+        """
         merged = {
             i: with_retained_files(service, self._find_with_lapsed(i))
             if service.retained
@@ -214,10 +222,9 @@ class AssignmentState:
     ) -> None:
         """Record the results of updating the mounts, and discard values no longer needed.
 
-        A buffered value is discarded if it is mounted now, or if only suspended services use it.
-        `lasting` holds the ids of the services whose failure a retry cannot fix. `complete` means
-        that no file was omitted because of an expired lease. Only then do the API requests behind
-        the update count as finished.
+        `lasting` has the ids of the services whose failure a retry cannot fix. Those services are
+        suspended. Pass `complete=False` if the update left out a file because its lease has
+        expired.
         """
         if complete and not any(result.error for result in results):
             self._request_ids = ()
@@ -246,10 +253,11 @@ class AssignmentState:
         self._staged.want_again(version_keys(failed))
 
     def resume_changed(self, services: Mapping[str, wire.ServiceAssignment]) -> None:
-        """Allow retries of the `services` whose assignment is new or has changed.
+        """Allow a failed service to be retried if its assignment in `services` has changed.
 
-        These services may need values that the agent discarded when any service failed. Such values
-        are marked as missing, because the manager may assume that the node still has them.
+        The agent discards the values of failed services, but the manager may assume that the node
+        still has them. If a new or changed service needs such a value, it is marked as missing, so
+        that the agent requests it again.
         """
         if failed := version_keys(service for service, _ in self._failed.values()):
             changed = (s for i, s in services.items() if s != self.desired.get(i))
@@ -345,8 +353,9 @@ class AssignmentState:
     def _with_known_files(self, service: wire.ServiceAssignment) -> wire.ServiceAssignment | None:
         """Add a service's existing files to an assignment that the manager sent without files.
 
-        Managers send such assignments for a service with a fault, and for a task that has moved.
-        Adding the files keeps their leases in force. Return None if the mount must be removed.
+        A manager lists no files if it cannot deliver them, or if the service's task has moved to
+        another node. The existing files can stay, so the agent must still track when their leases
+        expire. Return None if the mount must be removed.
         """
         if service.spec_number == wire.FORMER_TASK:
             return with_former_task_files(service, self._find_mounted(service.service_id))

@@ -1,10 +1,12 @@
 """Remembers which secret versions were wiped on lease expiry, but never their values.
 
-Restoring a backup usually takes longer than a lease. If the node did not report the wiped versions,
-the restored cluster would silently deliver the backup's older values. A manager may tell the node
-to retain such a wiped (*lapsed*) file. The file then stays in the service's assignment with a lease
-of zero, so it is never mounted and the service stays incomplete. Source:
-docs/design/internals.md#after-a-restore.
+After a restore from backup, nodes report their versions, so that the cluster does not silently
+replace them with older ones. But a restore usually takes so long that leases expire, and their
+files are wiped. So a node must also report these wiped (*lapsed*) files.
+
+If the backup lacks such a version, the file stays in the service's assignment with a lease of zero
+seconds. It is then never mounted, and the service goes without it instead of getting an older
+value. Source: docs/design/internals.md#after-a-restore.
 """
 
 from collections.abc import Iterable, Iterator
@@ -41,7 +43,11 @@ def as_lapsed(source: Source) -> Source:
 
 
 def with_lapsed_inserts(files: Iterable[FileSpec]) -> Iterator[FileSpec]:
-    """Yield `files`, giving a zero lease to template placeholders for expired secret files."""
+    """Yield `files`, with templates marked as expired if they contain an expired secret.
+
+    A secret in `files` counts as expired if its lease is zero seconds. Each *insert* (a template's
+    reference to a secret) of that version gets a zero lease too.
+    """
     files = tuple(files)
     lapsed = {(file.secret_id, file.version) for file in files if file.lease_s == 0}
     for file in files:

@@ -113,9 +113,8 @@ class Lease:
     def is_response_overdue(self, connection_id: int, lease_s: float, now_s: float) -> bool:
         """Return whether a lease request has waited so long that another manager is needed.
 
-        Normally this is the case when only a third of the lease remains. If a third is shorter than
-        `_SEARCH_S`, the request is overdue when `_SEARCH_S` remains, provided that more than
-        `_SEARCH_S` remained when the request was sent.
+        The agent normally waits for a third of `lease_s`. With a short lease it gives up sooner, if
+        that leaves it `_SEARCH_S` seconds to find another manager before the lease expires.
         """
         oldest = min(
             (sent for on, sent in self._asked.values() if on == connection_id), default=now_s

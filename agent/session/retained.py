@@ -38,9 +38,12 @@ def list_files(service: wire.ServiceAssignment) -> list[wire.HeldFile]:
 def with_retained_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
-    """Return `assigned` plus the `mounted` files of the secrets in `assigned.retained`.
+    """Return the new assignment plus the files that the node must keep after a restore.
 
-    Return None if the assignment exists only to retain files, but the service is not mounted.
+    A restored backup may lack versions that this node has. The manager lists those secrets in
+    `assigned.retained`, and their files are taken from `mounted`.
+
+    Return None if the manager only asks the node to keep files, but the service is not mounted.
     """
     if assigned.spec_number == wire.FORMER_TASK:
         return assigned  # see `with_former_task_files`
@@ -67,9 +70,10 @@ def with_retained_files(
 def with_former_task_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
-    """Return `assigned` plus the `mounted` files that may stay after the task has moved away.
+    """Return the assignment for a service whose task has moved to another node.
 
-    Return None if the whole mount must be removed.
+    Programs here may still need the service's files. The result has those files from `mounted` that
+    the manager still allows in `assigned`. Return None if the whole mount must be removed.
     """
     if mounted is None or mounted.account != assigned.account:
         return None
@@ -101,7 +105,11 @@ def _with_lease(
 
 
 def _with_present_inserts(files: Sequence[wire.FileSpec]) -> Iterable[wire.FileSpec]:
-    """Yield `files`, with template placeholders changed to the secret versions in `files`."""
+    """Yield `files`, with each template using the secret versions that are in `files`.
+
+    For example, after a restore a template may ask for version 3 of a secret, while the node keeps
+    version 5. The template's *insert*, its reference to the secret, is changed to version 5.
+    """
     for file in files:
         if file.template:
             inserts = tuple(_find_present(insert, files) for insert in file.template)

@@ -78,7 +78,7 @@ RETRY_FAILED_S: Final = 15.0
 """The delay before the agent retries a failed update of a service's files."""
 RENEWAL_RETRY_S: Final = 30.0
 OLDER_MANAGER_LEASE_S: Final = 18.0
-"""A cap on the lease duration used to schedule lease requests to an older manager.
+"""With an older manager, the agent renews its lease as if it lasted at most this long.
 
 A manager of an older release does not report that it has lost its majority. The agent notices the
 loss only when a lease request gets no response, so requests must be frequent.
@@ -170,7 +170,7 @@ class Session:
         return self._connections.renewal.is_under_way
 
     def may_serve(self, file: wire.FileSpec, now_s: float) -> bool:
-        """Return whether a service may read `file`, which it may not after the lease expires."""
+        """Return whether a service is allowed to read `file`: False once its lease has expired."""
         return self._lease.covers(file, now_s)
 
     def lease_left_s(self, now_s: float) -> float | None:

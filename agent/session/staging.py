@@ -56,7 +56,7 @@ class StagedValues:
         return len(self.values[key].sealed) if key in self.values else self.dropped.get(key, 0)
 
     def set_aside(self, keys: AbstractSet[VersionKey]) -> None:
-        """Drop the values of the versions `keys`, whose services will not be retried soon.
+        """Drop the values of the versions in `keys`, whose services will not be retried soon.
 
         Call this method after each update of the mounts.
         """
@@ -65,13 +65,13 @@ class StagedValues:
         self.unwanted, self._leftover = set(keys), frozenset(self.values)
 
     def want_again(self, keys: AbstractSet[VersionKey]) -> None:
-        """Mark the dropped versions `keys` as missing, so that the agent requests them again."""
+        """Mark the dropped versions in `keys` as missing, so that the agent requests them again."""
         for key in keys:
             self.dropped.pop(key, None)
             self.unwanted.discard(key)
 
     def discard(self, keys: Iterable[VersionKey]) -> None:
-        """Remove the values of the versions `keys` from the buffer, and forget their sizes."""
+        """Remove the values of the versions in `keys` from the buffer, and forget their sizes."""
         for key in keys:
             self.dropped.pop(key, None)
             if (value := self.values.pop(key, None)) is not None:
