@@ -1,8 +1,11 @@
 """The audit duty: keeps the audit log from filling the store.
 
-The duty has `store.audit_trim` trim the audit log when the log has grown too large, or when only
-audit records still use an old encryption key (key epoch). The duty also destroys encryption keys
-that no record uses. It runs on the same manager as the placement duty. Source: ADR 0011.
+When the log has grown too large, the duty *trims* it: old entries move from the store to an export
+file (`store.audit_trim`).
+
+The duty also destroys old encryption keys once no record uses them. If only audit records still use
+such a key, the log is trimmed first. The duty runs on the same manager as the placement duty.
+Source: ADR 0011.
 """
 
 import asyncio
@@ -121,7 +124,10 @@ class AuditDuty:
         )
 
     def _find_resealed_epochs(self) -> frozenset[int]:
-        """Return the epochs of the old encryption keys that at most audit records still use."""
+        """Return the numbers (epochs) of the old encryption keys that no ordinary record uses.
+
+        Audit records may still use these keys.
+        """
         old = self._store.old_key_epochs
         return old - record_epochs(self._store.view) if old else old
 

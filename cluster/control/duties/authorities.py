@@ -42,7 +42,7 @@ class AuthorityDuty:
             holder.store.view, reconcile_loop.changes_of(*_CONCERNED), self._reconcile
         )
         self._renewed: dict[str, float] = {}
-        """Maps a CA rotation step to the monotonic time when its certificate renewals were done."""
+        """For each step of a CA rotation, the monotonic time when all renewals had finished."""
 
     async def run(self) -> None:
         """Advance CA rotations until cancelled.

@@ -56,9 +56,9 @@ class HookCaller:
 
         Raises HookFailed, or IntegrityError if a stored value is damaged.
 
-        The revocation of a version is skipped if a version still in use has the same value, because
-        the third party would reject both versions. This happens when an operator stores an old
-        password again.
+        Two versions can have the same value, if an operator has stored an old password again.
+        Revoking either would invalidate both. So a revocation is skipped if the other version is
+        still in use.
         """
         call = self._build_call(secret, request)
         try:

@@ -46,10 +46,10 @@ T = TypeVar("T")
 DEBOUNCE_S: Final = 0.01
 """How long the placement duty waits after a store change, to handle a burst of changes at once."""
 DEBOUNCE_PER_TARGET_S: Final = 0.0001
-"""The delay added to `DEBOUNCE_S` for each task in a rollout that is stored as one record.
+"""The delay that is added to `DEBOUNCE_S` for each task in an unfinished rollout.
 
-Before store format 3, all rollouts are stored this way, and each update rewrites the whole record.
-This is expensive for a large rollout, so the longer delay batches more node reports into one write.
+It applies only if the whole rollout is stored as a single record, as all are before store format 3.
+Rewriting a large record is expensive, so the duty waits longer and combines more updates.
 """
 PAUSE_PER_ROUND: Final = 4.0
 """The seconds of pause for each second spent on planning tasks or evaluating rollouts.
@@ -88,7 +88,7 @@ class PlacementDuty:
         self._place_due = True
         self._is_retirement_suspended = False
         self._place_after_s = self._advance_after_s = 0.0
-        """The earliest monotonic times for the next task plan and rollout check; limits CPU use."""
+        """The monotonic times until which placement and rollouts pause, to limit CPU use."""
         self._next_beat_s = self._clock.monotonic_s()
         self._next_sweep_s = self._next_note_s = self._clock.monotonic_s()
 
@@ -199,10 +199,10 @@ class PlacementDuty:
                 await asyncio.sleep(written_s + pause_s - self._clock.monotonic_s())
 
     def _writes(self, changes: Changes) -> Iterator[tuple[Iterable[Step], str]]:
-        """Split planned task changes into transactions, and yield (operations, verb) for each.
+        """Split the planned task changes into transactions.
 
-        The verb, "removed" or "placed", is for the audit entry. Each transaction is built only when
-        it is requested, from the latest state of the store.
+        Yields each transaction's operations, with "removed" or "placed" for its audit entry.
+        Transactions are built lazily, so that each sees the latest state of the store.
         """
         view = self._store.view
         # Removals first: a node must never hold two services with the same uid.
@@ -227,7 +227,7 @@ class PlacementDuty:
         self._advance_after_s = self._clock.monotonic_s() + _pause_after_s(self._rollouts.judging_s)
 
     async def _mark_overdue_nodes(self, down: Sequence[str]) -> None:
-        """Record as down the nodes that did not reconnect in time, for example after a restore.
+        """Mark nodes as down if they did not reconnect in time, for example after a restore.
 
         Other work then stops waiting for these nodes.
         """

@@ -10,9 +10,9 @@ part, the result is the same as in a full evaluation:
     a service                         that service and all services with the same uid, on all nodes
     a signing policy, a confinement   everything
 
-A lost replica is placed on the least loaded suitable node. The service's other tasks matter only if
-the service has a placement preference or a shared uid. In that case, planning is repeated with
-those tasks included.
+When a service loses a task, the replacement normally goes to the suitable node with the least load.
+If the service has a placement preference, or shares its uid with another service, the choice also
+depends on the service's other tasks. The plan is then repeated with those tasks included.
 
 The whole cluster is also evaluated every `FULL_PERIOD_S`, and in every plan while a record is
 damaged. Long computations yield to the event loop regularly.
@@ -92,7 +92,7 @@ class Planner:
         self._nodes = _Nodes()
         self._services = _Services()
         self._to_move: Mapping[str, str] = {}
-        """Maps the id of each unhealthy task that should move to another node to the reason."""
+        """The unhealthy tasks that should move to another node, as {task id: reason}."""
         self._waiting: dict[str, str] = {}
         """Service id -> the last logged reason why the service cannot be placed."""
         self._short: set[str] = set()
@@ -100,7 +100,7 @@ class Planner:
         self._pending_services: Collection[str] = ()
         """The ids of the services whose tasks the last plan creates, moves or removes."""
         self._generations: dict[str, int] = {}
-        """Maps a service's id to its record's generation at the service's last full evaluation."""
+        """Each service's generation (write counter) when it was last evaluated on all nodes."""
 
     def notice(self, change: ViewChange) -> bool:
         """Remember a store change for the next plan; return whether it can affect placement."""
@@ -131,7 +131,10 @@ class Planner:
         self._changed.everything = True
 
     def get_placed_generation(self, service_id: str) -> int | None:
-        """Return the generation of a service's record, or None if its tasks are not all placed."""
+        """Return a service's generation if all its tasks have been placed, or else None.
+
+        The generation is the write counter of the service's record.
+        """
         stored = self._view.services.get(service_id)
         if stored is None or service_id in self._pending_services or service_id in self._short:
             return None
@@ -139,10 +142,10 @@ class Planner:
         return stored.generation if is_judged and not self._awaits_node(stored.record) else None
 
     def _awaits_node(self, service: ServiceRecord) -> bool:
-        """Return whether a global service still needs a task on a node whose manager failed.
+        """Return whether a service is waiting to get a task on a node whose manager has failed.
 
-        Such a node is still recorded as ready. It will soon either connect to another manager or
-        count as down.
+        This applies only to a global service, which runs on every suitable node. The wait is short:
+        the node soon connects to another manager, or else counts as down.
         """
         if service.spec.replicas is not None:
             return False
@@ -251,9 +254,11 @@ class Planner:
     def _refresh_nodes(self, node_ids: set[str]) -> set[str]:
         """Update the cached records and states of the nodes in `node_ids`.
 
-        Other nodes whose state changed through a timeout are updated too, and added to `node_ids`.
-        Returns the ids of the services that may have enough replicas again because a node is no
-        longer down.
+        If another node's state has changed, for example by a timeout, it is added to `node_ids` and
+        updated too.
+
+        When a node that was down comes back, its tasks count again. Returns the ids of the services
+        that had too few tasks, and may now have enough.
         """
         view, known = self._view, self._nodes.states
         judged = node_ids | self.node_states.counting()
@@ -291,7 +296,7 @@ class Planner:
         }
 
     def _plan_for(self, scope: _Changed) -> Plan:
-        """Set up, but do not run, a placement plan for the tasks and services `scope` affects."""
+        """Return a `Plan` for the part of the cluster that `scope` affects, without running it."""
         view, nodes = self._view, self._nodes
         groups = [view.tasks_of_service(ServiceId(service_id)) for service_id in scope.services]
         groups += [view.tasks_of_node(NodeId(node_id)) for node_id in scope.nodes]
@@ -334,8 +339,8 @@ class Planner:
     def _remember_result(self, generations: Mapping[str, int | None], changes: Changes) -> None:
         """Remember which services could not be fully placed, and log each new reason.
 
-        `generations` maps the id of each service that was evaluated on all nodes to its record's
-        generation, or to None if the service was removed.
+        `generations` has the ids of the services that this plan evaluated on all nodes. Each value
+        is the write counter of the service's record, or None for a removed service.
         """
         self._pending_services = changes.pending_services()
         reasons = {str(skipped.service_id): skipped.reason for skipped in changes.skipped}
@@ -409,11 +414,13 @@ class _Services:
         self._by_uid = defaultdict[int, set[str]](set)
 
     def refresh(self, view: View, service_ids: Iterable[str]) -> set[str]:
-        """Update the cached records of the given services from `view`.
+        """Update the cache for the given services, and return the services to plan again.
 
-        A service is also updated if a rollout has changed which old uids its tasks still use.
-        Returns the ids of the updated services, and of all services that shared a uid with an
-        updated service, because a uid conflict on a node may have ended.
+        Two services with the same uid can conflict on a node, and a change may end the conflict. So
+        the result has the updated services, and all services that shared a uid with them.
+
+        During a rollout, some tasks can still run with a service's previous uid. If that has
+        changed, the service is updated even if it is not in `service_ids`.
         """
         earlier_uids = view.holds.earlier_uids()
         changed = {

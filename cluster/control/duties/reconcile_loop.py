@@ -133,10 +133,10 @@ class RecordClocks:
     """
 
     def now_s(self, record_id: str, newest_s: float | None) -> float:
-        """Return the current Unix time to use when measuring a record's delays.
+        """Return the current Unix time, for comparison with the timestamps in a record.
 
-        This is normally the wall-clock time. If `newest_s`, the record's newest timestamp, is in
-        the future, the time counts on from `newest_s` instead.
+        This is normally the wall-clock time. But `newest_s`, the record's newest timestamp, can be
+        in the future. The result then comes from a separate clock that starts at `newest_s`.
         """
         calendar_s, monotonic_s = self.clock.now_s(), self.clock.monotonic_s()
         if newest_s is None or newest_s <= calendar_s:
