@@ -26,9 +26,9 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View, ViewChange
 
 FEW_TASKS: Final = 64
-"""The number of tasks up to which a change of their secret is assumed to affect all their nodes.
+"""The threshold above which a changed secret's files are compared task by task.
 
-If more tasks use the secret, each task's files before and after the change are compared.
+If at most this many tasks use the secret, all their nodes simply count as affected.
 """
 _RESTRICTING: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.ROLLOUT})
 """The kinds of record whose change may remove the files of a former task from a node."""
@@ -113,9 +113,9 @@ def _compare_files(
 ) -> set[NodeId] | None:
     """Return the nodes whose files differ after a change to a secret and its rollouts.
 
-    Returns None if no comparison is made, so that all nodes that depend on the record count as
-    affected. This happens if the record is not a secret, if few tasks use the secret, or if the
-    secret is confined or its labels changed.
+    The comparison is made only for a secret that many tasks use. The secret must also be unconfined
+    and have unchanged labels. In all other cases the result is None, and the caller must treat
+    every node that depends on the record as affected.
     """
     if not (isinstance(before, SecretRecord) and isinstance(after, SecretRecord)) or view.faults:
         return None
@@ -157,7 +157,7 @@ def _list_files(
 
 
 def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> RolloutHolds:
-    """Return which tasks a secret's rollouts held back at earlier versions before `change`."""
+    """Return which tasks were still waiting for a secret's new version before `change`."""
     rollouts: dict[str, Record | None] = {s.record.id: s.record for s in view.rollouts.values()}
     # A rollout may change twice in one listing; its first change has the state before.
     rollouts |= {
@@ -171,7 +171,7 @@ def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> Rollou
 
 
 def _nodes_released(view: View, before: Record | None, after: Record | None) -> Iterable[NodeId]:
-    """Yield the nodes that a rollout starts or stops holding back.
+    """Yield the nodes whose tasks start or stop waiting for their turn in a rollout.
 
     `before` and `after` are the rollout's record before and after a write.
     """

@@ -1,6 +1,6 @@
 """Computes which files a node must have, and how they differ from the files sent so far. Pure.
 
-Whoever steals a node gets every secret that was sent to it, so a node may not choose its secrets.
+Whoever steals a node gets every secret that was sent to it, so a node must not choose its secrets.
 Instead, the manager derives them from the records in the store:
 
     node n1  ->  task of `web` on n1  ->  service `web`  ->  reference  ->  secret `db-password`
@@ -37,7 +37,7 @@ from strongroom.cluster.store.view import View
 _ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
 """The states in which a version may be sent to a node."""
 MAX_CACHED: Final = 10_000
-"""The most services whose latest assignment is cached."""
+"""The maximum number of services whose latest assignment is cached."""
 
 
 Assignments = Mapping[str, wire.ServiceAssignment]
@@ -110,7 +110,7 @@ class Difference:
 
 
 def resolve(secret: VersionedRecord, wanted: VersionNumber | None) -> VersionNumber | None:
-    """Return the number of the version of `secret` to deliver, or None if it may not be sent.
+    """Return the number of the version of `secret` to deliver, or None if it must not be sent.
 
     `wanted` is a version number, or None for the primary version.
     """
@@ -284,7 +284,7 @@ def files_of(
 def _list_inserted(
     references: tuple[services.SecretReference, ...], sources: Sources, template: ConfigRecord
 ) -> tuple[wire.Inserted, ...]:
-    """Return the secrets and configs that `template` inserts, with the versions from `sources`."""
+    """Return the secrets and configs that fill a template's placeholders, with their versions."""
     inserted: list[wire.Inserted] = []
     names = [(name, False) for name in template.template or ()]
     for name, config in (*names, *((name, True) for name in template.template_configs)):

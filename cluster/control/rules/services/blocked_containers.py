@@ -5,7 +5,7 @@ manual call it "held".
 
 Each volume of a container names a service. The container and the volume are shown only to operators
 who may view that service. If the service does not exist, the name may be a misspelling of another
-team's service, so the rights for a service without labels apply.
+team's service. Access is then checked as if for a service that has no labels.
 """
 
 from collections.abc import Iterator, Mapping
@@ -27,7 +27,7 @@ from strongroom.cluster.store.records.members import (
 from strongroom.cluster.store.view import View
 
 MAX_NAMED: Final = 10
-"""The most services or nodes that `status` lists by name."""
+"""The maximum number of services or nodes that `status` lists by name."""
 MAX_CONTAINERS: Final = 3
 """The maximum number of containers that one warning of `strongroom status` lists by name."""
 

@@ -90,10 +90,9 @@ _NO_NODES: Final = frozenset[str]()
 
 
 def unfit(node: NodeRecord | None, constraints: Iterable[Constraint]) -> str:
-    """Return the reason why `node` may not run a task with these `constraints`, or "".
+    """Return why `node` cannot run a task with these `constraints`, or "" if it can.
 
-    The node may be removed, be drained, or violate a constraint. The module `delivery` checks
-    further conditions.
+    A removed or drained node never can. The module `delivery` checks further conditions.
     """
     if node is None:
         return "its node is gone"

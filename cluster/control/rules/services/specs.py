@@ -150,7 +150,7 @@ _ISSUED: Final = frozenset({VersionState.PRIMARY, VersionState.ACTIVE})
 FindSource = Callable[[service_specs.ReferenceDraft], VersionedRecord | None]
 """A function that returns the secret or config that a reference names.
 
-The function returns None if the object does not exist, or the requesting operator may not use it.
+The function returns None if the object does not exist, or the requesting operator cannot use it.
 """
 
 
@@ -255,10 +255,10 @@ def _check_inserted(
     *,
     certificate: bool,
 ) -> None:
-    """Check that a service has every secret and config that `template` inserts.
+    """Check that a service has every secret and config named in a template's placeholders.
 
-    Raises InvalidReference if an inserted object is missing from `references` or is itself a
-    template. `sources` has the secret or config of each reference, in the same order.
+    Raises InvalidReference if such an object is missing from `references`, or is itself a template.
+    `sources` has the secret or config of each reference, in the same order.
     """
     inserted = [("secret", name) for name in template.template or ()]
     inserted += [("config", name) for name in template.template_configs]

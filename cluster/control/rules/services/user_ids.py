@@ -112,11 +112,11 @@ class Ids(NamedTuple):
 
 
 def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = None) -> Action:
-    """Return the action that an operator must be allowed, to create or update a service.
+    """Return the permission that an operator needs to create or update a service.
 
-    This is `SERVICE_ACCOUNT` if `body` makes the service run under a new Unix account. It is also
-    `SERVICE_ACCOUNT` if `body` removes a constraint from a service with an account, because on
-    other nodes the account may belong to another team. Otherwise it is `usual`.
+    This is normally `usual`. Running the service under a new Unix account needs `SERVICE_ACCOUNT`
+    instead. So does removing a constraint from a service that has an account: the service could
+    then reach nodes where that account belongs to another team.
     """
     had = before.account if before is not None else ""
     account = had if body.account is None else body.account
@@ -149,8 +149,10 @@ def next_ids(view: View, before: ServiceSpec, body: ServiceDraft, action: Action
     """Return the uid, gid and Unix account of a service after the update in `body`.
 
     Values that `body` omits are taken from `before`. Raises InvalidRequest for a new id outside the
-    cluster's range for services. Raises Conflict if the service has changed concurrently, so that
-    the authorised `action` no longer covers the update.
+    cluster's range for services.
+
+    `action` is the permission that was checked for this request. Raises Conflict if the service has
+    changed since, so that the update now needs a different permission.
     """
     if action_for(action, body, before) is not action:
         raise Conflict("the service was changed meanwhile; look again and retry")
@@ -189,9 +191,11 @@ def range_of(view: View) -> IdRange:
 def free_id(view: View, service_id: ServiceId) -> int:
     """Return an unused number for the uid and gid of a service. Raises Conflict if none is left.
 
-    A number is in use if a service has it or could regain it by a rollback, or if it is reserved
-    for the name of a removed service. The search starts at a number derived from `service_id`, so
-    that concurrent searches on two managers choose different numbers.
+    Numbers that a rollback could bring back count as used. So do the numbers of removed services
+    whose names are still reserved.
+
+    The search starts at a number derived from `service_id`, so that concurrent searches on two
+    managers choose different numbers.
     """
     allowed, taken = range_of(view), {*_list_used_ids(view), *_list_reserved_ids(view)}
     start = allowed.first + crc32(service_id.encode()) % (allowed.last - allowed.first + 1)
@@ -270,9 +274,10 @@ def _ids_of_name(view: View, name: str) -> tuple[int, int] | None:
 
 
 def findings(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield a warning about services with commands whose uid or gid is outside the allowed range.
+    """Yield a `status` warning about services whose uid or gid is outside the allowed range.
 
-    Some nodes may refuse to run these commands. `strongroom status` shows the warning.
+    This concerns only services that run commands, such as a health check. Some nodes may refuse to
+    run them.
     """
     if all(stored.record.mounts == GIVEN for stored in view.node_statuses.values()):
         return

@@ -26,7 +26,7 @@ class _Affected(NamedTuple):
 
 
 def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -> api.Impact:
-    """Return the services and containers that withdrawing the signatures `ids` would affect."""
+    """Return the services and containers affected if the signatures in `ids` are withdrawn."""
     withdrawn = view.image_signatures.intact(frozenset(ids))
     remaining: dict[str, set[str]] = {}
     lost: dict[str, set[str]] = {}
