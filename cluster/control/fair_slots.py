@@ -31,10 +31,10 @@ class FairSlots:
     _taken: dict[str, int] = field(default_factory=dict)
     _together: int = 0
     _plain: int = 0
-    """The number of slots in use by ordinary clients, which may not use the reserved slots."""
+    """The number of slots in use by ordinary clients, which cannot use the reserved slots."""
 
     def take(self, who: str, *, preferred: bool = False) -> bool:
-        """Take a slot for the client `who`; return False if the client has used up its share."""
+        """Take a slot for a client, or return False if the client has used up its share."""
         own = self._taken.get(who, 0)
         free = self.total - self._together
         if not preferred:

@@ -23,7 +23,7 @@ class GeneratorPool:
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def make(self, made: Recipe, caller: str) -> SecretBytes:
-        """Generate a secret value from the recipe `made`, in a worker thread.
+        """Generate a secret value in a worker thread. `made` says what kind of value.
 
         Requests with the same `caller` run one at a time, so that one client cannot occupy all
         threads.

@@ -194,9 +194,10 @@ def bundle_response(bundle: TrustBundle) -> Bundle:
 
 
 def newest_two(known: tuple[str, ...], new: str) -> tuple[str, ...]:
-    """Return the certificate serial numbers to accept after a renewal.
+    """Return the two certificate serial numbers to accept after a renewal.
 
-    These are `new` and the most recent number in `known`, whose certificate may still be in use.
+    `known` has the serial numbers accepted so far. The latest of them stays valid beside `new`,
+    because its owner may still be using that certificate.
     """
     return (new, *known[:1])
 

@@ -63,7 +63,10 @@ class RolloutDuty:
     commit: Commit
     is_due: bool = True
     open_targets: int = 0
-    """The number of tasks in unfinished rollouts whose every update rewrites the whole rollout."""
+    """The number of tasks in unfinished rollouts that are stored as a single record.
+
+    Each update rewrites the whole record, so this number measures the cost of an update.
+    """
     judging_s: float = 0.0
     """The seconds that the last evaluation of rollouts took.
 
@@ -208,7 +211,7 @@ class RolloutDuty:
     def _schedule_round(self, due_at: float | None, now_s: float) -> None:
         """Make sure that the rollouts are checked again no later than `due_at`, if it is set.
 
-        `due_at` and `now_s` must both come from the rollout's clock in `RecordClocks`.
+        Each rollout can have its own clock (see `RecordClocks`). Take both times from that clock.
         """
         if due_at is not None:
             at_s = self.clock.monotonic_s() + due_at - now_s

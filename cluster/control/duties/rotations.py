@@ -135,7 +135,10 @@ class RotationMoves:
         await self._change_primary(stored, secret, after, secrets.RotationStep.CONFIRM, gone)
 
     async def _revert(self, stored: Stored[secrets.RotationRecord]) -> None:
-        """Make the secret's previous version primary again, with no overlap for the new version."""
+        """Make the secret's previous version primary again.
+
+        The abandoned new version does not stay valid for an overlap period.
+        """
         secret = self._secret(stored.record)
         after = made_primary(
             secret.record,
@@ -172,7 +175,7 @@ class RotationMoves:
         await self.commit([*change.steps, *more, Replace(stored, rotation)], rotation, detail)
 
     async def _call(self, stored: Stored[secrets.RotationRecord], action: HookAction) -> None:
-        """Call the secret's hook with `action`, storing the attempt before and the result after."""
+        """Call the secret's hook with `action`. Record the attempt first, and then the result."""
         begun = rotation_rules.with_attempt(stored.record, self.holder.clock.now_s())
         detail = f"hook {begun.hook} is told {action.value} of version {begun.version}"
         await self.commit([Replace(stored, begun)], begun, detail)
@@ -300,11 +303,18 @@ A rotation that takes longer is assumed to be waiting, for example for a node.
 """
 OVERDUE_S: Final = 60.0
 SPREAD_S: Final = 30.0
-"""The maximum random delay (jitter) before starting a secret rotation that is `OVERDUE_S` late."""
+"""The maximum random delay before an overdue rotation starts.
+
+It applies to rotations that are more than `OVERDUE_S` late, so that they do not all start at once.
+"""
 CLOCK_MARGIN_S: Final = 10.0
 """The clock skew between managers that is tolerated in the scheduled time of a secret rotation."""
 STALE_READY_S: Final = 25.0
-"""How long after taking over the duty this manager distrusts older "ready" states of nodes."""
+"""How long a newly elected manager doubts the stored "ready" states of nodes.
+
+The states may be outdated. During this time, only nodes that have connected since the election
+count as ready.
+"""
 
 _CONCERNS: Final = reconcile_loop.changes_of(
     Kind.SECRET, Kind.ROTATION, Kind.ROLLOUT, Kind.SERVICE, Kind.NODE_STATUS, Kind.NAME
@@ -427,11 +437,11 @@ class RotationDuty:
     def _next_revocation(
         self, secret: secrets.SecretRecord, now_s: float
     ) -> secrets.OwedRevocation | None:
-        """Return the revocation of an old version of `secret` to attempt now, or None.
+        """Choose an old version of `secret` to revoke now; return its pending revocation or None.
 
-        Revocations that the secret's running rotation will perform itself are excluded. A first
-        attempt takes priority over that rotation, but a retry runs only while the rotation is
-        waiting.
+        If a rotation of the secret is running, the version that it will revoke itself is skipped.
+        Other revocations get their first attempt as usual. But they are retried only while the
+        rotation is idle, so that failures do not hold it up.
         """
         view = self._store.view
         running = rotation_rules.get_open(view, SecretId(secret.id))
@@ -541,9 +551,10 @@ class RotationDuty:
     async def _plan_again(
         self, stored: Stored[secrets.SecretRecord], schedule: secrets.RotationSchedule, now_s: float
     ) -> None:
-        """Reschedule a secret's next rotation, which is more than one interval in the future.
+        """Correct the time of a secret's next rotation, because it is too far in the future.
 
-        This happens if the rotation was scheduled while a clock was ahead.
+        For example, a daily rotation is due in a year if the clock was a year ahead when it was
+        scheduled.
         """
         planned = self._with_next_time(stored.record, schedule, now_s).schedule
         steps = [Replace(stored, msgspec.structs.replace(stored.record, schedule=planned))]
@@ -556,10 +567,11 @@ class RotationDuty:
     def _must_wait(self, secret: secrets.SecretRecord, now_s: float) -> bool:
         """Return whether a secret's scheduled rotation must be postponed.
 
-        Rotations are postponed after a restore, and while they wait for a node to be ready. After
-        the cluster was stopped or reverted, the stored "ready" states of nodes may be outdated. So
-        for the first `STALE_READY_S` of this duty, a node counts as ready only if it connected
-        after the duty started.
+        There are two reasons. Rotations are paused after a restore. And a hook should not change a
+        password while none of the nodes that use it is ready.
+
+        The stored "ready" states may be outdated when this duty starts. So for the first
+        `STALE_READY_S`, only newly connected nodes count as ready.
         """
         view, ready_since_s = self._store.view, 0.0
         if self._taken_at is not None:
@@ -575,8 +587,8 @@ class RotationDuty:
     ) -> Stored[secrets.SecretRecord] | None:
         """Return the secret's record if a new rotation of the secret can start, or else None.
 
-        If an earlier rotation is unfinished but may be cut short, this method ends the earlier
-        rotation and returns None. The new rotation can then start in the next pass.
+        An unfinished rotation blocks the new one. If the rules allow it, this method ends that
+        rotation early. The result is still None, and the new rotation can start in the next pass.
         """
         view = self._store.view
         stored, running = (
@@ -650,8 +662,8 @@ class RotationDuty:
 def _is_working(rotation: secrets.RotationRecord, now_s: float) -> bool:
     """Return whether a secret's rotation counts towards the limit on concurrent rotations.
 
-    A rotation stops counting when only its overlap remains, or after `WORKING_S`, when it is
-    presumably waiting for a node or an operator.
+    A rotation that only waits for its overlap to end does not count. Nor does a rotation older than
+    `WORKING_S`, which is probably waiting for a node or an operator.
     """
     return (
         rotation.step is not secrets.RotationStep.RETIRE
