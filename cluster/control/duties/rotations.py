@@ -305,7 +305,7 @@ OVERDUE_S: Final = 60.0
 SPREAD_S: Final = 30.0
 """The maximum random delay before an overdue rotation starts.
 
-It applies to rotations that are more than `OVERDUE_S` late, so that they do not all start at once.
+Rotations that are at least `OVERDUE_S` late get this delay, so that they do not all start at once.
 """
 CLOCK_MARGIN_S: Final = 10.0
 """The clock skew between managers that is tolerated in the scheduled time of a secret rotation."""

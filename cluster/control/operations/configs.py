@@ -132,7 +132,7 @@ class Configs(contents.Contents[ConfigRecord, api.Config]):
         )
 
     async def read(self, principal: Principal, name: str) -> api.ConfigContent:
-        """Record the read in the audit log, and return a config with its content in base64.
+        """Return a config with its content in base64, after writing an audit entry.
 
         Raises ConfigNotFound if there is no such config, even if a secret has that name. May also
         raise PermissionDenied or an error of the store.
@@ -156,7 +156,10 @@ class Configs(contents.Contents[ConfigRecord, api.Config]):
 
 
 def _inserted_names(parts: Sequence[Part]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return (secret names, config names) for the placeholders in a parsed template."""
+    """Return the names of the secrets and configs that a template's placeholders insert.
+
+    The result is (secret names, config names).
+    """
     secrets, configs = names_in(parts), names_in(parts, config=True)
     if len(secrets) + len(configs) > MAX_REFERENCES:
         raise errors.InvalidRequest(

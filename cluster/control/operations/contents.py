@@ -43,7 +43,11 @@ Metadata = TypeVar("Metadata", bound=Mapping[str, object])
 
 @dataclass(frozen=True, slots=True)
 class ContentKind(Generic[R, Metadata]):
-    """Describes either secrets or configs: their table, errors and policy actions."""
+    """The details in which the handling of secrets differs from that of configs.
+
+    There is one instance for each. It names the table, the error types and the permissions to
+    check.
+    """
 
     record_kind: Kind
     table: Callable[[View], Table[R]]
@@ -103,10 +107,12 @@ class Contents(Generic[R, Metadata]):
     ) -> Result[LabelsChanged]:
         """Change the labels of a secret or config.
 
-        A deployer cannot remove the labels that give that deployer access. Raises Conflict if the
-        deployers of a service that uses the object would lose access to the object, unless
-        `body.keep_services` is set. `only_if` is called with the current labels, and may raise to
-        prevent the change.
+        Labels decide who has access. So callers normally cannot remove the labels that give them
+        access. Raises Conflict if a service uses the object and that service's deployers would lose
+        access. `body.keep_services` skips this check, unless the caller is giving up their own
+        access.
+
+        `only_if` is called with the current labels, and may raise to prevent the change.
         """
 
         def resources(view: View) -> Sequence[Resource]:
@@ -193,10 +199,11 @@ class Contents(Generic[R, Metadata]):
     ) -> Sequence[Step]:
         """Return the store operations that remove a secret or config, with its name and values.
 
-        Raises SecretInUse or ConfigInUse if the object is still needed by a service's current or
-        previous spec, by a running task of a removed service, or by anything listed in `more`. If
-        `drop_rollback` is true, previous specs that need the object are discarded instead of
-        causing the error.
+        Raises SecretInUse or ConfigInUse if a service or a running task still needs the object.
+        `more` describes any other uses that prevent the removal.
+
+        A service may need the object only for a rollback. That is an error too, unless
+        `drop_rollback` is true: the service then loses the ability to roll back.
         """
         kind, name = self._kind.record_kind, stored.record.name
         content_id = SecretId(stored.record.id)
