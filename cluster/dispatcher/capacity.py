@@ -28,9 +28,10 @@ _INSERTED_MEMORY: Final = 350
 _POINTER_MEMORY: Final = 8
 _DIGEST_MEMORY: Final = 130
 _MOST_INSERTED: Final = 128
-"""The maximum number of distinct names of secrets and configs in a service's templates.
+"""The maximum number of distinct placeholder names in a service's templates.
 
-This is twice the maximum number of references, because a template can name each in two ways.
+A placeholder can give either a secret's name or its file name. So this is twice the maximum number
+of secrets and configs per service.
 """
 
 # Upper bounds of what an agent writes into an Ack and a Hello.
@@ -162,9 +163,10 @@ def _select_over_report_size(
 def _with_withheld_files(
     stand_in: ServiceAssignment, service: ServiceAssignment
 ) -> ServiceAssignment:
-    """Return the placeholder `stand_in`, with the files of `service` listed as withheld.
+    """Add the list of a refused service's files to its placeholder, and return the result.
 
-    The list lets the agent erase files that no longer belong to the service.
+    `stand_in` is the placeholder. The files are not sent, but the list lets the agent erase files
+    that no longer belong to the service.
     """
     files = tuple(replace(file, template=None) for file in service.files)
     return replace(stand_in, withheld=files)

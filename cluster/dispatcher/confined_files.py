@@ -46,7 +46,11 @@ class ConfinedFiles:
         return {i: service for i, service in assignments.items() if i not in failed}
 
     def note_ack(self, sent: Iterable[str]) -> bool:
-        """Record the ack of the last manifest; return whether to recompute the assignments."""
+        """Record that the agent has acknowledged the latest manifest.
+
+        `sent` has the ids of the services sent to the node. Returns whether the node's assignments
+        must be computed again.
+        """
         self._present = frozenset(sent)
         return self._is_watching
 

@@ -8,7 +8,7 @@ from strongroom.cluster.protocol import wire
 class AgentConnection(Protocol):
     """A connection to one agent.
 
-    The real implementation is a WebSocket in `api.routes_agent`, which this package may not import.
+    The real implementation is a WebSocket in `api.routes_agent`, which this package cannot import.
     Tests use an in-memory implementation.
     """
 

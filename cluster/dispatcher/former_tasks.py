@@ -122,7 +122,7 @@ class FormerTaskResolver:
         }
 
     def _find_replaced_here(self, view: View) -> Iterator[returned_nodes.FormerTask]:
-        """Yield the former tasks of other nodes whose replacement is on this node."""
+        """Yield the tasks that moved to this node, but whose files the old node still has."""
         for former in returned_nodes.list_reported(view):
             task = view.tasks.get(task_id(ServiceId(former.service.id), self.node_id))
             if task is not None and task.record in returned_nodes.find_replacements(view, former):
@@ -219,10 +219,10 @@ def _list_issued(view: View, former: returned_nodes.FormerTask) -> list[VersionK
 def _select_retained(
     view: View, former: returned_nodes.FormerTask
 ) -> tuple[FormerTaskVersion, ...]:
-    """Return the secret versions that a node may keep for the former task `former`.
+    """Return the secret versions that a node may keep after its task has moved away.
 
-    A version qualifies if the node's receipt for it is not dropped, and the service still refers to
-    the secret.
+    These are the versions that the node still has according to its receipts, except for secrets
+    that the service no longer uses.
     """
     earlier = view.holds.spec(former.as_task())
     references = (*former.service.spec.references, *(earlier.spec.references if earlier else ()))

@@ -38,7 +38,10 @@ class LostPolicies:
     """The signing policies that the agent has reported, by service name."""
 
     def add(self, view: View, reported: Iterable[HeldPolicy]) -> None:
-        """Record an agent's signing policies, if valid and not from the current incarnation."""
+        """Record the signing policies that an agent reports from before the restore.
+
+        Malformed policies, and policies that the agent received after the restore, are ignored.
+        """
         present = view.cluster[CLUSTER_ID].record.incarnation_unique
         for policy in reported:
             is_taken = policy.incarnation != present and len(self.held) < MAX_POLICIES
@@ -46,9 +49,9 @@ class LostPolicies:
                 self.held[policy.service] = policy
 
     def select_missing(self, view: View) -> list[HeldPolicy]:
-        """Return the agent's signing policies that name teams which the store's policies lack.
+        """Return the parts of the agent's signing policies that the store has lost.
 
-        Each returned policy lists only these missing teams.
+        Each returned policy lists only the teams that the agent requires but the store does not.
         """
         missing = (
             replace(held, teams=_find_missing_teams(view, held)) for held in self.held.values()
@@ -58,10 +61,10 @@ class LostPolicies:
     def enforce(
         self, view: View, assigned: dict[str, ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
-        """Return `assigned`, with the signing teams lost in a restore added to the policies.
+        """Return `assigned`, with the lost signing policies added to its services.
 
-        Once a policy in the store requires such a team again, the team is no longer treated as
-        lost. An admin can then remove the team from the policy.
+        When an admin adds a lost team to the stored policy again, this object forgets that team.
+        From then on, the admin can remove the team in the usual way.
         """
         if not self.held:
             return assigned
@@ -95,10 +98,10 @@ def _find_missing_teams(view: View, policy: HeldPolicy) -> tuple[str, ...]:
 
 
 def _with_teams(view: View, service: ServiceAssignment, lost: HeldPolicy) -> ServiceAssignment:
-    """Return `service` with the teams of the signing policy `lost` added to its own policy.
+    """Return a copy of `service` that also requires signatures from the teams in `lost`.
 
-    The restored store may lack some signatures of these teams, so the agent wipes no volume because
-    of a missing signature.
+    The restore may have lost signatures too. So the policy is marked as predating the restore,
+    which tells the agent not to wipe a volume just because a signature is missing.
     """
     policy = service.signing or SigningPolicy(())
     added = sorted(set(lost.teams) - {entry.team for entry in policy.teams})

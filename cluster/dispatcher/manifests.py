@@ -84,10 +84,13 @@ class _Known:
     """The secret version in each of a service's files, by file name; empty if unknown."""
 
     def lacks(self, target: str, key: VersionKey, primary: int) -> bool:
-        """Return whether putting version `key` into the file `target` is a change for the node.
+        """Return whether delivering a version would be a change for the node.
 
-        The result is true if the node does not have that version. It is also true if a rollback has
-        made that version `primary` again while the file has another version.
+        `key` identifies the version, `target` is the file's name, and `primary` is the number of
+        the secret's primary version.
+
+        A version that the node lacks is always a change. So is a rollback to a version that the
+        node already has, but in a different file.
         """
         if key not in self.versions:
             return True
@@ -201,10 +204,11 @@ class AgentAbilities:
     def acked(self, ack: Ack, sent: Mapping[str, ServiceAssignment]) -> Ack:
         """Return a copy of `ack` with corrected results for services sent as placeholders.
 
-        An agent reports every placeholder as a failure, and older agents blame the placeholder's
-        invalid uid. This error is replaced by the real reason for withholding the service. Two
-        kinds of placeholder are not failures. The result of a service deferred to a later manifest
-        is removed, and the error of a former task is cleared.
+        A placeholder has an invalid uid on purpose, so the agent reports it as a failure. That
+        error is replaced by the real reason why the service was not delivered.
+
+        Two cases are not failures at all. If the service follows in a later manifest, its result is
+        removed. If its task has moved to another node, the error is cleared.
         """
         refused = {
             i: service.fault or _NO_ACCOUNTS for i, service in sent.items() if service.uid == _NO_ID
@@ -222,7 +226,10 @@ class AgentAbilities:
         return msgspec.structs.replace(ack, services=results)
 
     def reported(self, report: HealthReport, sent: Mapping[str, ServiceAssignment]) -> HealthReport:
-        """Return `report`, with an explanation added if the agent ran only a dummy health check."""
+        """Return `report`, with an explanation added if the real health check was not run.
+
+        An older agent gets a check that always succeeds if the service's uid or gid is unsafe.
+        """
         service = sent.get(report.service_id)
         check = service.health if service is not None and self.is_blind else None
         if check is None or not report.healthy or check.command != _ALWAYS_HEALTHY:
@@ -267,8 +274,9 @@ def _without_templates(service: ServiceAssignment) -> ServiceAssignment:
 def _without_unsafe_ids(service: ServiceAssignment, allowed: IdRange) -> ServiceAssignment:
     """Return `service` without its commands if its uid or gid is outside the `allowed` range.
 
-    Such an id may belong to a local account of the node. A service that names an account gets an
-    invalid uid, so that the agent refuses the service.
+    An older agent would run the commands even if that id belongs to a local user. Such an agent
+    also cannot run a service under a named Unix account. That service gets an invalid uid, so that
+    the agent refuses it.
     """
     if service.account:
         return msgspec.structs.replace(service, uid=_NO_ID)

@@ -75,9 +75,9 @@ DOWN_AFTER_S: Final = 15.0
 SWEEP_S: Final = 2.0
 """The interval, in seconds, at which nodes' status records are compared with the open sessions."""
 SHOWN: Final = 3
-"""The length limit for the lists in the warning that nodes follow a newer restore of the cluster.
+"""The maximum number of incarnations, and of node names for each, in a `status` warning.
 
-`strongroom status` shows at most this many incarnations, with this many node names for each.
+The warning appears when nodes report that a newer, restored copy of this cluster exists.
 """
 URGENT_NODES: Final = 64
 """The maximum number of nodes that a rotation or update may affect and still get priority.
@@ -113,8 +113,8 @@ class Presence:
     _doubted: dict[str, tuple[NodeStatusRecord, int]] = field(default_factory=dict)
     """The open sessions whose node is recorded as down or as having another session.
 
-    Maps the session id to the node's status record, and to the number of messages that the session
-    had received when that record was first seen.
+    Maps a session id to (status record, message count when that record was first seen). If the
+    count grows, the session is alive and the record is wrong.
     """
     _later: dict[NodeId, Incarnation] = field(default_factory=dict)
     """The incarnation reported by each node that claims to know a newer restore of the cluster.
@@ -226,11 +226,11 @@ class Presence:
         return any(session.assignments.lost.files for session in self._sessions.get(node_id, ()))
 
     def note_incarnation(self, node_id: NodeId, obeyed: Incarnation) -> None:
-        """Remember if a node's incarnation, `obeyed`, is newer than this store's incarnation.
+        """Remember a node that reports a newer incarnation than this store has.
 
-        A newer incarnation suggests that this cluster has been replaced by a restored copy. The
-        information is only shown by `strongroom status`. If the manager acted on it, one lying node
-        could stop the cluster.
+        `obeyed` is the reported incarnation. If it is newer, this cluster may have been replaced by
+        a restored copy. That is only shown by `strongroom status`: if the manager acted on it, one
+        lying node could stop the cluster.
         """
         if self.store.incarnation.supersedes(obeyed) or not is_id(obeyed.unique):
             self._later.pop(node_id, None)
