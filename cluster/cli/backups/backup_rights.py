@@ -1,4 +1,4 @@
-"""`strongroom backup rights`: lets an admin review access rights after a restore.
+"""`backup rights`: lets an admin review access rights after a restore.
 
 A backup may contain rights that have since been withdrawn. So a restore *suspends* rights, which
 then have no effect until an admin confirms (*admits*) them. The admin can also discard them.
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def add_rights_verbs(verbs: Verbs) -> None:
-    """Add `strongroom backup rights` and its subcommands `ls`, `admit` and `discard`."""
+    """Add `backup rights` and its subcommands `ls`, `admit` and `discard`."""
     rights = verbs.add_parser(
         "rights", help="admit or discard the rights that wait after a restore or a quorum recovery"
     )

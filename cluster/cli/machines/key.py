@@ -230,7 +230,7 @@ LEAVER: Final = (
 
 
 def _add_unlock_verbs(parser: Parser) -> None:
-    """Add the subcommands of `strongroom key unlock`."""
+    """Add the subcommands of `key unlock`."""
     verbs = Verbs(parser, "unlock_verb")
     add = verbs.add_parser(
         "add",
