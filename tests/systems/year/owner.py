@@ -71,7 +71,7 @@ class Owner:
 
     def install_package(self, machine, commit=None):
         if commit:
-            packages.download_newest(self.packages, commit=commit)
+            packages.download_locked(self.packages, commit)
         packages.offer_packages(machine, self.packages)
         packages.check_out(machine, commit)
         machine.ok(f"set -e; cd clone\n{INSTALL}")

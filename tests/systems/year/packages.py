@@ -4,6 +4,7 @@ pip picks and downloads the packages here, as it would for a user; the machine's
 its configuration. So the commands are typed unchanged.
 """
 
+import re
 import shutil
 import subprocess
 import sys
@@ -19,18 +20,20 @@ def git(*words):
     return subprocess.run(["git", *words], cwd=ROOT, capture_output=True, check=True).stdout
 
 
-def download_newest(directory, python=None, commit=None):
-    """Download the newest packages that a commit, or this checkout, allows.
-
-    They are for the system's Python, or for another one that has its own pip.
-    """
-    content = (
-        git("show", f"{commit}:pyproject.toml")
-        if commit
-        else (ROOT / "pyproject.toml").read_bytes()
-    )
-    project = tomllib.loads(content.decode())
+def download_newest(directory, python=None):
+    """Download for the system's Python, or for another one that has its own pip."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     wanted = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
+    _download(directory, wanted, python)
+
+
+def download_locked(directory, commit):
+    """Download the versions in a release's lock: its caps may exclude the newest ones."""
+    lock = git("show", f"{commit}:requirements.lock").decode()
+    _download(directory, ["--no-deps", *re.findall(r"^[\w-]+==\S+", lock, re.MULTILINE)])
+
+
+def _download(directory, wanted, python=None):
     pip = [python or sys.executable, "-m", "pip", "-qq"]
     if python is None:
         pip += ["--python", "/usr/bin/python3"]
