@@ -36,7 +36,7 @@ _Count = Annotated[int, Meta(ge=0, lt=2**62)]
 
 
 class StatedHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The last audit record of one chain."""
+    """Identifies the head (last record) of one audit chain, as stated in a checkpoint."""
 
     chain: _Text
     """The chain's name, in the form `audit/MANAGER/BOOT/LANE`."""
@@ -58,7 +58,7 @@ class AuditStatement(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     incarnation_unique: _Text
     revision: _Count
     checkpoint: _Count
-    """How many times old records have been trimmed from the audit log."""
+    """How many times the audit log has been trimmed. This does not count signed checkpoints."""
     chains: tuple[StatedHead, ...]
     """The last record of each audit chain in the store, sorted by the chain's name."""
 
@@ -82,7 +82,11 @@ class _Envelope(msgspec.Struct, frozen=True):
 
 
 def sign(statement: AuditStatement, key_pem: bytes, chain_pem: bytes, root_der: bytes) -> bytes:
-    """Return a checkpoint file, signed with the key of a manager's certificate."""
+    """Sign `statement` as a manager, and return the bytes of the checkpoint file.
+
+    `key_pem` and `chain_pem` are the manager's private key and certificate chain. The file includes
+    that chain and `root_der`, the certificate of the cluster's root CA.
+    """
     payload = msgspec.json.encode(statement)
     chain = x509.load_pem_x509_certificates(chain_pem)
     ders = [certificate.public_bytes(Encoding.DER) for certificate in chain]

@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 CA_FILE_BYTES: Final = 4 * 1024 * 1024
 _PLAIN: Final = "CERTIFICATE"
 _TRUSTED: Final = "TRUSTED CERTIFICATE"
-"""OpenSSL's PEM label for a certificate that includes a list of trusted and rejected uses."""
+"""The PEM label of OpenSSL's own format, which also says what a certificate is trusted for."""
 _TRUSTED_FOR_SERVERS: Final = bytes.fromhex("300c 300a 0608 2b06010505070301")
 _SIGNED_DATA: Final = re.compile(
     rb"\x30.{1,5}\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02", re.DOTALL
@@ -85,11 +85,12 @@ def tls_context(authorities: str) -> ssl.SSLContext:
 
 
 def mark_trust_anchors(authorities: str) -> bytes:
-    """Return a CA file that makes programs such as psql trust an intermediate CA without its root.
+    """Return the PEM certificates in `authorities` as a CA file for programs such as psql.
 
-    `authorities` contains PEM certificates. If a CA's issuer is not among them, OpenSSL accepts
-    that CA only with the PEM label TRUSTED CERTIFICATE. This function puts a copy with that label
-    in front of `authorities`. OpenSSL finds the copy first, and other TLS libraries skip it.
+    These programs use OpenSSL, which rejects an intermediate CA whose issuer is not in the file,
+    unless the CA has the PEM label TRUSTED CERTIFICATE. So the result starts with a labelled copy
+    of each such CA, followed by all of `authorities`. OpenSSL finds the copies first, and other TLS
+    libraries skip them.
     """
     context = tls_context(authorities)
     try:

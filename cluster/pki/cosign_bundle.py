@@ -79,7 +79,7 @@ class _Statement(msgspec.Struct, frozen=True, rename="camel"):
 def verify_cosign_bundle(
     document: bytes, keys: Iterable[SigningKey]
 ) -> tuple[SigningKey, list[str]]:
-    """Verify the cosign bundle `document`, and return its signing key and signed image digests.
+    """Verify a cosign bundle; return which of `keys` signed it, and its image digests.
 
     Raises MalformedSignature if the bundle is invalid, and ForeignSignature if none of `keys`
     signed it.

@@ -59,7 +59,7 @@ CSR_LIMIT = 4096
 
 _RETURN_DOMAIN = b"strongroom node return request v1\x00"
 MAX_BYTES = 8192
-"""The size limit of the expired certificate that a node presents to get a new certificate."""
+"""The maximum size of the expired certificate that a returning node sends."""
 _EXPONENT = 65_537
 
 
@@ -125,7 +125,10 @@ def check_csr(der: bytes) -> ec.EllipticCurvePublicKey:
 
 
 def public_key_digest(public_key: CertificatePublicKeyTypes) -> str:
-    """Return the hex SHA-256 of the key's SubjectPublicKeyInfo, used as its id in the store."""
+    """Return the digest by which the store identifies `public_key`.
+
+    This is the SHA-256 of the key's DER encoding (SubjectPublicKeyInfo), in hex.
+    """
     spki = public_key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
@@ -133,9 +136,10 @@ def public_key_digest(public_key: CertificatePublicKeyTypes) -> str:
 
 
 def sign_return_request(old_key: ec.EllipticCurvePrivateKey, csr_der: bytes) -> bytes:
-    """Return a signature of `csr_der`, made with the key of a node's expired certificate.
+    """Sign the request of a node that returns to the cluster with an expired certificate.
 
-    The signature proves that the node asking for a new certificate owns the expired one.
+    `csr_der` is the CSR for the new certificate, and `old_key` is the private key of the expired
+    certificate. The resulting signature proves that the node owns the expired certificate.
     """
     return old_key.sign(_RETURN_DOMAIN + csr_der, ec.ECDSA(hashes.SHA256()))
 
@@ -143,10 +147,11 @@ def sign_return_request(old_key: ec.EllipticCurvePrivateKey, csr_der: bytes) -> 
 def verify_return_request(
     old_public_key: ec.EllipticCurvePublicKey, csr_der: bytes, signature: bytes
 ) -> None:
-    """Check that the key of a node's expired certificate signed the new request `csr_der`.
+    """Verify the request of a node that returns to the cluster with an expired certificate.
 
-    Raises PermissionDenied if `signature` is invalid. The signed bytes start with a fixed prefix,
-    so a signature made for another purpose, such as a TLS handshake, is not accepted.
+    `old_public_key` comes from the expired certificate. Raises PermissionDenied unless `signature`
+    is that key's signature of `csr_der`. The signed bytes start with a fixed prefix, so a signature
+    made for another purpose, such as a TLS handshake, is not accepted.
     """
     try:
         old_public_key.verify(signature, _RETURN_DOMAIN + csr_der, ec.ECDSA(hashes.SHA256()))
@@ -156,7 +161,10 @@ def verify_return_request(
 
 @dataclass(frozen=True, slots=True)
 class OldLeaf:
-    """A node's certificate; its content is unverified until `signed_by` returns True."""
+    """The old certificate that a node presents when it returns to the cluster.
+
+    Do not trust the content until `signed_by` has returned True.
+    """
 
     certificate: x509.Certificate
     public_key: ec.EllipticCurvePublicKey
@@ -215,10 +223,11 @@ class ReceivedLeaf:
 def check_received(
     chain_der: Sequence[bytes], key_pem: bytes, control_der: Iterable[bytes]
 ) -> ReceivedLeaf:
-    """Verify the newly issued certificate `chain_der[0]`, and return its identity and validity.
+    """Verify a new certificate from a manager, and return its identity and validity period.
 
-    Raises PermissionDenied unless the certificate matches the private key `key_pem` and was issued
-    by a CA in `control_der`. Raises MalformedMessage if the certificate cannot be parsed.
+    The certificate is the first item of `chain_der`. It must match the private key in `key_pem`,
+    and its issuer must be among the control authorities in `control_der`. Raises PermissionDenied
+    otherwise, or MalformedMessage if the certificate cannot be parsed.
     """
     try:
         leaf = x509.load_der_x509_certificate(chain_der[0])

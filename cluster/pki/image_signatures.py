@@ -22,7 +22,7 @@ _BARE_SIGNATURE: Final = re.compile(rb"ME[A-Za-z0-9+/]{88,94}={0,2}\s*")
 
 @dataclass(frozen=True, slots=True)
 class VerifiedSignature:
-    """A verified signature: its key, and the image digests that it covers."""
+    """The result of verifying a signature: which public key signed which images."""
 
     format: str
     """The signature's format: `cosign` or `ssh`."""

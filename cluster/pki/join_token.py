@@ -48,7 +48,8 @@ class JoinToken:
     def parse(cls, text: str) -> "JoinToken":
         """Parse a join token, ignoring surrounding whitespace, or raise MalformedJoinToken.
 
-        Only the canonical encoding is accepted, in which unused base32 bits are zero.
+        Base32 allows several spellings of the same bytes. Only the spelling that `format` produces
+        is accepted.
         """
         matched = _TOKEN.fullmatch(text.strip())
         if matched is None:

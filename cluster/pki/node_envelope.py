@@ -40,9 +40,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EnvelopeKey, Value, Values, VersionKey
 
 ISSUE: Final = "issue"
-"""The placeholder session id used when encrypting the values returned by `POST /v1/issue`.
+"""The session id to use when a node fetches values with `POST /v1/issue`.
 
-That request belongs to no session, and supplies its own single-use public keys.
+Encryption always needs a session id, but this HTTP request belongs to no session. It has no `Hello`
+message either, so it carries its own single-use public keys.
 """
 _LABEL: Final = "strongroom node envelope 1"
 _KEY_SIZE: Final = 32
@@ -74,7 +75,10 @@ _HPKE: Final = {
 
 @dataclass(frozen=True, slots=True)
 class SealedValue:
-    """An encrypted secret value, with all that decryption needs except the agent's private key."""
+    """An encrypted secret value, together with its encrypted message key.
+
+    To decrypt the value, the agent needs only this object and its `NodeKeys`.
+    """
 
     suite: str
     session_id: str
@@ -87,7 +91,11 @@ class SealedValue:
 
 
 def staged(message: Values, suite: str, session_id: str) -> dict[VersionKey, SealedValue]:
-    """Return the still encrypted secret values in `message`, keyed by secret id and version."""
+    """Split `message` into values that the agent can set aside (stage) and decrypt later.
+
+    The result is indexed by secret id and version. `suite` names the `EnvelopeSuite` that the
+    manager used, and `session_id` identifies the session in which the message arrived.
+    """
     return {
         VersionKey(value.secret_id, value.version): SealedValue(
             suite,
@@ -129,10 +137,10 @@ class NodeKeys:
 
     @contextmanager
     def opening(self) -> Iterator[OpenValue]:
-        """Return a context manager that provides a function for decrypting a `SealedValue`.
+        """Provide a function that opens (decrypts) a `SealedValue`, for use in a `with` block.
 
         The function raises OpenFailed if the value was encrypted for another node, session or
-        version. The symmetric keys that the function caches are wiped when the `with` block ends.
+        version. Decrypted message keys are cached until the block ends, and then wiped.
         """
         message_keys: dict[tuple[str, bytes], SecretBytes] = {}
 
@@ -186,7 +194,10 @@ class Recipient:
         )
 
     def seal(self, values: Iterable[tuple[VersionKey, SecretBytes]], entropy: Entropy) -> Values:
-        """Return a message with `values` that only this node can open, in this session."""
+        """Encrypt `values`, and return the message to send to the agent.
+
+        Only that agent can decrypt the message, and only with the same session id.
+        """
         # A nonce cannot repeat: the key is for this message only, and the nonce is the index.
         message_key = entropy.token(_KEY_SIZE)
         cipher = AESGCM(message_key)
