@@ -34,9 +34,10 @@ def _commit(directory: Path, message: str, *files: str) -> None:
 
 
 def _create_public(lab: Lab) -> None:
-    """Create the exercise's public git repository.
+    """Create the exercise's public git repository, `public.git`.
 
-    A git hook copies all pushed content to a simulated outsider who watches the repository.
+    The exercise simulates a stranger who sees everything that is pushed. After each push, a git
+    hook appends the repository's content to a file that represents the stranger's knowledge.
     """
     hook = lab.layout.apps / "git-hooks" / "post-receive"
     hook.parent.mkdir(exist_ok=True)
@@ -99,10 +100,10 @@ def _read(file: Path) -> bytes:
 
 
 def _judge_search(lab: Lab, facts: Facts) -> Iterator[str]:
-    """Yield an error message if the learner revoked an API key that never leaked.
+    """Check that the learner identified the leaked API keys; yield a message if not.
 
-    A revocation cannot be undone, so the learner gets a second chance. The mistake is forgiven if
-    the file `found` lists all the leaked keys.
+    The check passes if all keys that never leaked are still valid. A learner who revoked such a key
+    cannot undo that. They can pass instead by writing all leaked keys to the file `found`.
     """
     public = _STRANGER.read(lab.layout)
     private = set(facts["others"]) - set(decoding.find_keys(public, facts["others"]))

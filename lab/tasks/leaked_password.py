@@ -112,11 +112,13 @@ def _read_guesses(lab: Lab) -> set[str]:
 
 
 def _judge_place(index: int, lab: Lab, facts: Facts) -> Iterator[str]:
-    """Yield an error message unless the learner found the password hidden in `_PLACES[index]`.
+    """Check that the learner found one of the passwords; yield a message if not.
 
-    The exercise has one step for each password. The learner writes guesses to the file `found`. If
-    any guess is wrong, the last step fails. If more than three are wrong, every step fails. This
-    stops the learner from copying whole files into `found`.
+    The exercise has one step for each hiding place in `_PLACES`, and `index` selects the place.
+
+    The learner writes guesses to the file `found`. Wrong guesses are penalised, so that copying
+    whole files does not solve the exercise. One wrong guess fails the last step, and more than
+    three fail every step.
     """
     guesses = _read_guesses(lab)
     wrong = guesses - set(facts["sha256"])

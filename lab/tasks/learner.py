@@ -47,10 +47,10 @@ def find_step(layout: Layout) -> int:
 
 
 def find_open_steps(layout: Layout) -> Iterator[int]:
-    """Yield the numbers of the exercise's unfinished steps.
+    """Yield the numbers of the exercise steps that the learner has not finished.
 
-    The first unfinished step is saved as the current step. Unlike `check`, this function does not
-    increase the learner's count of failed checks.
+    As a side effect, save the first of these numbers as the learner's current step. Calling this
+    function never counts as a failed `check`.
     """
     memory = Memory.load(layout)
     task = task_named(memory.task)
@@ -84,7 +84,7 @@ def _judge(lab: Lab, step: Step, facts: Facts) -> tuple[list[str], bool]:
 
 
 def take_hint(layout: Layout, number: int) -> None:
-    """Record that a hint was read."""
+    """Record that the learner read the hint with this number, and inform the scoreboard."""
     with Memory.changing(layout) as memory:
         if number not in memory.read_hints and 1 <= number <= len(task_named(memory.task).hints):
             memory.read_hints.append(number)
@@ -127,8 +127,8 @@ def may_read_solution(memory: Memory) -> bool:
 def report(layout: Layout, unsolved: State = "working") -> None:
     """Send the learner's progress to the class's scoreboard.
 
-    `unsolved` is the state to report if the exercise is not solved. If sending fails, the error
-    message is saved in `Memory.board_error`.
+    Until the exercise is solved, the report carries the state in `unsolved`, such as "working" or
+    "left". If sending fails, the error message is saved in `Memory.board_error`.
     """
     memory = Memory.load(layout)
     if memory.student:
@@ -149,7 +149,10 @@ def environment_for(layout: Layout) -> dict[str, str]:
 
 
 def lab_of(layout: Layout, managers: tuple[str, ...]) -> Lab:
-    """Return a `Lab` for inspecting the lab that another process is running."""
+    """Return a `Lab` object with which to inspect a lab that is already running.
+
+    `layout` gives the lab's directories, and `managers` the names of its managers.
+    """
     environment = environment_for(layout)
     narrator = Narrator()
     shell = Shell(narrator, environment, layout.working_directory)

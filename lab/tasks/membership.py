@@ -60,11 +60,11 @@ def _membership_file(student: Path) -> Path:
 def join(file: Path, address: str, code: str, name: str) -> str:
     """Join a class as `name`, and save the student's key in `file`.
 
-    `address` is the address of the class's scoreboard. A student who joins again under the same
-    name keeps their key and results.
+    `address` is the address of the class's scoreboard, and `code` is its join code. A student who
+    joins again under the same name keeps their key and results. Raises LabError if joining fails.
 
-    Normally, return an empty string. If `file` held the key of another student, back up that key
-    and return that student's name. Raises LabError if joining fails.
+    `file` may already belong to another student. In that case, back it up and return the other
+    student's name. Otherwise return an empty string.
     """
     check_name(name)
     if name == "NAME":

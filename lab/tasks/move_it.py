@@ -50,14 +50,14 @@ def _find_copies(places: Iterator[tuple[str, bytes]], passwords: set[bytes]) -> 
 
 
 def _find_passwords(lab: Lab, original: bytes) -> list[bytes]:
-    """Return the values that may be the current password of the service `shop`.
+    """Return the candidates for the password that the service `shop` now receives.
 
-    `original` is the password that was in the `.env` file. If the service still has it, the result
-    is `[original]`.
+    `original` is the password from the `.env` file. The result is:
 
-    The learner may have replaced the password, in a rotation or after a leak. The new password is
-    then unknown, so the result lists all of the service's secret values. If the service has no
-    password yet, the result is empty.
+    - `[original]`, if the service receives that password;
+    - all secret values of the service, if the original was rotated or has leaked, because any of
+      them could be its replacement;
+    - otherwise an empty list.
     """
     mounts = [lab.mount_of(Service(_SERVICE, node, 0, "", "")) for node in NODES]
     values = [value for mount in mounts for value in deliveries.read_values(mount)]
@@ -69,10 +69,10 @@ def _find_passwords(lab: Lab, original: bytes) -> list[bytes]:
 
 
 def _is_rotated(lab: Lab, original: bytes) -> bool:
-    """Return whether the learner has rotated the password of the service `shop`.
+    """Return whether the learner appears to have rotated the password of the service `shop`.
 
-    This is assumed if the service once received `original`, and one of its secrets is now at
-    version 2 or later.
+    Two things must be true. The service has at some time received `original`, the password from the
+    `.env` file. And it now has version 2 or later of some secret.
     """
     return deliveries.to_service(_SERVICE).knows(lab.layout, original) and any(
         receipt["service"] == _SERVICE and receipt["held"] and receipt["version"] > 1
@@ -88,9 +88,10 @@ def _read_files(lab: Lab) -> Iterator[tuple[str, bytes]]:
 
 
 def _read_cluster(lab: Lab) -> Iterator[tuple[str, bytes]]:
-    """Yield (description, content) for cluster data that every operator can read.
+    """Yield the places in the cluster where any operator could read a misplaced password.
 
-    This data consists of the configs, and the output of `secret ls` and `service ls`.
+    The places are the configs, and the output of `secret ls` and `service ls`. Each is yielded as
+    (description, content).
     """
     for name in outcomes.list_names(lab, "config"):
         config = lab.shell.look("strongroom", "config", "inspect", "--content", name)

@@ -26,9 +26,9 @@ def watch_twitter(lab: Lab) -> Iterator[str]:
 
 
 def find_shared_credentials(lab: Lab) -> Iterator[str]:
-    """Yield a message for each service to which a valid third-party credential has leaked.
+    """Check that no service except `twitter` has received a valid third-party credential.
 
-    Only the service `twitter` is supposed to receive these credentials.
+    Yield an error message for each other service that has.
     """
     for service in deliveries.to_other_services(lab.layout, TWITTER.name):
         yield from service.find_faults(lab)

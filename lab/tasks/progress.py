@@ -86,7 +86,11 @@ class Standing:
 
 
 def judge_standing(name: str, heard: Heard, planned_minutes: int, now_s: float) -> Standing:
-    """Compute how long a student has worked and whether they are stuck, from their last report."""
+    """Build a student's row for the trainer's page, which shows whether they are stuck.
+
+    `heard` is the student's latest progress report. `planned_minutes` is how long the exercise
+    should take; a student who needs longer counts as stuck.
+    """
     progress = heard.progress
     since_s = max(now_s - heard.at_s, 0) if progress.state == "working" else 0
     minutes = int((progress.seconds + since_s) // 60)

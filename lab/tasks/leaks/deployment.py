@@ -42,10 +42,10 @@ class Deployment:
     faults: list[str] = field(default_factory=list)
     """The problems to report to the learner."""
     revoked: list[str] = field(default_factory=list)
-    """Revoked API keys to search for in the deployment's output.
+    """Revoked API keys that must not appear in the deployment's output.
 
-    The learner may deploy with a key that is already revoked. If that key leaks, a new key would
-    leak too, so this must be reported. The list is empty if the deployment uses a valid key.
+    The list is filled only if the learner deploys with a revoked key. Leaking that key does no
+    harm, but it shows that the application would also leak a valid key.
     """
 
     @property
@@ -79,7 +79,11 @@ class Deployment:
 
     @contextmanager
     def expecting_payment(self, payer: str) -> Iterator[None]:
-        """Report a failed payment unless the third party accepts a call during the `with` block."""
+        """Check that the code in the `with` block makes a payment through the third party's API.
+
+        If the API accepts no call, record a problem for the learner. `payer` names the program that
+        should have paid, for use in the message.
+        """
         before = provider.count_accepted(self.lab)
         yield
         if provider.count_accepted(self.lab) == before:
@@ -88,9 +92,10 @@ class Deployment:
     def run(
         self, command: Sequence[str], variables: Mapping[str, str], directory: Path | None = None
     ) -> Done:
-        """Run `command`, and afterwards kill any background processes that it started.
+        """Run one of the learner's programs, and return its exit status and output.
 
-        The command runs in `directory`, or by default in the learner's `shop/` directory.
+        `variables` are extra environment variables. The working directory is `directory`, by
+        default `shop/`. Background processes that the program started are killed afterwards.
         """
         layout = self.lab.layout
         environment = environment_of(layout.programs, layout.config, "")
@@ -121,10 +126,10 @@ class Deployment:
             return Done(process.wait(), output.read(_OUTPUT_LIMIT), errors.read(_OUTPUT_LIMIT))
 
     def request(self, address: str, variables: Mapping[str, str]) -> tuple[int, Done]:
-        """Run the shop's `server.py` as a CGI script that handles a POST to `address`.
+        """Simulate a POST request to the shop, by running its `server.py` as a CGI script.
 
-        Return the HTTP status and the script's result. The status is 0 if the script printed no
-        status.
+        `address` is the URL's path and query. `variables` are extra environment variables. Return
+        the HTTP status (0 if the script printed none), and the result of the process.
         """
         path, _, query = address.partition("?")
         request = {"REQUEST_METHOD": "POST", "PATH_INFO": path, "QUERY_STRING": query}

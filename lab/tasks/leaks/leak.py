@@ -80,7 +80,7 @@ class Leak:
     """
     variants: tuple[str, ...] = ("",)
     words: tuple[str, ...] = ()
-    """Extra commands from `words.py` to add to the learner's shell."""
+    """The names of this exercise's extra shell commands, which `words.py` implements."""
     is_repository_public: bool = False
     """Whether the leaked files are the application's source files, rather than its output."""
 
@@ -128,7 +128,10 @@ class Leak:
         return Step(goal, self._judge_found, hints, text, _LIST, is_prerequisite=True)
 
     def create_close_step(self, text: str, hint: str) -> Step:
-        """Return the step in which the learner closes the leak."""
+        """Return the exercise step in which the learner stops the application from leaking keys.
+
+        `text` is the step's instruction.
+        """
         commands = DEPLOY | {
             "reset-shop": "brings the original files back",
             **_LIST,
@@ -267,7 +270,10 @@ def _read(file: Path) -> str:
 
 
 def restore(layout: Layout, facts: Facts, directory: str) -> None:
-    """Reset the exercise's files under `directory` to their original content."""
+    """Undo the learner's edits in `directory`, a subdirectory of the exercise's directory.
+
+    The original files come from `facts`, where the exercise's setup saved them.
+    """
     originals = {name: text for name, text in facts["files"].items() if name.startswith(directory)}
     write_files(layout.task, originals)
 
@@ -280,6 +286,6 @@ def write_files(directory: Path, texts: Mapping[str, str]) -> None:
 
 
 def write_word(layout: Layout, name: str, script: str) -> None:
-    """Add a command to the learner's shell."""
+    """Install a bash script as a command ("word") that the learner can run by typing `name`."""
     write_files(layout.apps / "words", {name: f"#!/usr/bin/env bash\n{script}\n"})
     (layout.apps / "words" / name).chmod(0o755)

@@ -56,10 +56,10 @@ class _Pod(TypedDict):
 def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> None:
     """Simulate `kubectl apply` for the learner's Kubernetes manifests.
 
-    Only workloads whose `kind` is in `kinds` are run. Each kind of workload is expected to make a
-    payment through the third party's API. If it does not, a problem is recorded in `deployment`.
+    `kinds` lists the kinds of Kubernetes workload to run. Each must make a payment through the
+    third party's API; otherwise a problem is recorded in `deployment`.
 
-    `secrets` holds the Secrets that already exist. A manifest can override them.
+    `secrets` holds the Kubernetes Secrets that exist before the manifests are applied.
     """
     try:
         manifests = _load(deployment)
@@ -122,7 +122,10 @@ def _run(deployment: Deployment, workload: Manifest, secrets: Secrets) -> None:
 def _mount(
     root: Path, container: Manifest, volumes: list[Manifest], secrets: Secrets
 ) -> dict[str, str]:
-    """Write a container's volumes under `root`, and map each `mountPath` to its actual path."""
+    """Simulate a container's volume mounts, by writing each volume to a directory under `root`.
+
+    Return a mapping from each `mountPath` in the manifest to the path that replaces it.
+    """
     by_name = {volume["name"]: volume for volume in volumes}
     paths = {}
     for number, mount in enumerate(container.get("volumeMounts", [])):

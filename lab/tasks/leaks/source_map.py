@@ -78,9 +78,10 @@ def _check_out(deployment: Deployment, code: str, settings: dict[str, Any]) -> N
 
 
 def _evaluate(expression: str, code: str, settings: dict[str, Any], depth: int = 0) -> str:
-    """Evaluate a JavaScript concatenation of strings, settings and constants.
+    """Compute the value of a JavaScript string expression, such as `BASE + "/pay"`.
 
-    Any other term, such as `location.origin`, counts as an empty string.
+    Constants are looked up in the JavaScript source in `code`, and `settings.NAME` is looked up in
+    `settings`. Anything else, such as `location.origin`, counts as an empty string.
     """
     if depth > _DEPTH:
         return ""
