@@ -19,10 +19,10 @@ PERIOD_S: Final = 60.0
 
 
 class BoundedLog:
-    """A rate-limited logger: writes at most `MAX_LINES` lines per event name and period.
+    """A logger that writes each event at most `MAX_LINES` times in `PERIOD_S` seconds.
 
-    At the end of a period, a `log.suppressed` line reports how many lines were dropped. The fields
-    in `context` are added to every line. The methods need a running event loop.
+    Further lines are dropped. When the period ends, a `log.suppressed` line reports how many. The
+    constructor's keyword arguments are added to every line. The methods need a running event loop.
     """
 
     def __init__(self, **context: str) -> None:

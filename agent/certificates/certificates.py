@@ -42,9 +42,12 @@ RESPONSE_TIMEOUT_S: Final = 5.0
 LEAST_LIFE_S: Final = 1.0
 """The minimum time between two renewals of a service's certificate, whatever its lifetime."""
 SPREAD_S: Final = 5.0
-"""The maximum random delay of an early certificate renewal, so that nodes do not renew at once."""
+"""The maximum random delay when a manager asks for a certificate to be renewed early.
+
+The delay stops all nodes from renewing at the same moment.
+"""
 FAULT_AFTER: Final = 2
-"""The number of consecutive failed certificate requests at which a fault is reported."""
+"""The agent reports a fault after this many certificate requests have failed in a row."""
 _FIRST_RETRY_S: Final = 1.0
 _LAST_RETRY_S: Final = 60.0
 _DOUBLINGS: Final = 10
@@ -58,15 +61,15 @@ The delay can be short, because such a refusal writes nothing to the store.
 _OVERDUE: Final = 0.85
 """The fraction of a certificate's lifetime after which its renewal is considered overdue."""
 _JUMP_S: Final = 30.0
-"""The shift of the wall clock, relative to CLOCK_BOOTTIME, above which a clock jump is assumed."""
+"""The wall clock has jumped if it gains or loses more than this against CLOCK_BOOTTIME."""
 OTHER_TIME: Final = "the manager's clock differs from this machine's"
 
 
 class _Demand(IntEnum):
-    """What a request demands of the new certificate's dates, from weakest to strictest.
+    """How strict this node is about the validity dates of a certificate that it requests.
 
-    ANY accepts all dates. VALID needs a certificate that is valid now, according to this node's
-    wall clock.
+    Higher values are stricter. ANY accepts all dates. VALID accepts only a certificate that is
+    valid now, according to this node's wall clock.
     """
 
     ANY = 0
@@ -76,10 +79,11 @@ class _Demand(IntEnum):
 
 
 _ASKED_SHARES: Final = {_Demand.VALID: LATEST, _Demand.YOUNG: 0.35}
-"""How old a requested certificate may look on this node's clock, for each `_Demand`.
+"""The maximum age that a request allows for the new certificate, for each `_Demand`.
 
-The age is a fraction of the certificate's lifetime. The node accepts a somewhat older certificate
-than it requests, because the response takes time to arrive.
+A new certificate looks old if this node's clock is ahead of the manager's clock. The age is a share
+of the lifetime: 0.35 means that 35 % may have passed. The node accepts a slightly older certificate
+than it asked for, because the response takes time to arrive.
 """
 
 
@@ -97,9 +101,10 @@ class Dates(NamedTuple):
     """The time at which the certificate was issued, in CLOCK_BOOTTIME seconds."""
 
     def fit(self, date: float, share: float = 1.0) -> bool:
-        """Return whether the certificate is valid at the Unix time `date`.
+        """Return whether the certificate is valid, and young enough, at the Unix time `date`.
 
-        `share` also limits the age: with 0.5, less than half of the lifetime may have elapsed.
+        `share` is the maximum age, as a fraction of the lifetime. For example, 0.5 accepts a
+        certificate only in the first half of its lifetime.
         """
         return self.begins <= date < self.ends - (1 - share) * self.life_s
 
@@ -135,9 +140,9 @@ class _Renewal:
     """The earliest time for the next certificate request, in CLOCK_BOOTTIME seconds."""
     unmet: _Demand = _Demand.YOUNG
     insist_again_s: float = 0.0
-    """The earliest time to retry a certificate request that failed because of clock skew.
+    """When the node may ask again for certificate dates that a manager could not provide.
 
-    A request that is less strict about the certificate's dates may be sent sooner.
+    Such requests fail because of clock skew. A request with a weaker `_Demand` need not wait.
     """
     clock_pause_s: float = 0.0
 
@@ -154,15 +159,16 @@ class Certificates:
         self._renewals: dict[str, _Renewal] = {}
         self.dispute = ClockDispute()
         self._date = self._boot_date = 0.0
-        """The Unix time of the last `check_dates` call, and the Unix time of the system's boot.
+        """Two Unix times: when `check_dates` last ran, and when the system booted.
 
         Both are 0 until `check_dates` is first called.
         """
 
     def follow(self, services: Iterable[wire.ServiceAssignment], now_s: float) -> None:
-        """Set the services whose certificates are managed, and forget all other services.
+        """Update the renewal schedule to match `services`, the node's current services.
 
-        The first certificate request of a newly added service is due immediately.
+        Removed services leave the schedule. If a new service needs a certificate, its first request
+        is due immediately.
         """
         wanted = {service.service_id: service.name for service in services if service.certificate}
         for gone in self._renewals.keys() - wanted.keys():
@@ -171,7 +177,10 @@ class Certificates:
             self._renewals.setdefault(service_id, _Renewal(name, now_s))
 
     def resume(self, service: wire.ServiceAssignment, installed: Dates, due_s: float) -> None:
-        """Schedule the renewal of a certificate that was installed before the agent restarted."""
+        """After an agent restart, put a service's existing certificate back on the schedule.
+
+        `installed` holds the certificate's dates, and `due_s` is the time to renew it.
+        """
         self._renewals[service.service_id] = _Renewal(service.name, due_s, installed)
 
     def list_installed(self) -> dict[str, Dates]:
@@ -242,12 +251,13 @@ class Certificates:
     def _choose_demand(self, renewal: _Renewal, now_s: float) -> _Demand:
         """Choose how strict the next request is about the new certificate's dates.
 
-        Normally the certificate must look fresh on this node's wall clock. If that clock is wrong,
-        no certificate does, but the service still needs renewals to talk to other nodes. So the
-        node demands less once a renewal is due and it has tried the other managers.
+        Normally the node demands a certificate that looks new on its wall clock (YOUNG). If that
+        clock is wrong, no manager can issue such a certificate. The service still needs renewals to
+        talk to other nodes. So once a renewal is due and the other managers have been tried, the
+        node demands less:
 
-        If the installed certificate looks valid, the new one must at least look valid too, unless
-        there is evidence that this node's clock is wrong.
+        - VALID, if the installed certificate looks valid and this node's clock may still be right.
+        - ANY otherwise.
         """
         if now_s < renewal.due_s or not self.dispute.has_searched(now_s):
             return _Demand.YOUNG if self._date else _Demand.ANY
@@ -295,11 +305,12 @@ class Certificates:
         return dict(zip(wire.CERTIFICATE_TARGETS, map(SecretBytes, contents), strict=True))
 
     def declined(self, service_id: str, now_s: float, *, was_issued: bool) -> None:
-        """Record that a certificate request failed because the manager's clock differs.
+        """Schedule a retry of a certificate request that failed because of clock skew.
 
-        `was_issued` means that the manager did issue a certificate, which this node rejected. The
-        retry delay can then grow longer, because each issued certificate adds an audit entry and
-        counts against the manager's rate limit.
+        `was_issued` is False if the manager declined the request. It is True if the manager issued
+        a certificate and this node declined it. In the second case the backoff can grow longer,
+        because each issued certificate adds an audit entry and counts against the manager's rate
+        limit.
         """
         if (renewal := self._renewals.get(service_id)) is not None:
             longest_s = LONGEST_PAUSE_S if was_issued else _CLOCK_RETRY_S

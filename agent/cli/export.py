@@ -37,7 +37,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def add_place_arguments(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags that say where the services' files are."""
+    """Declare `--run-dir` and `--given-root`, which locate the services' files."""
     place = parser.add_mutually_exclusive_group()
     place.add_argument(
         "--run-dir",
