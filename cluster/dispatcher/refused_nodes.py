@@ -1,8 +1,9 @@
-"""Handles a node whose certificate the cluster has signed, but does not have on record.
+"""Handles a node whose certificate is signed by the cluster, but is missing from the store.
 
-Such a node is refused a session. The node may be waiting for admission, or its certificate may show
-that the store has lost writes. In both cases, the manager notes the node's certificate and list of
-files, which an admin needs to decide about the node.
+Such a node is refused a session. After a restore, the node may simply be waiting for an admin to
+admit it. Or the store may have lost the write that recorded the certificate. In both cases, the
+manager notes the node's certificate and which files the node has. An admin uses this information to
+decide whether to admit the node.
 """
 
 import asyncio
@@ -32,7 +33,12 @@ async def hear_refused(
     connection: AgentConnection,
     address: str,
 ) -> str:
-    """Record a refused node's certificate and file list, and return the reason for the refusal."""
+    """Collect information from a node that is refused a session, and return the error text.
+
+    The manager notes the certificate that the node showed (`presented`) and the node's network
+    address. If the node may need an admin's admission, the manager also receives the list of the
+    node's files.
+    """
     view = parts.store.view
     stored = view.nodes.get(node_id)
     if stored is None:
@@ -55,7 +61,10 @@ async def hear_refused(
 
 
 def _obeys_later_incarnation(parts: SessionParts, node_id: NodeId, hello: wire.Hello) -> bool:
-    """Return whether the node has its certificate from a restored copy of this cluster."""
+    """Return whether the node was already served by a later incarnation of the store.
+
+    For example, a backup was restored on other machines, and the node got its certificate there.
+    """
     if hello.highest is None:
         return False
     obeyed = Incarnation(hello.highest.counter, hello.highest.unique)

@@ -34,7 +34,10 @@ class Renewals:
         self._nodes, self._services, self._node_id = nodes, services, node_id
         self._connection = connection
         self.own_serials = {serial} if serial else set()
-        """The serial numbers of the agent's certificate and of its renewals in this session."""
+        """The serial numbers of the node certificates that this session's agent has had.
+
+        The agent connected with one certificate, and each renewal adds another.
+        """
         self.is_from_other_incarnation = False
         """Whether the agent's files are from another incarnation, for example after a restore.
 
@@ -43,7 +46,10 @@ class Renewals:
         self._renewing: frozenset[str] = frozenset()
         """The ids of the services whose certificates the agent still has to renew early."""
         self._renews_in = ""
-        """The CA rotation step in which the agent was told to renew its certificate, or ""."""
+        """The step of a CA rotation for which the node must renew its certificate, or "".
+
+        The step is remembered so that the agent is asked only once per step.
+        """
         self._renewals = 0
 
     async def renew_node(self, csr: bytes) -> None:
@@ -85,12 +91,12 @@ class Renewals:
         return True
 
     async def request_due(self, renews_early: bool) -> None:
-        """Ask the agent to renew the certificates that a CA rotation is waiting for.
+        """Ask the agent to renew certificates early, if a CA rotation or a restore requires it.
 
-        After a restore, the agent is asked to renew the certificates of all its services.
+        After a restore, the certificates of all the node's services are renewed.
 
-        `renews_early` says whether the agent understands such a request. Agents of earlier releases
-        do not, so nothing is sent to them.
+        `renews_early` says whether the agent supports this request. If it is false, as for agents
+        of older releases, nothing is sent.
         """
         late = self._services.to_renew(self._node_id)
         new, self._renewing = late - self._renewing, late

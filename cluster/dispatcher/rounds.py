@@ -97,7 +97,10 @@ class Rounds:
     def _is_in_place(
         self, view: View, service: wire.ServiceAssignment, held: AbstractSet[wire.VersionKey]
     ) -> bool:
-        """Return whether the agent has nothing to write for a service, as after a reconnect."""
+        """Return whether the node already has the service's current files and settings.
+
+        This is usual after a reconnect. `held` lists the versions that the agent has.
+        """
         stored = view.task_statuses.get_intact(task_id(ServiceId(service.service_id), self.node_id))
         if stored is None or stored.record.error:
             return False

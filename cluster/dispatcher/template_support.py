@@ -31,9 +31,10 @@ class TemplateSupport:
         assignments: dict[str, ServiceAssignment],
         capabilities: AbstractSet[str],
     ) -> dict[str, ServiceAssignment]:
-        """Return `assignments`, with a placeholder for each service that the agent cannot render.
+        """Return `assignments`, withholding each service whose templates the agent cannot render.
 
-        Such a service has a template that needs a feature missing from `capabilities`.
+        `capabilities` lists the features that the agent supports. If a template needs any other
+        feature, the service's assignment is replaced by a stub that delivers no values.
         """
         if capabilities >= templates.CAPABILITIES:
             return assignments

@@ -1,9 +1,13 @@
-"""Finds nodes that are ready but acknowledge nothing, and names them for `strongroom status`.
+"""Detects nodes that appear to be working, but do not acknowledge their deliveries.
 
-A timer starts when a session opens or a manifest is sent, and only an ack stops the timer. A new
-session does not reset it, so a node whose sessions keep breaking is found too. The manager that has
-the node's session marks the node as overdue in its status record, which all managers can read.
-Store formats before 3 lack that field, so only this one manager can then report the node.
+The files on such a node may be outdated, so `strongroom status` reports the node.
+
+A timer starts when a session opens or a manifest is sent, and only an ack stops the timer.
+Reconnecting does not reset the timer, so a node that keeps losing its connection is detected too.
+
+When the time is up, the node's manager writes an "overdue" mark to the store, where all managers
+see it. Store formats before 3 have no such mark, so only the node's manager can then report the
+node.
 """
 
 from collections.abc import Collection, Iterator
@@ -27,7 +31,10 @@ from strongroom.cluster.store.view import View
 OVERDUE_S: Final = 15.0
 """The seconds that a node's ack may be outstanding before `strongroom status` reports the node."""
 ELSEWHERE_S: Final = 30.0
-"""How long this manager keeps waiting for the ack of a node that has disconnected."""
+"""The seconds after a node disconnects until this manager stops expecting the node's ack.
+
+By then, the node may be connected to another manager.
+"""
 NAMED: Final = 10
 """The maximum number of nodes with overdue acks that `strongroom status` lists by name."""
 
@@ -38,7 +45,7 @@ class _Wait:
     """The Unix time at which the manager began to wait for the node's ack; used for display."""
     began_s: float
     active_s: float
-    """When the node last had a session on this manager, in monotonic time like `began_s`."""
+    """The monotonic time at which the node was last seen connected to this manager."""
 
 
 @dataclass(slots=True)
@@ -127,7 +134,7 @@ class AckWatch:
 
 
 def findings(view: View, watch: AckWatch) -> Iterator[Finding]:
-    """Yield the finding for `status` about ready nodes that acknowledge nothing."""
+    """Yield one finding that names the nodes whose acks are overdue, if there are any."""
     overdue: dict[str, str] = {}
     for status in view.node_statuses.values():
         since = watch.overdue_since(status.record)

@@ -47,10 +47,16 @@ CHEAP_COUNT: Final = 10_000
 For every request, etcd counts all keys in the requested range, so larger ranges are slow.
 """
 _WIDTH: Final = 8
-"""How many bytes after a key's prefix are read as a number, to compute distances between keys."""
+"""The number of bytes of an etcd key that `RangeEstimator` converts to an integer.
+
+The bytes directly follow the key's prefix. The integers show how far apart two keys are.
+"""
 _SPACE: Final = 1 << 8 * _WIDTH
 _FASTER: Final = 4
-"""The factor by which a listing widens its next key range after etcd returned no keys."""
+"""The factor by which `RangeEstimator` widens the next range if a range had no keys.
+
+A listing then skips empty regions faster.
+"""
 
 
 class EtcdEngine:
@@ -228,7 +234,10 @@ class EtcdEngine:
     async def campaign(
         self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
     ) -> interface.Leadership:
-        """Wait until `holder` is elected for the duty `name`. See `Engine.campaign`."""
+        """Run for election to a duty, and wait until elected. See `Engine.campaign`.
+
+        `name` identifies the duty, and `holder` identifies the candidate.
+        """
         interface.check_key(name.encode())
         return await self._campaigns.campaign(name.encode(), holder, ttl_s, take_over=take_over)
 
@@ -330,9 +339,9 @@ class RangeEstimator:
         """The mean numeric distance between adjacent etcd keys, for each prefix with many keys."""
 
     def end(self, prefix: bytes, start: bytes, wanted: int) -> bytes | None:
-        """Return the end of a range that begins at `start` and has about `wanted` keys.
+        """Estimate the key at which a range must end to contain `wanted` keys from `start` on.
 
-        None means that the range should reach to the end of the prefix.
+        Returns None if the range should include all remaining keys that begin with `prefix`.
         """
         gap = self._gaps.get(prefix)
         if gap is None or not start.startswith(prefix):
