@@ -19,7 +19,10 @@ from strongroom.cluster.protocol.entry_parts import part_target
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 _STEM_LENGTH: Final = 52
-"""The maximum length of a template's name before a digest and a part number are appended."""
+"""The maximum length of the stem, which is the readable first part of a template's name.
+
+A template is named `STEM-DIGEST`, and its parts are named `STEM-DIGEST-1` and so on.
+"""
 _URL_LOGIN: Final = re.compile(rb"://([^\s/?#@]*+)@")
 _URL_SAFE: Final = re.compile(rb"[\w.~-]*")
 
@@ -32,17 +35,18 @@ class Template(NamedTuple):
     text: str
     variables: frozenset[str]
     parts: Mapping[str, Entry]
-    """The literal pieces of text around the variables.
+    """Maps the name of each part to its text.
 
-    Each piece is stored as a secret, and the name of that secret is its key here.
+    A part is a secret that holds literal text from around the variables, such as `redis://app:`.
     """
 
 
 def split_entry(name: str, entry: Entry, secret_keys: Container[str]) -> Template:
-    """Convert an imported setting whose value uses variables into a template.
+    """Split an imported setting into a template and secrets for its literal text.
 
-    `secret_keys` names the variables that the service receives as secrets. Any other variable's
-    value is treated as literal text.
+    The names of the template and those secrets are derived from `name`. Each variable in
+    `secret_keys` is a secret of its own, and becomes a placeholder. The values of all other
+    variables are treated as literal text.
     """
     value, at = entry.value.reveal(), 0
     placeholders: list[str] = []
@@ -69,16 +73,19 @@ def split_entry(name: str, entry: Entry, secret_keys: Container[str]) -> Templat
 
 
 def is_template_of(name: str, config: str) -> bool:
-    """Return whether `config` is a template name that `split_entry` could derive from `name`."""
+    """Return whether the config named `config` looks like a template made for `name`.
+
+    Only the names are compared: `split_entry` names a template by appending a digest to `name`.
+    """
     return bool(re.fullmatch(rf"{re.escape(name[:_STEM_LENGTH])}-[0-9a-f]{{8}}", config))
 
 
 def _format_of(value: bytes, expansion: Expansion) -> str:
-    """Return the template filter for one variable in `value`: " | url", or "" for none.
+    """Return the filter to put in a variable's placeholder: " | url", or "" for none.
 
-    A variable in the user name or password of a URL gets the `url` filter, which percent-encodes
-    it. Otherwise a future password with a `/` would break the URL. The filter is omitted if it
-    would change the current value.
+    `expansion` gives the position of the variable in `value`. A variable in the user name or
+    password of a URL gets the `url` filter, which percent-encodes it. Otherwise a future password
+    with a `/` would break the URL. The filter is omitted if it would change the current value.
     """
     _, start, end = expansion
     is_login = any(

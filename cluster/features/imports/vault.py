@@ -44,7 +44,10 @@ def _get_field(parent: object, name: str) -> object:
 
 
 def _encode_value(value: object, number: int) -> bytes:
-    """Return a value as `vault kv get -field` prints it."""
+    """Convert a JSON field's value to the bytes that `vault kv get -field` would print.
+
+    `number` is the field's position, for error messages.
+    """
     match value:
         case None:
             return b""

@@ -28,9 +28,10 @@ _OPERATIONS: Final = (2, 4, 8, 16, 32, 64, 128)
 
 @dataclass(frozen=True, slots=True)
 class Gauge:
-    """A gauge and its help text, with one number for each value of its label.
+    """A Prometheus gauge, with its help text and current readings.
 
-    Without a label, `values` has the single key "".
+    `label` is the name of a metric label, such as "state", and `values` maps each value of that
+    label to a reading. A gauge without a label has one reading, under the key "".
     """
 
     name: str
@@ -109,10 +110,10 @@ class Metrics(RequestCounters):
         counted[1].observe(took_s)
 
     def refusing(self, listener: str, reasons: Iterable[str]) -> Callable[[str], None]:
-        """Return a function that counts a connection or request that `listener` refused.
+        """Set up the refusal counters of `listener`, and return a function to increment them.
 
-        The function's argument is one of `reasons`. The counter for each reason is created now, so
-        that it is exported as 0 before the first refusal.
+        Call the function with one of `reasons` whenever a connection or request is refused. All
+        counters are created now, so that they are exported as 0 before the first refusal.
         """
         by_reason = {reason: self._refused.labels(listener, reason) for reason in reasons}
         return lambda reason: by_reason[reason].inc()

@@ -45,7 +45,7 @@ NODES: Final = 100
 
 @dataclass(slots=True)
 class OpenReceipts:
-    """One node's unacknowledged receipts."""
+    """A summary of the deliveries that one node has not acknowledged yet."""
 
     receipts: int
     oldest_at: float
@@ -54,7 +54,11 @@ class OpenReceipts:
 
 @dataclass(slots=True)
 class Receipts:
-    """Tracks unacknowledged receipts, and counts the deliveries of this manager."""
+    """Watches the delivery receipts in the store, to compute metrics from them.
+
+    It counts the versions that this manager sends, and tracks which deliveries the nodes have not
+    acknowledged yet.
+    """
 
     store: SealedStore
     manager_id: ManagerId
@@ -334,7 +338,7 @@ class Gauges:
 
 
 def state_gauges(state: State, *, ready: bool) -> list[Gauge]:
-    """Return the gauges that a manager always has, also while it is locked."""
+    """Return gauges for the manager's state and readiness. They exist even while it is locked."""
     return [
         Gauge(
             "strongroom_manager_state",

@@ -32,7 +32,10 @@ class PrometheusMonitor(Monitor):
         return measured(engine, self.counters, self.clock)
 
     def follow(self, parts: MonitoredParts) -> None:
-        """Start counting the unlocked manager's deliveries, and set up its gauges."""
+        """Start watching the manager's store, to count deliveries and provide gauges.
+
+        `parts` holds the components that exist only after the manager is unlocked.
+        """
         cases, store = parts.cases, parts.cases.requests.store
         receipts = Receipts(store, cases.manager_id, self.counters)
         receipts.follow()

@@ -32,7 +32,8 @@ from strongroom.cluster.store.view import View
 class _Source:
     """One source of an operator's rights, such as their role or a team's grant.
 
-    `rights` is a principal that has only the rights from this source.
+    `rights` describes an imaginary operator who has no other source of rights. An access check on
+    `rights` therefore shows what this source alone allows.
     """
 
     rights: Principal
@@ -45,7 +46,7 @@ class _Source:
 
 @dataclass(frozen=True, slots=True)
 class _Subject:
-    """An operator or a sign-on group."""
+    """An operator or a single sign-on group, with all the sources of its rights."""
 
     kind: Literal["operator", "group"]
     name: str
@@ -174,9 +175,10 @@ def _groups(view: View) -> Iterator[_Subject]:
 
 
 def _waiting_teams(view: View) -> list[TeamRecord]:
-    """Return copies of the teams that list only their suspended members and groups.
+    """Return the teams in which some memberships are waiting for an admin's confirmation.
 
-    After a restore, memberships are suspended until an admin confirms them.
+    A restore suspends memberships until an admin confirms them. Each returned team is a copy, in
+    which the suspended members and groups take the place of the active ones.
     """
     return [
         replace(team, members=team.waiting_members, groups=team.waiting_groups)

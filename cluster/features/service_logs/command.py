@@ -93,7 +93,7 @@ class _Log:
             time.sleep(POLL_S)
 
     def poll(self, connection: Connection | None = None) -> Iterator[api.LogLine]:
-        """Yield the new lines of every node that can be reached."""
+        """Fetch the log once from all reachable nodes, and yield the lines not yet shown."""
         connection = connection or connect(self._args)
         response = connection.send(self._request())
         lines = self._take_lines(response)
@@ -124,7 +124,7 @@ class _Log:
         return response["lines"]
 
     def _complain(self, nodes: list[str], reason: str) -> None:
-        """Warn once that a node's output is missing, with the reason."""
+        """Warn that the output of `nodes` is missing, without repeating a node's last warning."""
         for node in nodes:
             if self._complained.get(node) != reason:
                 self._complained[node] = reason
@@ -132,7 +132,11 @@ class _Log:
 
 
 def _group_nodes_by_manager(response: api.Logs) -> dict[str, list[str]]:
-    """Map the address of each other manager to the nodes whose output it can fetch."""
+    """Group the nodes that `response` does not cover by the address of their manager.
+
+    The client must ask those managers for the rest of the log. Nodes without a known manager are
+    under the key "".
+    """
     found: dict[str, list[str]] = {}
     for entry in response["elsewhere"]:
         found.setdefault(entry.get("manager") or "", []).append(cell(entry.get("node")))

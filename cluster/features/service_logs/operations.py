@@ -67,9 +67,10 @@ class ServiceLogs:
             return await self._read(service, tail, after, nodes)
 
     async def _record(self, principal: Principal, name: str, *, following: bool) -> ServiceRecord:
-        """Authorise and audit a read of a service's log, and return the service's record.
+        """Record in the audit log that `principal` reads a service's log. Return the service.
 
-        Raises PermissionDenied if `principal` is not allowed to read the log.
+        If `following` is true, the client is polling, and gets only one audit entry every
+        `RECORDED_S` seconds. Raises PermissionDenied if `principal` is not allowed to read the log.
         """
         self._requests.check(
             principal, Action.SERVICE_LOGS, service_resource(self._requests.store.view, name)
@@ -128,7 +129,10 @@ class ServiceLogs:
         }
 
     def _find_nodes(self, service: ServiceRecord, names: Sequence[str]) -> dict[NodeId, str]:
-        """Map id to name for the nodes that run the service, limited to `names` if given."""
+        """Return the names of the nodes that run `service`, keyed by node id.
+
+        If `names` is not empty, only the nodes with those names are included.
+        """
         view = self._requests.store.view
         found: dict[NodeId, str] = {}
         for stored in view.tasks_of_service(ServiceId(service.id)):
@@ -138,7 +142,10 @@ class ServiceLogs:
         return {i: name for i, name in found.items() if not names or name in names}
 
     def _find_managers(self, node_ids: Sequence[NodeId]) -> list[NodeElsewhere]:
-        """Return each node's name and the address of its manager, which is "" if unknown."""
+        """Look up which manager each node is connected to.
+
+        Each result has the node's name and the manager's address. An unknown address is "".
+        """
         view = self._requests.store.view
         found: list[NodeElsewhere] = []
         for node_id in node_ids:

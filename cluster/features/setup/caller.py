@@ -28,9 +28,11 @@ def save_context(user: pwd.struct_passwd, files: ContextFiles, context: Context)
 
 
 def give_context(user: pwd.struct_passwd, socket_path: str, record: Record) -> None:
-    """Create a context for the cluster's first admin, and save it for `user`.
+    """Give `user` a context with which to act as the cluster's first admin.
 
-    The context gets an unused name. It becomes the default only if the user has no other context.
+    The certificate is requested through the admin socket at `socket_path`. The context gets an
+    unused name, which is saved in `record` for later runs of setup. The context becomes the default
+    only if the user has no other.
     """
     files = ContextFiles(read_settings({**os.environ, "HOME": user.pw_dir}))
     with acting_as(user):

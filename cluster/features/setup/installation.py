@@ -91,7 +91,11 @@ class Installation:
         )
 
     def copy(self, python: Path) -> None:
-        """Copy this installation to a staging directory, test it, and move it to `PREFIX`."""
+        """Copy this installation to /opt/strongroom.
+
+        The copy is a virtual environment, created with the interpreter at `python`. It is built and
+        tested in a staging directory before it replaces any earlier copy.
+        """
         for leftover in (_STAGED, _REPLACED):
             shutil.rmtree(leftover, ignore_errors=True)
         machine.run(python, "-I", "-m", "venv", "--without-pip", _STAGED)
