@@ -80,7 +80,7 @@ class Connection:
         self.is_idle = False
         """Whether a response has been sent and the next request has not begun yet."""
         self.peer: Peer | None = None
-        """The connected process. It is set only if the connection stays open after a response."""
+        """The client's process, stored once the connection is persistent; otherwise None."""
         self.response_bytes = 0
         """The total size of the response that is being sent, or 0 if there is none."""
         self._socket = accepted
@@ -94,14 +94,18 @@ class Connection:
 
     @property
     def awaited_events(self) -> int:
-        """The epoll event to wait for: writable if work is pending, else readable."""
+        """The epoll event that the server must wait for before it calls `advance` again.
+
+        The event is EPOLLOUT if a response is unsent or another request has already arrived.
+        Otherwise it is EPOLLIN.
+        """
         return select.EPOLLOUT if self._unsent or self._pipelined else select.EPOLLIN
 
     def advance(self, *, may_keep: bool) -> None:
         """Read, handle and respond to at most one request, without blocking.
 
-        `may_keep` says whether the server has room for one more persistent connection. Raises
-        OSError if the connection is broken.
+        `may_keep` is true if the server has room to leave one more connection open after its
+        response. Raises OSError if the connection is broken.
         """
         try:
             if not self._unsent:
@@ -178,7 +182,10 @@ class Connection:
             return b""
 
     def _refuse(self, error: ClusterError, request: object) -> bytes:
-        """Return the response for `error`, and mark the connection to be closed afterwards."""
+        """Build the error response to `request`, as HTTP or as a line of JSON.
+
+        The connection will be closed after this response has been sent.
+        """
         if not isinstance(error, ServiceNotFound):  # `exec` polls for its service, and says so
             self._endpoint.log.info("local.refused", code=error.code)
         self._stays_open = False

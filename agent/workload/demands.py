@@ -53,7 +53,11 @@ def _label_flag(text: str) -> tuple[str, ...]:
 
 
 def explain_unmet(service: str, labels: Collection[str], demanded: Iterable[str]) -> str:
-    """Return an error message if `labels` lacks any of the `demanded` labels, or else ""."""
+    """Return an error message if a service lacks a required label, or else "".
+
+    `service` is the service's name. `labels` holds the labels that the service has, and `demanded`
+    holds the labels that it must have.
+    """
     missing = ", ".join(label for label in demanded if label not in labels)
     if not missing:
         return ""

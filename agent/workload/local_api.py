@@ -25,7 +25,10 @@ from strongroom.cluster.protocol.wire import FileSpec
 _UNREADABLE: Final = "the file cannot be read now; ask again"
 
 MayServe = Callable[[FileSpec], bool]
-"""A predicate that is true if a file has no lease, or if its lease has not expired."""
+"""A function that returns whether the agent may still give a file to a program.
+
+It returns False once the file's lease has expired.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +58,10 @@ class ServiceDescription:
     has_account: bool = False
     """Whether the service runs as an existing user account of this machine."""
     unisolated: bool = False
-    """Whether services run without isolation, because `strongroom dev` cannot create mounts."""
+    """Whether each service gets a plain directory, which other services can read too.
+
+    This is the case under `strongroom dev` if the agent cannot create mounts.
+    """
     labels: tuple[str, ...] = ()
     """The service's labels, each as `KEY=VALUE`."""
     versions: dict[str, str] | None = None
@@ -81,7 +87,8 @@ class LocalApi:
     has_policy: Callable[[str], bool] = lambda _name: False
     """A function that returns whether the named service requires signed container images.
 
-    It also counts a signing policy that the agent has received but not yet applied.
+    The result is true as soon as the agent receives the signing policy, even if the service's mount
+    has not been updated yet.
     """
 
     def explain_refusal(self, service: str) -> str:
@@ -143,7 +150,8 @@ class LocalApi:
     def describe(self, name: str, workload_socket: str) -> ServiceDescription | None:
         """Return the data that `exec` needs about service `name`, or None if it is not mounted.
 
-        Raises PermissionDenied if the service has an image signing policy.
+        `workload_socket` is the path of the service's socket, and is copied into the result. Raises
+        PermissionDenied if the service has an image signing policy.
         """
         for service_id, service in self.table.mounted.items():
             if service.name == name:

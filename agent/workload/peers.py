@@ -45,7 +45,7 @@ class Peer:
 
 @contextmanager
 def attested(connection: socket.socket, allowed: frozenset[int] | None) -> Iterator[Peer]:
-    """Identify and yield the client process of a unix socket connection.
+    """Ask the kernel which process opened `connection`, and yield that process as a `Peer`.
 
     `allowed` holds the uids that may connect; None allows all. Raises PermissionDenied if the uid
     is not allowed or the process has exited. Raises TooManyRequests if the agent has too many open

@@ -38,7 +38,11 @@ class HttpRequest(NamedTuple):
 
 
 class RequestReader:
-    """Reads the requests of one connection. The first bytes decide the protocol."""
+    """Parses the bytes received on one connection into requests.
+
+    A client speaks either HTTP or JSON lines. The reader detects the protocol from the first bytes.
+    If `allows_http` is false, all input is parsed as JSON.
+    """
 
     def __init__(self, *, allows_http: bool) -> None:
         self.is_http = False
@@ -73,9 +77,10 @@ class RequestReader:
         return request
 
     def take_expectation(self) -> bool:
-        """Return whether the client waits for `100 Continue` (RFC 9110 §10.1.1).
+        """Return whether the client is waiting for a `100 Continue` response.
 
-        The result is True at most once per request.
+        A client asks for that response with the `Expect` header (RFC 9110 §10.1.1). This call
+        clears the expectation, so the result is True at most once per request.
         """
         return self._partial is not None and self._partial.take_expectation()
 

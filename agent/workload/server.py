@@ -41,7 +41,7 @@ TURN_S = 0.001
 """How long one socket is served before the event loop goes on to other work."""
 _TIMEOUT_CHECK_S: Final = 0.1
 _IDLE_DESCRIPTOR_SHARE: Final = 4
-"""The agent's file descriptor limit is divided by this number to limit idle connections."""
+"""Limits idle connections to a fraction of the agent's file descriptors: 4 means a quarter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,9 +100,10 @@ class _Listener:
         self._open: dict[Connection, int] = {}
         """Maps each open connection to its registered epoll events, or to 0 if unregistered."""
         self._by_descriptor: dict[int, Connection] = {}
-        """Maps socket file descriptors to their connections.
+        """Maps each file descriptor that epoll watches to the connection that it belongs to.
 
-        A persistent connection has a second entry, under the pidfd of its client.
+        A persistent connection has two entries: its socket, and a pidfd that becomes readable when
+        the client process exits.
         """
         self._persistent: set[Connection] = set()
         self._postponed: dict[Connection, None] = {}
@@ -300,7 +301,11 @@ def _set_owner(path: Path, access: Access) -> None:
 
 
 def _remove_stale(path: Path) -> None:
-    """Remove a socket that an earlier agent has left; refuse if an agent still listens on it."""
+    """Delete the socket file at `path` if no process listens on it any more.
+
+    Raises AlreadyExists if another agent still listens there, or if the file is not a socket.
+    Raises PermissionDenied if the socket belongs to another user.
+    """
     try:
         status = path.lstat()
     except FileNotFoundError:

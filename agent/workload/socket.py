@@ -87,7 +87,8 @@ class WorkloadServer:
     ) -> Path:
         """Start listening on a service's socket, and return the socket's path.
 
-        `service` is the service's id. Only processes that run as `uid` are served.
+        `service` is the service's id, and `name` is its name. Only processes that run as `uid` are
+        served. With `keep_alive`, HTTP connections stay open between requests.
         """
         path = self.socket_path(name)
         if service in self._servers:
@@ -111,8 +112,9 @@ class WorkloadServer:
     ) -> None:
         """Start listening on a service's socket at `path`, such as in a Docker volume.
 
-        No other service may be able to reach `path`. `peers` is the set of uids that may connect.
-        Pass None to allow every uid, for containers whose uid is unknown.
+        The caller must choose a `path` that other services cannot reach. `service` is the service's
+        id. `uid` and `gid` own the socket file. `peers` is the set of uids that may connect. Pass
+        None to allow every uid, for containers whose uid is unknown.
         """
         access = Access(uid, gid, 0o660, peers)
         server = LocalServer(
@@ -226,9 +228,9 @@ def _as_json(value: object) -> SecretBytes:
 class ServiceSockets:
     """Creates and removes each mounted service's socket and socket directory.
 
-    A new service must never inherit the directory of a removed service with the same name. So the
-    directory is deleted first, and the service's files are unmounted second. This order is safe
-    even if the agent is killed between the two steps.
+    A removed service's programs may still run and see its socket directory. So a new service with
+    the same name must never reuse that directory. To ensure this even after a crash, the agent
+    deletes the directory before it unmounts the removed service's files.
     """
 
     def __init__(
@@ -244,15 +246,20 @@ class ServiceSockets:
         """The name of each service that has a socket directory, by service id."""
 
     async def adopt(self, mounted: Mapping[str, ServiceAssignment]) -> None:
-        """Reuse the socket directories of the `mounted` services after the agent has restarted."""
+        """Take over the socket directories that the agent created before it restarted.
+
+        `mounted` holds the services that are still mounted, by id. Their sockets are reopened. The
+        directories of all other services are deleted.
+        """
         self._placed = {service_id: service.name for service_id, service in mounted.items()}
         await self.leave(mounted.keys())
         await self.follow(mounted)
 
     async def leave(self, staying: Collection[str]) -> None:
-        """Close the sockets and delete the socket directories of the services not in `staying`.
+        """Remove the socket and socket directory of each service that is leaving this node.
 
-        `staying` holds service ids. Call this method before a service is unmounted.
+        `staying` holds the ids of the services that remain. Call this method before a service is
+        unmounted.
         """
         await self._close([i for i in self._open if i not in staying])
         self._placed = {i: name for i, name in self._placed.items() if i in staying}
@@ -265,9 +272,10 @@ class ServiceSockets:
                 log.warning("workload.directory_stays", reason=str(error))
 
     async def follow(self, mounted: Mapping[str, ServiceAssignment]) -> None:
-        """Open a socket for each of the `mounted` services, and close all other sockets.
+        """Open and close sockets so that exactly the services in `mounted` have a socket.
 
-        A socket is reopened if its service's name, uid or gid has changed.
+        The keys of `mounted` are service ids. A socket is reopened if its service's name, uid or
+        gid has changed.
         """
         if not self._makes_directories and self._config.socket_root is None:
             return

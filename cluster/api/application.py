@@ -29,9 +29,10 @@ _MANY_PARAMETERS: Final = InvalidRequest(
 
 
 class DeferredRoutes(NamedTuple):
-    """Routes that are loaded lazily, at the first request whose path matches `paths`.
+    """A group of routes that is not loaded until a request needs it.
 
-    They are added after all other routes.
+    When a request's path first matches the pattern in `paths`, the application calls `load`. It
+    appends the returned routes to its existing routes.
     """
 
     paths: re.Pattern[str]
@@ -53,7 +54,10 @@ class Application(FastAPI):
         self._deferred = deferred
 
     def load_deferred(self, path: str | None = None) -> None:
-        """Load the lazily registered routes that match `path`, or all if `path` is None."""
+        """Load each group of `DeferredRoutes` whose pattern matches the request path in `path`.
+
+        If `path` is None, all remaining groups are loaded.
+        """
         for deferred in self._deferred:
             if path is None or deferred.paths.match(path):
                 for router in deferred.load():
@@ -81,9 +85,10 @@ class Application(FastAPI):
             await send({"type": "websocket.close"})
 
     def _refuse_undeclared_head(self, scope: Scope) -> ASGIApp | None:
-        """Return a 405 response if the request is HEAD and no route of its path declares HEAD.
+        """Return a 405 response for a HEAD request to a path that does not support HEAD.
 
-        FastAPI would run the handler of GET, which may write to the audit log or start a stream.
+        Returns None for all other requests. Without this check, FastAPI would run the path's GET
+        handler, which may write to the audit log or start a stream.
         """
         if scope.get("method") != "HEAD":
             return None
@@ -97,7 +102,11 @@ class Application(FastAPI):
 def application(
     title: str, *routers: APIRouter, deferred: Sequence[DeferredRoutes] = ()
 ) -> Application:
-    """Return an application with the routes of `routers`, tried in that order."""
+    """Build a FastAPI application that serves the routes of `routers`.
+
+    A request is matched against the routers in the given order. The routes in `deferred` are loaded
+    only when a request first needs them.
+    """
     app = Application(title, deferred)
     for router in routers:
         app.router.routes.extend(router.routes)
