@@ -1,9 +1,14 @@
 """A client and a server that authenticate each other with their service certificates.
 
-    mutual_tls.py listen PORT WHO     responds only to the client WHO
-    mutual_tls.py call PORT WHO [N]   asks WHO ten times a second, each time anew; N: only so often
+    mutual_tls.py listen PORT WHO     run a server that responds only to the client WHO
+    mutual_tls.py call PORT WHO [N]   send N requests to the server WHO (default: until stopped)
 
-WHO is a SPIFFE id. Each line tells the peer, the serials of both certificates, and what came of it.
+PORT is a port on 127.0.0.1. WHO is the SPIFFE id that the peer's certificate must contain, such as
+spiffe://strongroom.internal/service/red. The client sends about ten requests a second, each on a
+new connection.
+
+Both sides print one line per request: the peer's SPIFFE id, the last eight hex digits of the serial
+number of the peer's certificate, and the outcome. If the connection fails, they print the error.
 """
 
 import os
