@@ -38,7 +38,7 @@ from strongroom.cluster.store.view import Stored, View
 
 RECORDS_PER_WRITE: Final = 60
 RECORDS_PER_REQUEST: Final = 8
-"""The batch size for creating or deleting digests of exposed values during an API request."""
+"""The maximum number of digest records that an API request backfills or cleans up."""
 
 Versions: TypeAlias = Mapping[SecretId, Collection[VersionNumber]]
 
@@ -52,10 +52,12 @@ class ExposedValues:
     def inherit_mark(
         self, principal: Principal, secret: SecretRecord, value: SecretBytes
     ) -> tuple[SecretRecord, list[Step]]:
-        """Mark the secret's new primary version as exposed if `value` equals an exposed value.
+        """Mark the secret's new version as exposed if an evicted node knew its `value`.
 
-        Returns the updated secret, and the write steps that store the digests of exposed values.
-        The caller must have checked that `principal` may set the secret's value.
+        The new version copies the time and the node from the older exposed version with that value.
+        Returns the updated secret, and write steps for the digest records.
+
+        Before calling this, check that `principal` is allowed to set the secret's value.
         """
         view = self.store.view
         steps = self.missing_records(secret)
@@ -106,10 +108,11 @@ class ExposedValues:
         return list(islice(self._creation_steps(secret, marked), RECORDS_PER_REQUEST))
 
     async def record(self, held: Versions, node: str, now_s: float) -> None:
-        """Store the digests of the secret values that an evicted node held.
+        """Store a digest of each secret value that the evicted `node` received.
 
-        Call this before marking the versions as exposed or rotating the secrets. Those steps may
-        destroy a value, and its digest can then no longer be computed.
+        `held` maps each secret's id to the version numbers that the node received. Call this before
+        marking those versions as exposed or rotating the secrets. Either action may destroy a
+        value, and its digest can then no longer be computed.
         """
         left = sorted(held, reverse=True)
         complete = 0
@@ -138,7 +141,7 @@ class ExposedValues:
             del left[len(left) - complete :]
 
     def with_equal_values(self, held: Versions) -> dict[SecretId, frozenset[VersionNumber]]:
-        """Return the versions in `held`, plus all versions known to share a value with them."""
+        """Extend `held`, the versions that a node received, with versions of the same value."""
         found: defaultdict[SecretId, set[VersionNumber]] = defaultdict(set)
         for secret_id, numbers in held.items():
             found[secret_id].update(numbers)
@@ -147,10 +150,10 @@ class ExposedValues:
         return {secret_id: frozenset(numbers) for secret_id, numbers in found.items()}
 
     def reused(self, held: Versions) -> set[tuple[SecretId, VersionNumber]]:
-        """Return the versions in `held` whose value was reused and is still in use.
+        """Find the versions in `held` whose value is still in use as another version.
 
-        `held` contains the versions that a node received. For example, version 1 is returned if the
-        node received only that version, and the current version 3 has the same value.
+        `held` contains the versions that a node received. Suppose that the node received only
+        version 1, and that the current version 3 has the same value. Then version 1 is returned.
         """
 
         def is_in_use(secret_id: SecretId, numbers: Collection[VersionNumber]) -> bool:
@@ -172,9 +175,10 @@ class ExposedValues:
     def _equal_versions(
         self, secret_id: SecretId, numbers: Collection[VersionNumber]
     ) -> Iterator[tuple[SecretId, VersionNumber]]:
-        """Yield the versions that have the same value as any version in `numbers`.
+        """Yield (secret id, version number) for versions whose value equals a given version's.
 
-        Versions of other secrets are found only if they are already marked as exposed.
+        The given versions are those of the secret `secret_id` that are listed in `numbers`. A match
+        in another secret is found only if it is already marked as exposed.
         """
         view = self.store.view
         recorded = (_record_of(view, secret_id, number) for number in numbers)
@@ -221,7 +225,10 @@ class ExposedValues:
                 yield Create(exposed_value_record(secret, version, digest, inherited=False))
 
     def _digest(self, secret: SecretRecord, version: SecretVersion) -> bytes | None:
-        """Return the digest of a version's value, or None if both digest and value are missing."""
+        """Return the digest of a version's value, computing it if no digest is stored.
+
+        Returns None if no digest is stored and the value is destroyed or unreadable.
+        """
         secret_id = SecretId(secret.id)
         if (recorded := _record_of(self.store.view, secret_id, version.number)) is not None:
             return recorded.digest
@@ -251,7 +258,11 @@ def _is_among(digest: bytes | None, others: Iterable[bytes]) -> bool:
 def exposed_value_record(
     secret: SecretRecord, version: SecretVersion, digest: bytes, *, inherited: bool
 ) -> ExposedValueRecord:
-    """Build the record that stores `digest`, the digest of an exposed version's value."""
+    """Build the record that stores the `digest` of an exposed version's value.
+
+    `inherited` is True if the version is exposed only because it reuses a value that was exposed
+    earlier.
+    """
     secret_id = SecretId(secret.id)
     return ExposedValueRecord(
         id=value_id(secret_id, version.number),
@@ -280,10 +291,10 @@ def _records_with(view: View, digest: bytes) -> tuple[Stored[ExposedValueRecord]
 
 
 def _may_set_value(view: View, principal: Principal, exposed: ExposedValueRecord) -> bool:
-    """Return whether `principal` may set the value of the secret that `exposed` refers to.
+    """Return whether `principal` may set the value of the secret named in `exposed`.
 
-    This depends on the secret's labels and on whether it has a hook. For a removed secret, both
-    facts are read from `exposed`.
+    If the secret has a hook, only an admin may. Otherwise the secret's labels decide. For a removed
+    secret, the check uses the details that were saved in `exposed`.
     """
     stored = view.secrets.get(exposed.secret_id)
     if stored is None and exposed.inherited:

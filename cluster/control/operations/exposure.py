@@ -60,7 +60,10 @@ class NodePage:
     """A filter: only nodes whose name contains this text are listed."""
 
     def of(self, receipts: Iterable[ReceiptRecord]) -> tuple[frozenset[str], api.NodePaging]:
-        """Return the node names on this page, and the response's pagination fields."""
+        """Select this page from the nodes that are named in `receipts`.
+
+        Returns the page's node names, and the pagination fields for the API response.
+        """
         found = sorted(
             {receipt.node_name for receipt in receipts if self.part in receipt.node_name}
         )
@@ -89,11 +92,13 @@ class Exposure:
         node: str = "",
         max_bytes: int | None = None,
     ) -> api.SecretExposure:
-        """Return which nodes have or had a secret, as receipts and as totals for each version.
+        """Report which nodes have or had a secret, with totals for each version.
 
-        `name` is the id or name of a secret, which may have been removed. If `nodes` is given, the
-        receipts are paginated, with that many nodes on a page (see `NodePage`). Raises
-        SecretNotFound.
+        `name` is the secret's name or id; a removed secret is found too. `max_bytes` limits the
+        size of the response. Raises SecretNotFound.
+
+        To paginate, set `nodes` to the number of nodes per page. The page then starts after the
+        name `nodes_after`, and includes only names that contain the text in `node`.
         """
         view = self._requests.store.view
         self._requests.check(principal, Action.SECRET_WHERE, SECRETS.resource(view, name))
@@ -169,10 +174,10 @@ def _shorten_response(
     listed: Sequence[ReceiptRecord],
     max_bytes: int,
 ) -> api.SecretExposure:
-    """Shorten `response` to `max_bytes` by omitting rows.
+    """Shorten a report on who received a secret, so that its JSON fits in `max_bytes`.
 
-    `listed` holds the receipts that the full response would show. The result has as many of them as
-    fit. It omits versions that are neither in use nor mentioned in `listed`.
+    `listed` holds the receipts in the full report, and as many as fit remain. The totals of a
+    version remain only if the version is in use or has a receipt in `listed`.
     """
     numbers = {receipt.version for receipt in listed}
     versions = [row for row in response["versions"] if row["live"] or row["version"] in numbers]
@@ -195,9 +200,10 @@ def _with_receipts(
     reused: Collection[tuple[SecretId, VersionNumber]],
     max_bytes: int | None,
 ) -> api.NodeExposure:
-    """Return `response` with as many of `receipts` as fit in `max_bytes`.
+    """Add `receipts` to a report on what a node received, up to a size of `max_bytes`.
 
-    The result also summarises the receipts that were omitted.
+    The result says how many receipts did not fit. The versions in `reused` are shown as in use,
+    because a version in use has the same value.
     """
     if max_bytes is None:
         return {
@@ -236,10 +242,9 @@ def _summary(
     receipts: Sequence[ReceiptRecord],
     reused: Collection[tuple[SecretId, VersionNumber]],
 ) -> api.NodeExposure:
-    """Return the totals of the versions that a node received, without listing the receipts.
+    """Build a report on what a node received, with totals but without a list of receipts.
 
-    `reused` holds versions whose value was stored again and is still in use. They are counted among
-    the versions in use.
+    The versions in `reused` are counted as in use, because a version in use has the same value.
     """
     stored = view.nodes.get(node_id)
     if stored is not None:
@@ -262,9 +267,10 @@ def _summary(
 
 
 def _preview_eviction(view: View, held: Versions) -> list[api.EvictionPreview]:
-    """Return the secrets that `node evict --rotate` would rotate or mark as exposed.
+    """List the secrets that `node evict --rotate` would rotate or mark as exposed.
 
-    Each row lists the secret's versions that the node may have received and that are still in use.
+    `held` contains the versions that the node may have received. A secret is listed if any of those
+    versions is still in use.
     """
     rows: list[api.EvictionPreview] = [
         {
@@ -301,9 +307,10 @@ def newest_receipts(receipts: list[ReceiptRecord]) -> list[ReceiptRecord]:
 def _live_versions(
     view: View, receipts: Sequence[ReceiptRecord]
 ) -> Iterator[tuple[SecretId, VersionNumber]]:
-    """Yield the versions in use of each secret in `receipts`.
+    """Yield the live (primary or active) versions of each secret named in `receipts`.
 
-    If a secret's record is damaged, all its versions with a receipt count as in use.
+    If a secret's record is damaged, the states of its versions are unknown. Every version that has
+    a receipt is then assumed to be live.
     """
     for secret_id, receipt in {receipt.secret_id: receipt for receipt in receipts}.items():
         if is_source_damaged(view, receipt):

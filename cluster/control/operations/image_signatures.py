@@ -79,11 +79,13 @@ class ImageSignatures:
         self._requests = requests
 
     async def add(self, context: RequestContext, body: api.SignatureDraft) -> Result[api.Signature]:
-        """Verify an image signature, and store it on behalf of the requesting operator's teams.
+        """Verify and store an image signature that an operator submits.
 
-        The signature must be made with one of the operator's signing keys. Raises
-        MalformedSignature, ForeignSignature or PermissionDenied, and records the refusal in the
-        audit log.
+        The operator must own the signing key. The image then counts as signed by the operator's
+        teams.
+
+        Raises MalformedSignature, ForeignSignature or PermissionDenied, and records the refusal in
+        the audit log.
         """
         principal, signer = context.principal, operator_name(context.principal)
         unread = Resource(Kind.IMAGE_SIGNATURE.value, owner=signer)
@@ -217,9 +219,10 @@ class ImageSignatures:
         }
 
     def check(self, principal: Principal, body: api.ImageCheck) -> api.ImageCheckResult:
-        """Return who signed an image, and whether the service in `body` may run the image.
+        """Report who signed an image, and whether the service `body.service` may run it.
 
-        A signature of any of the image's digests is sufficient. Raises ServiceNotFound.
+        An image can have several digests (`body.digests`). It counts as signed if any of them is
+        signed. Raises ServiceNotFound.
         """
         self._requests.check(principal, Action.IMAGE_LIST, _SIGNATURES)
         selection = Selection(body.digests)
@@ -278,10 +281,11 @@ def _decide_acceptance(
     after: ImageSignatureRecord,
     key: Require,
 ) -> Decision[api.Signature]:
-    """Prepare the transaction that stores an image signature.
+    """Prepare the transaction that stores a submitted image signature, `after`.
 
-    `after` is the submitted signature. `before` is its existing record, if it was submitted
-    earlier. If that record is still valid, the teams of `after` are added to it.
+    If the same signature is already stored, `before` is that record. If it is still valid, it gains
+    the teams of the new submission. `key` makes the transaction fail if the signing key's record
+    changes meanwhile.
     """
     counted: tuple[str, ...] = ()
     if before is not None and before.record.counts:

@@ -53,7 +53,10 @@ FIRST = "first"
 MOST_RECOVERY_KEYS: Final = 8
 _KIND = "unlock-key"
 RESEAL_S: Final = 2.0
-"""How long one request spends re-encrypting records; far less than a client's timeout."""
+"""How long one API request may spend re-encrypting records with a new key.
+
+This is far shorter than a client's timeout.
+"""
 
 Change: TypeAlias = Callable[[tuple[UnlockKeyEntry, ...]], tuple[UnlockKeyEntry, ...]]
 """A function that takes the list of unlock keys and returns the changed list."""
@@ -116,9 +119,11 @@ class RootKey:
     ) -> Result[api.RootKeyRotation]:
         """Start a rotation of the root key.
 
-        If a rotation is already running, nothing starts and the response's `started` field is
-        False. The same happens if the request looks like an accidental repeat; `again` turns that
-        check off.
+        In two cases nothing starts, and the response's `started` field is False:
+
+        - A rotation is already running.
+        - The last rotation is so recent that this request seems to be a retry. Pass `again` to
+          rotate anyway.
 
         Raises Conflict if the store has not been upgraded to format 2.
         """
@@ -195,12 +200,15 @@ def _root_key_response(view: View) -> api.RootKeyState:
 
 
 def get_public_part(key: UnlockKeyEntry) -> UnlockKeyHalf:
-    """Return an unlock key's public key and its verifier, a one-way hash of the key."""
+    """Return the non-secret part of an unlock key: a public key and a one-way hash."""
     return UnlockKeyHalf(key.public_key, key.verifier)
 
 
 def unlock_key_entry(name: str, half: UnlockKeyHalf, at: float, by: str) -> UnlockKeyEntry:
-    """Build the entry that represents an unlock key in the cluster record."""
+    """Build an entry for the cluster's list of unlock keys.
+
+    `half` is the key's non-secret part. `at` and `by` say when and by whom the key was created.
+    """
     return UnlockKeyEntry(
         name=name,
         public_key=half.public_key,
@@ -357,8 +365,8 @@ class UnlockKeys:
 def _with_unlock_keys(cluster: ClusterRecord, keys: tuple[UnlockKeyEntry, ...]) -> ClusterRecord:
     """Return a copy of the cluster record with `keys` as its list of unlock keys.
 
-    After a restore, the record can also hold unlock keys that an admin has yet to approve. Such a
-    key is dropped if its name is now used in `keys`.
+    After a restore, the record has a second list: restored unlock keys that await an admin's
+    approval. A key is removed from that list if a key in `keys` has the same name.
     """
     is_fresh = cluster.root_key_fresh and all(key in keys for key in cluster.unlock_keys)
     waiting = waiting_rights_format2.without_superseded(cluster.waiting_unlock_keys, keys)

@@ -115,9 +115,10 @@ def check_remaining(
     staying: list[cluster.ManagerRecord],
     alive: AbstractSet[ManagerId],
 ) -> None:
-    """Raise Conflict if `staying` is empty, or no majority of its managers is in `alive`.
+    """Raise Conflict if the cluster would have no majority after `leaving` is removed.
 
-    Whether `leaving` is alive does not matter, because it has no vote after its removal.
+    `staying` holds the other managers, and more than half of them must be running. `alive` holds
+    the ids of the running managers. The last manager cannot be removed.
     """
     if not staying:
         raise errors.Conflict("this is the last manager; it cannot be removed")
@@ -308,7 +309,10 @@ class Managers:
     async def note_unlocking(
         self, principal: Principal, manager_id: ManagerId, unlocked_by: str
     ) -> None:
-        """Record the source from which a manager gets its unlock key."""
+        """Record how a manager gets its unlock key when it starts.
+
+        `unlocked_by` is a source such as "tpm", or is empty if an operator enters the key.
+        """
 
         def decide(view: View) -> InternalDecision:
             stored = _get(view, manager_id)
