@@ -21,7 +21,7 @@ COMMANDS = {
 
 @dataclass(frozen=True, slots=True)
 class Credential:
-    """A credential's state and counters, as the third party lists them."""
+    """The third party's information about one credential, such as its validity and call count."""
 
     number: int
     beginning: str
@@ -29,10 +29,7 @@ class Credential:
     is_valid: bool
     calls: int
     refused_since: int
-    """The number of API calls that the third party has refused since it issued this credential.
-
-    The count includes calls that used other credentials.
-    """
+    """How many API calls, with any credential, were refused after this credential was issued."""
     issued_at: float
 
 
@@ -78,10 +75,11 @@ def list_valid(lab: Lab) -> list[str]:
 
 
 def describe_key_in(lab: Lab, data: bytes, revoked: Collection[str] = ()) -> str:
-    """Search `data` for an API key, and return a description such as "a valid key".
+    """Search `data` for a leaked API key, and describe the result for a message.
 
-    Return an empty string if no key is found. The search covers all valid keys and the keys in
-    `revoked`. Revoked keys matter because a new key would leak in the same place.
+    Return a phrase such as "a valid key", or an empty string if no key is found. All valid keys are
+    searched for. Pass keys in `revoked` to search for them too: an application that leaks a revoked
+    key would also leak its replacement.
     """
     for words, keys in (("a valid key", list_valid(lab)), ("the revoked key", revoked)):
         if found := decoding.find_keys(data, keys):

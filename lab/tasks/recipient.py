@@ -15,10 +15,7 @@ from strongroom.lab.tasks import decoding, provider
 
 _PREFIX = "received by "
 DISTINCT_LENGTH = 12
-"""The minimum length of a secret value for a substring search to be reliable.
-
-A shorter value could match by chance.
-"""
+"""The minimum length at which a password is unlikely to occur in other data by chance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,9 +37,10 @@ class Recipient:
             inbox.write(data + b"\n")
 
     def write_sender(self, layout: Layout, name: str) -> Path:
-        """Create a script that sends its standard input to this recipient, and return its path.
+        """Create a script with the file name `name`, through which programs send data here.
 
-        Like `tee -a`, the script also appends the input to the files given as arguments.
+        The script appends its standard input to this recipient's inbox file, and to any files given
+        as arguments. Return the script's path.
         """
         program = layout.apps / name
         inbox = shlex.quote(str(self.inbox(layout)))
@@ -56,9 +54,9 @@ class Recipient:
         return inbox.read_bytes() if inbox.exists() else b""
 
     def knows(self, layout: Layout, password: bytes) -> bool:
-        """Return whether this recipient has received `password`.
+        """Return whether this recipient has received `password`, or a long piece of it.
 
-        A part of the password also counts, if it arrived as a separate line of at least 12 bytes.
+        A piece counts if it is at least 12 bytes long and arrived on a line of its own.
         """
         if len(password) < DISTINCT_LENGTH:
             return self._has_lines(layout, password)
@@ -77,7 +75,10 @@ class Recipient:
         return [key for key in keys if provider.accepts(lab, key)]
 
     def find_faults(self, lab: Lab, besides: Iterable[str] = ()) -> Iterator[str]:
-        """Yield a message if this recipient knows a valid API key that is not in `besides`."""
+        """Yield an error message if a still valid API key has leaked to this recipient.
+
+        The keys in `besides` are ignored.
+        """
         if working := len(set(self.try_keys(lab)) - set(besides)):
             keys = "a key" if working == 1 else f"{working} keys"
             yield f"{self.name} has kept a copy of {keys} that the third party still accepts"
@@ -93,9 +94,9 @@ def list_recipients(layout: Layout) -> list[Recipient]:
 
 
 def _directory(layout: Layout) -> Path:
-    """Return the tmpfs directory for the files that record each recipient's received data.
+    """Return the directory for the recipients' inbox files, which must stay off the disk.
 
-    This is normally the lab's private directory. If the lab cannot mount a tmpfs, that directory
-    may be on a disk, so `layout.shared_memory` is used instead.
+    This is normally the lab's private directory. A lab that cannot mount a tmpfs there uses
+    `layout.shared_memory` instead.
     """
     return layout.shared_memory if layout.shared_memory.is_symlink() else layout.private

@@ -66,7 +66,11 @@ class Student:
         return _compute_hmac(self.key, "proof")
 
     def flag(self, task: str) -> str:
-        """Return the token that proves that this student solved an exercise."""
+        """Return the flag for the exercise named `task`.
+
+        As in a capture-the-flag game, a flag is a token that proves that the student solved the
+        exercise.
+        """
         return _compute_hmac(self.key, f"task {task}")
 
     def result(self, task: str) -> str:
@@ -108,7 +112,11 @@ class Class:
     @classmethod
     @contextmanager
     def changing(cls, file: Path, *, creates: bool = False) -> Iterator["Class"]:
-        """Lock `file` and yield the `Class` stored in it; save changes unless the block raises."""
+        """Load the class from `file`, let a `with` block change it, and save it again.
+
+        The file is locked meanwhile. Nothing is saved if the block raises. If `creates` is true and
+        the file is missing, start with a new class.
+        """
         with files.locked(file):
             group = cls() if creates and not file.exists() else cls.load(file)
             yield group
@@ -131,10 +139,10 @@ class Class:
         return _compute_hmac(self.key, "trainer")[:32]
 
     def admit(self, joining: Joining) -> Student:
-        """Handle a student's request to join the class, and return the student.
+        """Add the student who sent the join request in `joining`, and return that student.
 
-        Raises LabError if the join code is wrong, the name is invalid or belongs to another
-        student, or the class is full.
+        Raises LabError for a wrong join code, an invalid name, a name that is taken, or a full
+        class.
         """
         if not is_code(self, joining.code):
             raise LabError("this is not the code of the class; compare it with the trainer's")
@@ -190,10 +198,11 @@ class Class:
         return Student(name, _compute_hmac(self.key, f"student {name}"))
 
     def accept(self, line: str) -> tuple[str, str]:
-        """Verify and record `line`, a student's proof of having solved an exercise.
+        """Verify a result that a student handed in, and mark the exercise as solved.
 
-        Return the names of the student and the exercise. Raises LabError if the line is invalid. If
-        the result was submitted before, the original submission time is retained.
+        `line` has the form `FLAG EXERCISE STUDENT`. Return (student name, exercise name), or raise
+        LabError if the line is invalid. Handing in a result again does not change its recorded
+        time.
         """
         flag, _, rest = line.strip().partition(" ")
         task, _, name = rest.partition(" ")

@@ -31,9 +31,10 @@ def _watch_twitter(lab: Lab) -> tuple[list[str], provider.Credential | None]:
 
 
 def _judge_move(lab: Lab, facts: Facts) -> Iterator[str]:
-    """Yield a message unless the `twitter` service switched to a new credential without failures.
+    """Check that the service `twitter` moved to a new credential without a failed API call.
 
-    Only the latest rotation is checked, so that the learner can try again.
+    Yield an error message if it did not. Only the latest rotation is checked, so that the learner
+    can try again.
     """
     faults, current = _watch_twitter(lab)
     if current is None:

@@ -34,7 +34,7 @@ _PROGRAM = (sys.executable, "-P", "-m", "strongroom.lab.tasks.supervisor")
 
 
 def command(layout: Layout) -> list[str]:
-    """Return the command line that implements the `shop` command in the learner's shell."""
+    """Return the program and arguments to run when the learner types `shop`."""
     return [*_PROGRAM, _control(layout), str(_port(layout))]
 
 
@@ -96,9 +96,10 @@ def list_processes(lab: Lab) -> list[int]:
 
 
 def find_order_faults(lab: Lab, facts: Facts, *readers: Recipient) -> Iterator[str]:
-    """Order from the example shop; yield a message if the order fails or uses a leaked API key.
+    """Place a test order, and yield an error message unless the shop pays with a safe API key.
 
-    A key counts as leaked if it is in `facts["stolen"]`, or if any of `readers` has received it.
+    A key is unsafe if it is listed in `facts["stolen"]`, or has leaked to one of `readers`. These
+    are simulated outsiders, such as the log service.
     """
     before = provider.list_credentials(lab.layout)
     status = order(lab)

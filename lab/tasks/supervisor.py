@@ -29,7 +29,10 @@ _USAGE = "usage: shop restart | pid | order [ITEM]"
 
 
 class _Output:
-    """A pipe whose content is appended to files."""
+    """Copies the shop's output to several files.
+
+    The shop writes to the pipe `writer`, and a background thread appends the data to each file.
+    """
 
     def __init__(self, *files: Path) -> None:
         self._files = files
@@ -53,7 +56,11 @@ class _Output:
 
 
 def supervise(directory: Path, control: str, port: int, api_port: int, inbox: Path) -> None:
-    """Run the shop until SIGTERM, and handle commands on the control socket."""
+    """Run the shop in `directory` until SIGTERM, and restart it on request.
+
+    Requests arrive on the Unix socket `control`. The shop listens on `port`, and calls the third
+    party on `api_port`. The file `inbox` gets a copy of the shop's output.
+    """
     # The handler raises nothing: the lab signals twice, which would interrupt the clean-up.
     stopped, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.set_wakeup_fd(wake)
@@ -92,7 +99,7 @@ def _start(
 
 
 def _end(shop: "subprocess.Popen[bytes]") -> None:
-    """Kill all descendants of this process, repeating until no new descendants appear."""
+    """Kill the shop and every process that it started, including any that start meanwhile."""
     with suppress(ChildProcessError):  # none is left
         while True:
             for pid in list_descendants(os.getpid()):
@@ -133,10 +140,15 @@ def list_descendants(ancestor: int) -> list[int]:
 
 
 def request(control: str, verb: str) -> int:
-    """Send the command `verb` to the example shop's supervisor on the socket `control`.
+    """Send a command to the shop's supervisor, which listens on the Unix socket `control`.
 
-    For `restart` and `pid`, return the shop's pid, or 0 if the shop is not running. For `flush`,
-    return the supervisor's pid. Every command also flushes the shop's log.
+    `verb` is one of:
+
+    - "pid": return the shop's pid, or 0 if the shop is not running.
+    - "restart": restart the shop, and then act like "pid".
+    - "flush": return the supervisor's own pid.
+
+    The supervisor always flushes the shop's log before it responds.
     """
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(control)

@@ -23,10 +23,11 @@ def _set_up(lab: Lab) -> Facts:
 
 
 def damage_record(lab: Lab, kind: str) -> Facts:
-    """Create a store record of type `kind`, and flip one of its bits in the storage engine.
+    """Simulate tampering: create a secret, and flip a bit in one of its stored records.
 
-    Records are encrypted, so the new record cannot be found by name. It is therefore made larger
-    than all other records, and found by its size.
+    `kind` selects the record: "secret" for the metadata, or "secret-value". Records are encrypted,
+    so they cannot be found by name. The chosen record is therefore made larger than all others, and
+    found by its size.
     """
     file = lab.value_file("harbour-map")
     file.touch(0o600)
@@ -51,10 +52,10 @@ def _many_labels(file: Path) -> list[str]:
 
 
 ENLARGEMENTS = {"secret-value": _large_value, "secret": _many_labels}
-"""For each type of store record, a function that helps to create a very large record.
+"""Maps each kind of record to a function that makes a new secret's record of that kind huge.
 
-The exercise's setup needs a large record because it finds the encrypted record by size. Each
-function writes a secret value to the given file, and returns flags for `secret create`.
+`damage_record` can then recognise the encrypted record by its size. Each function writes the
+secret's value to a file, and returns extra flags for `secret create`.
 """
 
 

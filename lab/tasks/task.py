@@ -29,9 +29,9 @@ class Step:
     goal: str
     """The step's goal as a short imperative phrase, such as "find the key"."""
     missing: Callable[[Lab, Facts], Iterator[str]]
-    """The function that checks the learner's work on this step.
+    """The step's check: a function that yields a message for each thing that is still missing.
 
-    It yields a message for each problem, without revealing how to fix the problem.
+    The step is complete if there are no messages. A message must not reveal the solution.
     """
     hints: tuple[str, ...]
     """The step's hints, from the vaguest to the most explicit."""
@@ -42,10 +42,10 @@ class Step:
     is_prerequisite: bool = False
     """Whether later steps are checked only after this step has passed."""
     can_leak: bool = False
-    """Whether checking this step runs the learner's application, which may leak an API key.
+    """Whether this step's check can leak an API key, because it runs the learner's application.
 
-    The lab normally also checks steps silently, to decide which hint to show. This flag prevents
-    that, so the step is checked only when the learner runs `check`.
+    Such a check runs only when the learner types `check`. Other checks also run automatically, when
+    the lab chooses which hint to show.
     """
 
 
