@@ -82,9 +82,9 @@ class AuditTrim:
         self._counted: dict[str, bytes] = {}
         """The engine key of the last counted audit record of each audit chain, by chain id."""
         self._counted_from = ""
-        """The summary id of the checkpoint from which `measure` counts new audit records."""
+        """Identifies the last trim that `measure` saw. After a new trim, counting starts again."""
         self._cleaned: str | None = None
-        """The summary id of the last checkpoint for which `clean` has finished."""
+        """Identifies the last trim that `clean` cleaned up after, so the work is not repeated."""
 
     @property
     def audit_record_count(self) -> int:
@@ -123,9 +123,12 @@ class AuditTrim:
     async def trim(self, guards: Guards, describe: Describe) -> audit.AuditCheckpointRecord:
         """Move all audit records to an export file, and return the newly stored checkpoint.
 
-        If the stored records contradict the audit chains, reports an integrity fault and raises
-        AuditChainBroken. Raises Conflict if this manager has lost the trimming duty. Raises
-        Unavailable for temporary failures such as a full disk, after which the call can be retried.
+        `guards` are conditions that let a write succeed only while this manager has the trimming
+        duty. `describe` builds the audit entry for the trim itself.
+
+        Raises AuditChainBroken, and reports an integrity fault, if the stored records contradict
+        the audit log. Raises Conflict if this manager has lost the duty. Raises Unavailable if a
+        retry may help, as with a full disk.
         """
         await self.store.barrier()
         await self.clean(guards)
@@ -201,7 +204,10 @@ class AuditTrim:
         )
 
     async def _write_summary(self, summary: str, chains: ChainSummary, guards: Guards) -> int:
-        """Store the summary in pieces, under the id `summary`. Return the number of pieces."""
+        """Store the list of existing records from `chains`, split into several pieces.
+
+        Each piece is marked with `summary`, the id of the whole list. Returns the number of pieces.
+        """
         present = sorted((key, generation) for key, (_, generation) in chains.present.items())
         starts = range(0, len(present), PAIRS_PER_PIECE)
         for number, start in enumerate(starts):
@@ -231,7 +237,10 @@ class AuditTrim:
     async def _commit(
         self, checkpoint: audit.AuditCheckpointRecord, guards: Guards, entry: audit.AuditEntry
     ) -> None:
-        """Store `checkpoint`. Raises Conflict if another manager has stored a checkpoint first."""
+        """Store `checkpoint`, and record the trim in the audit log as `entry`.
+
+        Raises Conflict if another manager has trimmed the log in the meantime.
+        """
 
         def decide(view: View) -> Write | None:
             stored = view.audit_checkpoints.get(audit.CHECKPOINT_ID)
@@ -269,7 +278,10 @@ class AuditTrim:
                     raise errors.OutcomeUnknown
 
     async def _unregister(self, head: audit.TrimmedHead, guards: Guards) -> None:
-        """Remove the registration of a finished audit chain, unless the chain has new records."""
+        """Remove the audit chain that ends at `head` from the store's list of chains.
+
+        Does nothing if the store still contains audit records of that chain.
+        """
         stored = self.store.view.audit_streams.get(head.stream)
         prefix = self.store.keyring.stream_prefix(head.stream)
         if stored is None or (await self.store.engine.list_page(prefix, limit=1)).entries:
@@ -293,12 +305,15 @@ def _list_removed_managers(view: View) -> frozenset[ManagerId]:
 def _build_trimmed_heads(
     chains: ChainSummary, removed: frozenset[ManagerId]
 ) -> Iterator[audit.TrimmedHead]:
-    """Yield the end position of every audit chain, to be stored in a new checkpoint.
+    """Yield the head (end position) of every audit chain, for a new checkpoint.
 
-    A chain is marked as finished if it has not grown since the previous checkpoint, and its manager
-    has restarted or is in `removed`. A manager begins new chains each time it starts. So a manager
-    counts as restarted if it has a newer chain. The age of a chain is measured in checkpoints,
-    which needs no clock.
+    A chain is marked as finished if both of these are true:
+
+    - It has not grown since the previous checkpoint.
+    - Its manager is in `removed`, or has restarted.
+
+    A manager begins new chains at each start, so a newer chain indicates a restart. A chain is
+    newer if it first appeared in a later checkpoint; no clock is needed.
     """
     number = 1 if chains.checkpoint is None else chains.checkpoint.number + 1
     before = {} if chains.checkpoint is None else {h.stream: h for h in chains.checkpoint.heads}

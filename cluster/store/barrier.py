@@ -45,7 +45,10 @@ election, must ask the majority again instead of deciding from old state.
 
 @dataclass(frozen=True, slots=True)
 class InFlight:
-    """A transaction's sequence number, with the time and view revision at which it was sent."""
+    """Records when this manager sent a transaction to the storage engine.
+
+    The manager numbers its transactions in the order of sending; this transaction has `number`.
+    """
 
     number: int
     at_s: float
@@ -86,10 +89,10 @@ class OwnCommits:
             self._last, self._revision = sending, revision
 
     def find_commit_since(self, moment: int) -> tuple[InFlight, int] | None:
-        """Return the last committed transaction and its revision, if usable as a barrier.
+        """Return the last committed transaction and its revision, if it was sent after `moment`.
 
-        `moment` is an earlier value of the counter `sent`. Returns None if the transaction was sent
-        before that moment, or more than `FRESH_S` seconds ago.
+        `moment` is not a time, but the value that the counter `sent` had earlier. Returns None if
+        the transaction was sent before that, or is more than `FRESH_S` seconds old.
         """
         is_proof = self._last.number > moment and self.is_fresh(self._last)
         return (self._last, self._revision) if is_proof else None
@@ -124,11 +127,14 @@ class Barrier:
         self._next: asyncio.Task[int] | None = None
 
     async def wait(self, moment: int | None = None) -> int:
-        """Wait until the view is up to date, and return a revision that the view has reached.
+        """Wait until the view includes every write that was acknowledged before this call.
 
-        `moment` is the value that `OwnCommits.sent` had when the caller began its work. The view
-        will include all writes acknowledged before then, or by default before this call. Raises
-        NoQuorum without a majority, and Unavailable if the view does not catch up in time.
+        A caller may need only the writes from before it began its work. It then reads the counter
+        `OwnCommits.sent` when it begins, and passes that value as `moment`. This can save a request
+        to the other managers.
+
+        Returns a revision that the view has reached. Raises NoQuorum without a majority, and
+        Unavailable if the view does not catch up in time.
         """
         if moment is not None and (proof := self._commits.find_commit_since(moment)) is not None:
             sending, revision = proof

@@ -49,15 +49,16 @@ MAX_WRITES: Final = 40
 LARGE_BYTES: Final = 256 * 1024
 """The size limit of a batch; a larger write is sent alone."""
 OWN_OPERATIONS: Final = 3
-"""The number of operations, and of conditions, reserved for bookkeeping in each transaction.
+"""How many operations of each transaction the store reserves for its own bookkeeping.
 
-The bookkeeping stores the request id, appends the audit record, and registers a new audit chain.
+They store the request id, append the audit record, and register a new audit chain. The same number
+of conditions is reserved.
 """
 AUDIT_BYTES: Final = 16 * 1024
-"""The number of bytes reserved in each transaction for data besides the callers' writes.
+"""How many bytes of each transaction the store reserves for its own bookkeeping.
 
-This data is the engine keys of the request id and the audit record, the record that registers a new
-audit chain, and padding.
+This covers padding, the registration of a new audit chain, and two engine keys: one for the request
+id and one for the audit record.
 """
 AUDIT_GROWTH = 1.2
 """The factor by which the size of audit entries is multiplied to allow for padding."""
@@ -82,7 +83,7 @@ class Pending:
     done: Future[int]
     """The future that receives the revision of the commit, or an error."""
     compares: tuple[interface.Compare, ...]
-    """The conditions of the write's steps, which the engine checks."""
+    """Conditions that the engine checks before it writes, such as that a record is unchanged."""
     guards: tuple[interface.Compare, ...]
     """Conditions that fail if this manager has lost a duty that the write requires."""
     creates: frozenset[bytes]
@@ -92,9 +93,9 @@ class Pending:
     """Operations that need no sealing: removals, and a keyring that is encrypted already."""
     audit: tuple[AuditEntry, ...]
     writes: tuple[tuple[bytes, int], ...]
-    """The engine key and generation of each record that this write changes, for the audit log.
+    """The changed records to list in the audit log, as (engine key, generation) pairs.
 
-    Records that an entry in `audit` already lists are left out.
+    An audit entry in `audit` can have its own list of changed records. Those are not repeated here.
     """
     audit_bytes: int
     """The maximum number of bytes that this write adds to the transaction's audit record."""
@@ -151,7 +152,7 @@ class Pending:
         return (*self._sealed, *self.ready)
 
     def get_ciphertext(self, place: int) -> bytes | None:
-        """Return the latest ciphertext of `puts[place]`; None if it was not sealed yet."""
+        """Return the ciphertext of the record at index `place`, or None if not encrypted yet."""
         return self._sealed[place].value if self._sealed else None
 
     @property
@@ -330,7 +331,10 @@ class _Parts:
         return key
 
     def put(self, record: Record, key: bytes, generation: int) -> None:
-        """Encode `record` and add it to `puts`. Raises if the store's format cannot hold it."""
+        """Encode `record`, and add it to the records that the transaction will write.
+
+        Raises an error if the record needs a newer data format than the store uses.
+        """
         plaintext = encode(record)
         check_writable(record.kind, plaintext, self.keyring.format)
         self.puts.append(PlainPut(record.kind, key, generation, plaintext))
@@ -388,9 +392,10 @@ def audit_size(audit: tuple[AuditEntry, ...], writes: tuple[tuple[bytes, int], .
 def _attach_writes(
     audit: tuple[AuditEntry, ...], written: tuple[tuple[bytes, int], ...]
 ) -> tuple[tuple[AuditEntry, ...], tuple[tuple[bytes, int], ...]]:
-    """Attach the list of changed records, `written`, to the first entry of `audit`.
+    """Copy `written`, the list of changed records, into the first audit entry in `audit`.
 
-    Returns `(updated entries, ())`, or `((), written)` if `audit` is empty.
+    Returns the updated entries and an empty tuple. If there is no entry to take the list, returns
+    both arguments unchanged.
     """
     if not audit:
         return (), written

@@ -57,10 +57,10 @@ COMMIT_S: Final = 30.0
 KEYRING_S: Final = 10.0
 """How long a batch waits for a keyring that another manager has stored."""
 MANY_CALLERS: Final = 6
-"""After a batch of at least this many writes, the batcher waits for more writes to queue up.
+"""A batch of at least this many writes indicates that many callers are writing at once.
 
-The manager's background work (deliveries and duties) has fewer concurrent writes than this, so
-background work alone never causes the wait.
+After such a batch, the batcher waits briefly so that the next batch can fill up. The manager's
+background work (deliveries and duties) does not reach this number by itself.
 """
 ENOUGH_WRITES: Final = MAX_WRITES // 2
 """The queue length at which the batcher stops waiting for more writes."""
@@ -137,10 +137,11 @@ class Batcher:
             await self._filled.wait()  # no timeout: the lane ends with the store
 
     async def collect(self, batch: list[Pending], took_s: float) -> None:
-        """Wait briefly for the callers of the finished `batch` to queue their next writes.
+        """Wait briefly after sending `batch`, so that more writes collect for the next batch.
 
-        The callers may have nothing more to write. So the wait is limited to `took_s`, the duration
-        of the batch, and at worst doubles the latency of a write.
+        Callers whose writes have just finished often write again at once. In case they do not, the
+        wait ends after at most `took_s`, the time that `batch` took. So it at worst doubles the
+        latency of a write.
         """
         finished = sum(write.done.done() for write in batch)  # the others are queued again
         expected = min(len(self._queue) + finished, ENOUGH_WRITES)
@@ -151,13 +152,19 @@ class Batcher:
                     await self._filled.wait()
 
     def merge_again(self, writes: list[Pending]) -> None:
-        """Put `writes` back at the front of the queue. They must not have been applied."""
+        """Put `writes` back at the front of the queue, to be retried in the next batch.
+
+        Call this only if it is certain that the engine did not apply them.
+        """
         self._queue.extendleft(reversed(writes))
         self._filled.set()
 
 
 class _Lane:
-    """A sender of transactions that has its own audit chain. `head` is the end of that chain."""
+    """One of the two senders that take turns sending batches to the storage engine.
+
+    Each lane appends to its own audit chain. `head` is the current end of that chain.
+    """
 
     def __init__(self, batcher: Batcher, head: ChainHead) -> None:
         self._batcher = batcher

@@ -33,7 +33,10 @@ from strongroom.cluster.store.records.kinds import Kind
 MAX_REMOVED: Final = 100_000
 """How many removed engine keys are remembered to detect replays; the oldest are dropped first."""
 MAX_SEALS: Final = 64
-"""How many ciphertext digests are remembered per engine key, if the record's id can be reused."""
+"""How many past ciphertexts of a record are remembered, as digests, to detect a replay.
+
+This applies only to records whose id can be used again after a removal.
+"""
 
 
 class _Past(msgspec.Struct, frozen=True, gc=False):
@@ -91,13 +94,20 @@ class History:
         return 0 if past is None else past.generation
 
     def floor(self, key: bytes) -> int:
-        """Return the last generation of a removed record, or 0 if none is known for `key`."""
+        """Return the generation that the record at `key` had when it was removed; 0 if unknown.
+
+        A new record at the same key starts above this number.
+        """
         past = self._removed.get(key)
         return 0 if past is None else past.generation
 
 
 def _judge_successor(past: _Past, generation: int, seal: bytes) -> str | None:
-    """Return why an update of an existing record looks like a replay, or None if it is valid."""
+    """Check an update of an existing record. Return None if it is valid, or else the problem.
+
+    `past` is the record's history. `generation` and `seal` (the digest of the ciphertext) describe
+    the update.
+    """
     # After a removal a new record may have a lower generation than the old one, so the ciphertext
     # is checked as well.
     if generation < past.generation or seal in past.earlier:
@@ -108,7 +118,11 @@ def _judge_successor(past: _Past, generation: int, seal: bytes) -> str | None:
 
 
 def _judge_return(kind: Kind, past: _Past, generation: int, seal: bytes) -> str | None:
-    """Return why a record that reappears after its removal is a replay, or None if it is valid."""
+    """Check a record that was removed and now exists again, which may be a replay.
+
+    `past` is the history of the removed record. `generation` and `seal` (the digest of the
+    ciphertext) describe the new record. Returns None if it is valid, or else the problem.
+    """
     if not kind.reuses_ids:
         return "a removed record came back"
     known = (past.seal, *past.earlier)
