@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 
 EARLIEST, LATEST = 0.5, 0.8
-"""The fractions of a certificate's lifetime between which it is renewed.
+"""The earliest and latest time to renew a certificate, as fractions of its lifetime.
 
-That is late enough to keep renewals rare, and early enough to survive an outage.
+Renewing late keeps renewals rare. The rest of the lifetime is a margin for a cluster outage.
 """
 
 RETURN_GRACE = timedelta(days=7)
@@ -30,11 +30,11 @@ def return_deadline(
     outages: Iterable[tuple[datetime, datetime]],
     grace: timedelta = RETURN_GRACE,
 ) -> datetime:
-    """Return the last time at which a node may still renew its expired certificate.
+    """Return the deadline for a node to come back and renew its expired certificate.
 
-    `outages` lists the (start, end) periods in which the cluster could not renew certificates, as
-    recorded when a manager is unlocked. If the certificate expired during an outage, the `grace`
-    period starts when that outage ended.
+    The deadline is normally `expired_at + grace`. If the certificate expired during a cluster
+    outage, the grace period starts at the end of the outage instead. `outages` has the (start, end)
+    of each outage. An outage is recorded when a manager is unlocked.
     """
     ends = [end for start, end in outages if start <= expired_at <= end]
     return max([expired_at, *ends]) + grace
@@ -46,9 +46,10 @@ def may_return(
     now: datetime,
     grace: timedelta = RETURN_GRACE,
 ) -> bool:
-    """Return whether a node's expired certificate is still in its renewal grace period at `now`.
+    """Return whether a node with an expired certificate has come back in time to renew it.
 
-    The calling code must also check that the node is active, and that the certificate is one of the
-    node's two most recent certificates.
+    This compares `now` with `return_deadline`, which explains the other parameters. The calling
+    code must also check that the node is active, and that the certificate is one of the node's two
+    most recent certificates.
     """
     return now <= return_deadline(expired_at, outage_windows, grace)

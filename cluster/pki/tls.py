@@ -29,16 +29,20 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 _REHEARSAL_ROUNDS = 8
-"""The maximum number of message exchanges in an in-memory test handshake. TLS 1.3 needs three."""
+"""The maximum number of message exchanges in a rehearsal. TLS 1.3 needs three.
+
+A rehearsal is a handshake in memory that tests a new TLS context before it is used.
+"""
 
 
 def server_context(
     chain_pem: bytes, key_pem: bytes, client_cas_der: Sequence[bytes] | None
 ) -> ssl.SSLContext:
-    """Return a TLS server context that requires client certificates if `client_cas_der` is given.
+    """Return a TLS context for a server.
 
-    `chain_pem` contains the server's certificate, followed by its intermediate CA. Raises
-    InvalidRequest if `key_pem` does not match the server's certificate.
+    `chain_pem` contains the server's certificate, followed by its intermediate CA. Clients must
+    present a certificate from a CA in `client_cas_der`. If that argument is None, clients need no
+    certificate. Raises InvalidRequest if `key_pem` does not match the server's certificate.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _harden(context)
@@ -179,12 +183,12 @@ def _read_leaf_identity(leaf: "x509.Certificate") -> SpiffeId:
 
 
 class LiveContext:
-    """A TLS server context that can be replaced without closing open connections.
+    """Lets a running server change its TLS context without closing open connections.
 
-    A listener receives its `SSLContext` only once, but a manager renews its certificate while
-    running. The listener therefore uses the fixed context `front`, whose SNI callback switches each
-    new handshake to the current context. OpenSSL still uses the verification flags of `front`, so
-    every new context must have the same flags.
+    A manager renews its certificate while running, but a listener's `SSLContext` cannot be
+    replaced. So the listener keeps the first context, which is the attribute `front`. At each
+    handshake, the SNI callback of `front` switches the connection to the newest context. OpenSSL
+    still uses the verification flags of `front`, so every new context must have the same flags.
     """
 
     def __init__(self, context: ssl.SSLContext) -> None:

@@ -130,7 +130,7 @@ def _check_signed(certificate: x509.Certificate, root: x509.Certificate) -> None
 
 @dataclass(frozen=True, slots=True)
 class ProvenCluster:
-    """A cluster's verified trust bundle, and the addresses where new machines join."""
+    """A client for joining a cluster whose CA certificates have been verified (proven)."""
 
     addresses: Sequence[str]
     """The managers' join addresses (host:port), in the order in which they are tried."""
@@ -141,10 +141,12 @@ class ProvenCluster:
     def prove(cls, addresses: Sequence[str], root_digest: str) -> Self:
         """Download the cluster's CA certificates, and verify them against `root_digest`.
 
-        Raises PermissionDenied if the cluster's root certificate has a different digest. Raises
-        InvalidRequest if the server demands a client certificate, which means that the address has
-        the wrong port. Also raises InvalidRequest if this process cannot create a memfd, which it
-        will need to load its new certificate.
+        `addresses` are the managers' join addresses. Raises PermissionDenied if the cluster's root
+        certificate has a different digest. Raises InvalidRequest in two cases:
+
+        - The server demands a client certificate, so the address has the wrong port.
+        - This process cannot create a memfd (a file in memory). It would use up the join token, and
+          then be unable to load its new certificate.
         """
         # Every join, enrolment and sign-on begins here, so no token is spent in vain.
         require_memory_files()
@@ -175,11 +177,13 @@ class ProvenCluster:
         headers: Mapping[str, str] | None = None,
         failover: Failover | None = None,
     ) -> R:
-        """Send `request` to a manager and return the response. Error responses are raised.
+        """Send `request` to a manager, and return the response or raise the manager's error.
 
-        If a manager has no quorum, the next manager is tried. Retrying is safe, because managers
-        recognize a repeated request by the public key that it contains. Pass the `failover` object
-        of an earlier call to skip the managers that have already failed.
+        If a manager has no quorum, the next manager is tried. Retrying is safe: the request
+        contains the sender's public key, by which managers recognize a repetition.
+
+        `failover` tracks which managers have failed. Pass the same object to several calls, so that
+        later calls skip those managers.
         """
         failover, failures = failover or Failover(self.addresses), list[errors.Unavailable]()
         while True:

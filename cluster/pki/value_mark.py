@@ -24,13 +24,14 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 _RANDOM: Final = 10
 """How many characters of a request id stay random when a mark replaces the rest."""
 _MARK_SIZE: Final = 10
-"""The size in bytes of the value digest embedded in a request id (16 base32 characters)."""
+"""The size in bytes of the mark in a request id. In base32 it takes 16 characters."""
 
 
 def private_mark(key_pem: SecretBytes, name: str, value: SecretBytes) -> bytes:
-    """Return the HMAC-SHA-256 of `value`, with a key derived from `key_pem` and `name`.
+    """Return a mark of `value` that must stay private: send it only to managers.
 
-    Send the 32-byte result only to managers.
+    The mark is an HMAC-SHA-256 of 32 bytes. The HMAC key is derived from the operator's private key
+    (`key_pem`) and the secret's name (`name`).
     """
     key = hmac.digest(key_pem.reveal(), b"strongroom value mark 2: " + name.encode(), "sha256")
     return hmac.digest(key, value.reveal(), "sha256")
@@ -48,5 +49,8 @@ def marked(request_id: str, key_pem: SecretBytes, name: str, value: SecretBytes)
 
 
 def salt_of(key_pem: SecretBytes, text: str) -> bytes:
-    """Derive a salt from `text` that cannot be computed without the private key `key_pem`."""
+    """Derive a salt from `text` and from the operator's private key in `key_pem`.
+
+    Nobody can compute the salt without that key.
+    """
     return hmac.digest(key_pem.reveal(), b"strongroom value mark 1: " + text.encode(), "sha256")

@@ -77,12 +77,12 @@ def is_own_host(host: str) -> bool:
 
 
 def api_address(text: str) -> str:
-    """Return `HOST:PORT` of a manager's API, to which agents and operators connect."""
+    """Normalize `text` to `HOST:PORT`. The default port is that of a manager's API."""
     return _parse_address_to_connect(text, API_PORT)
 
 
 def join_address(text: str) -> str:
-    """Return `HOST:PORT` of a manager's join listener."""
+    """Normalize `text` to `HOST:PORT`. The default port is the one where new machines join."""
     return _parse_address_to_connect(text, JOIN_PORT)
 
 
@@ -122,7 +122,11 @@ def _parse_address_to_connect(text: str, default_port: int) -> str:
 
 
 class LoopbackUrl(NamedTuple):
-    """The parts of a URL: `target` is for the request line, `authority` for the Host header."""
+    """A parsed health check URL, which points to this machine.
+
+    For `http://localhost:8080/ready`, `authority` (the Host header) is `localhost:8080`, and
+    `target` is `/ready`.
+    """
 
     addresses: tuple[str, ...]
     """The IP addresses to try, in order."""

@@ -19,10 +19,11 @@ class Access(TypedDict):
     Anyone who can give the secret to a service can get its value.
     """
     by: Literal["role", "scope", "team", "service"]
-    """Where the access comes from.
+    """Why the operator or group has the access.
 
-    `role` is the admin role. `scope` is the set of labels that a deployer may manage. `team` is a
-    team's grant. `service` means that the operator controls a service that has the secret.
+    `role`: the operator is an admin. `scope`: the operator is a deployer who may manage objects
+    with the secret's labels. `team`: the access was granted to a team. `service`: the operator
+    controls a service that has the secret.
     """
     team: str
     group: str
@@ -32,10 +33,11 @@ class Access(TypedDict):
     service: str
     """The service through which the secret is accessible; empty if hidden from the caller."""
     waits_for: str
-    """What is still needed before the access takes effect, or empty if it is in effect.
+    """What must still happen before the access works; empty if it works now.
 
-    The values are `admission` (after a restore), `enrolment`, `login`, and `provider` (a sign-on
-    provider must be configured).
+    `admission`: a restore disabled the access, and an admin must approve it. `enrolment`: the
+    operator must obtain a certificate. `login`: the operator must log in. `provider`: a sign-on
+    provider must be configured.
     """
 
 

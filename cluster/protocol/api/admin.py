@@ -45,10 +45,10 @@ class UnlockRequest(Body):
 
 
 class RenewRequest(Body):
-    """A request from root on the manager's machine to renew an operator's certificate.
+    """A request by root to renew the certificate of the operator called `name`.
 
-    `authority` is an optional CA certificate that the operator trusts. The request is rejected if
-    that CA belongs to a different cluster.
+    To avoid renewing in the wrong cluster, set `authority` to a CA certificate of the intended
+    cluster. A manager of any other cluster then rejects the request.
     """
 
     name: str
@@ -74,7 +74,7 @@ class RestoreRequest(Body):
 
 
 class MigrateRequest(Body):
-    """The engine to move the store to."""
+    """A request to move the cluster's records to the storage engine named in `to`."""
 
     to: str
 
@@ -105,7 +105,7 @@ class LocalStatus(TypedDict):
 
 
 class MemberCheck(TypedDict):
-    """One result of `strongroom doctor`."""
+    """The result of one check that `strongroom doctor` runs on the cluster's managers."""
 
     name: str
     strength: str
@@ -158,11 +158,12 @@ class RestoredOperator(RestoredNode):
 
 
 class Restored(TypedDict):
-    """The result of a restore, sent in the progress stream before the final step.
+    """The result of a restore, sent just before the final progress report.
 
-    `as_of` is the backup's creation time in Unix seconds. A restore disables access until an admin
-    approves it again. `nodes` lists the disabled nodes. `rights` lists the other disabled access,
-    such as teams' grants.
+    `as_of` is the backup's creation time in Unix seconds. `reply` has the certificate of the
+    restored cluster's first operator. A restore disables existing access until an admin approves it
+    again. `nodes` and `operators` list who is affected. `rights` lists the other disabled
+    permissions, such as teams' grants.
     """
 
     reply: FirstOperator
@@ -173,10 +174,10 @@ class Restored(TypedDict):
 
 
 class Review(TypedDict):
-    """The access that an admin should review after a quorum recovery.
+    """Who has access to the cluster after a quorum recovery, for an admin to review.
 
-    The entries in `rights` and `waiting_nodes` are disabled until an admin approves them. The
-    entries in `operators` and `unlock_keys` still work.
+    The permissions in `rights`, such as teams' grants, and the nodes in `waiting_nodes` are
+    disabled until an admin approves them. The entries in `operators` and `unlock_keys` still work.
     """
 
     rights: list[Right]
@@ -197,8 +198,9 @@ class Step(TypedDict, total=False):
 class LostQuorum(TypedDict):
     """The state of a cluster that has lost its quorum, as this manager sees it.
 
-    The voting etcd members are given as host:port. `revision` is the newest revision in this
-    manager's data, or 0 if unknown.
+    `voters` lists the voting etcd members, `unreachable` lists the members that do not respond, and
+    `own` is this manager's member. All are given as host:port. `revision` is the newest revision in
+    this manager's data, or 0 if unknown.
     """
 
     own: str
@@ -299,4 +301,4 @@ def recover_quorum(*, body: RecoverRequest) -> Iterator[Step]:
 
 @operation("POST", "/admin/recover-space", listener="admin")
 def recover_space() -> EngineSpace:
-    """Free space in this manager's engine and accept writes again."""
+    """Free space in this manager's full storage engine, so that writes work again."""
