@@ -20,7 +20,7 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentParts:
-    """The parts of a running agent that a volume driver uses."""
+    """The components that the agent passes to the Docker volume plugin when creating it."""
 
     config: AgentConfig
     clock: Clock
@@ -49,13 +49,23 @@ class VolumeDriver:
         """Stop the volume driver. The volumes stay mounted, so containers keep their files."""
 
     def record_results(self, results: Iterable[wire.ServiceResult]) -> None:
-        """Remember each service's error, if any, from the latest update of the services' files."""
+        """Remember which services' files the agent has just failed to update, and why.
+
+        The driver uses these errors to tell the user why a container cannot start.
+        """
 
     def follow(self) -> None:
-        """Update each Docker volume so that it contains the current files of its service."""
+        """Copy each service's current files into the service's Docker volumes.
+
+        The agent calls this after every change to the files, so that the volumes follow the change.
+        """
 
     async def wait_for_image_checks(self) -> None:
-        """Wait briefly for the image signature checks that follow a change of signing policy."""
+        """Wait briefly until the signatures of the containers' images have been rechecked.
+
+        A signing policy says who must have signed an image. When a policy changes, the agent calls
+        this before it acknowledges the change to the manager.
+        """
 
     def sweep(self, now_s: float) -> None:
         """Do the periodic maintenance of the Docker volumes. `now_s` is a monotonic time."""
@@ -63,21 +73,26 @@ class VolumeDriver:
     def reports(
         self, _connection_id: int, _moved: Collection[str], /
     ) -> tuple[wire.VolumeReport, ...]:
-        """Return the status reports about Docker volumes that the manager still needs.
+        """Return reports that tell the manager how each service's Docker volumes are used.
 
-        Reports that were already sent on the given connection are left out.
+        Reports that were already sent on the given connection are left out. So are reports for the
+        service ids in `_moved`, which no longer have a task on this node.
         """
         return ()
 
     def report_engine(self, _connection_id: int, /) -> wire.EngineReport | None:
-        """Return a report for the manager that lists the containers waiting for their files.
+        """Return a report of the containers that Docker Engine cannot start without their files.
 
-        Returns None if the same report was already sent on the given connection.
+        The report is for the manager. Returns None if the same report was already sent on the given
+        connection.
         """
         return None
 
     def find_notices(self) -> dict[str, set[str]]:
-        """Return, for each service id, the reasons why its containers still use outdated files."""
+        """Return status messages about containers that might not use their new files yet.
+
+        The messages are keyed by service id. For example, a container's restart may have failed.
+        """
         return {}
 
     def find_restarting(self) -> set[str]:
@@ -87,7 +102,8 @@ class VolumeDriver:
     def find_containers(self, _is_wanted: Callable[[str], bool], /) -> Iterable[tuple[str, str]]:
         """Return (service name, container id) for each running container that uses a volume.
 
-        Only services for which `_is_wanted` returns True are included.
+        `_is_wanted` is a filter: it takes a service's name, and returns whether to include that
+        service's containers.
         """
         return ()
 
@@ -119,7 +135,10 @@ BuildMetricsListener = Callable[[str, Counters, Callable[[], AgentState]], Liste
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Features:
-    """The components that features add to an agent. A field is None if its feature is absent."""
+    """The functions through which the agent uses its optional features.
+
+    A field is None if this build does not include that feature.
+    """
 
     handle_http: ServiceHttpHandler | None = None
     build_log_reader: BuildLogReader | None = None
@@ -127,10 +146,12 @@ class Features:
     build_volume_driver: Callable[[AgentParts], VolumeDriver] | None = None
 
     def check_settings(self, config: AgentConfig, *, has_plugin_socket: bool) -> None:
-        """Raise InvalidRequest if a setting needs a feature that this build lacks.
+        """Raise InvalidRequest if `config` turns on a feature that is missing from this build.
 
-        Otherwise the agent would announce capabilities to the managers that it does not have, such
-        as checking container images.
+        `has_plugin_socket` means that systemd passed a socket, which turns on the Docker plugin.
+
+        Without this check, the agent could tell the managers that it verifies container images, for
+        example, although it has no code to do so.
         """
         if self.build_volume_driver is None and (has_plugin_socket or config.docker_plugin):
             raise InvalidRequest("this build has no Docker plugin; remove its setting or socket")

@@ -99,9 +99,10 @@ def _act_as_owner(directory: Path) -> None:
 
 
 def _install(data: "DataDirectory") -> str | None:
-    """Install the node's new key and certificate, or wait for the running agent to do so.
+    """Install the new key and certificate that are waiting in the agent's data directory.
 
-    Returns a message for the operator, or None after a timeout.
+    If the agent is running, it installs them itself, and this function only waits. Returns a status
+    message to print, or None if the wait timed out.
     """
     from strongroom.agent.trust import TrustHandover
     from strongroom.cluster.protocol.errors import AlreadyExists

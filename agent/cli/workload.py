@@ -31,9 +31,10 @@ class CallFailed(Exception):  # noqa: N818  # the message is already printed; it
 
 
 def ask(socket: str, operation: str, name: str | None = None) -> bytes:
-    """Send a request to the agent over the Unix socket `socket`, and return the response.
+    """Send a request to the agent's Unix socket at the path `socket`; return the response.
 
-    On failure, prints an error message and raises CallFailed.
+    `name` is the name of a secret, if `operation` needs one. On failure, prints an error message
+    and raises CallFailed.
     """
     try:
         return call(socket, operation, name)

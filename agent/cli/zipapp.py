@@ -111,7 +111,10 @@ def _add(module: str, directory: Path) -> None:
 
 
 def _compile(directory: Path, path: str) -> None:
-    """Write a .pyc file next to the source file `path`, which halves a command's run time."""
+    """Compile the source file `directory / path` into a .pyc file next to it.
+
+    With the .pyc files, the zipapp's commands take half as long.
+    """
     py_compile.compile(
         str(directory / path),
         cfile=str((directory / path).with_suffix(".pyc")),

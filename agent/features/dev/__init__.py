@@ -13,7 +13,11 @@ def is_active() -> bool:
 
 
 def exec_program(launch: Launch, *, is_unisolated: bool) -> int:
-    """Run a program as a service of the `strongroom dev` cluster, and return its exit code."""
+    """Run a program as a service of the `strongroom dev` cluster, and return its exit code.
+
+    `is_unisolated` means that the agent lacks permission to mount. The program then runs as the
+    calling user, without a sandbox.
+    """
     from strongroom.agent.features.dev.launch import exec_in_dev
 
     return exec_in_dev(launch, is_unisolated=is_unisolated)

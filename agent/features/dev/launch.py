@@ -24,7 +24,8 @@ from strongroom.cluster.protocol import dev_paths
 def exec_in_dev(launch: Launch, *, is_unisolated: bool) -> int:
     """Run a service's program in `strongroom dev`, and return the program's exit code.
 
-    The directory of `strongroom-agent` is added to the program's PATH.
+    `is_unisolated` means that the agent lacks permission to mount. The program then runs as the
+    calling user, without a sandbox. In either case, `strongroom-agent` is on the program's PATH.
     """
     environment = dict(launch.environment or {})
     if environment["PATH"] == DEFAULT_PATH:
@@ -38,7 +39,11 @@ def exec_in_dev(launch: Launch, *, is_unisolated: bool) -> int:
 
 
 def _exec_unisolated(launch: Launch) -> int:
-    """Replace this process with the program; return an exit code only if that fails."""
+    """Run the service's program as the calling user, without a sandbox.
+
+    The program replaces this process. This function returns an exit code only if the program cannot
+    be started.
+    """
     environment = dict(launch.environment or {})
     for variable in ("USER", "LOGNAME"):
         if environment.get(variable) == launch.user_name:

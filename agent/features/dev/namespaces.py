@@ -48,10 +48,10 @@ def enter_user_namespace() -> None:
 
 
 def make_run_private() -> None:
-    """Mount a tmpfs over /run, and bind-mount the original entries of /run into it.
+    """Give this process its own /run, in which new mount points do not affect the host.
 
-    /run/secrets and /run/strongroom are left out. Call this in a new mount namespace. Mount points
-    that are later created in /run then disappear with the namespace.
+    Call this in a new mount namespace. It mounts a tmpfs over /run. Then it bind-mounts everything
+    from the original /run into the tmpfs, except /run/secrets and /run/strongroom.
     """
     with linux.opened(_RUN, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as covered:
         linux.mount("strongroom-run", str(_RUN), "tmpfs", os.ST_NOSUID | os.ST_NODEV, "mode=0755")

@@ -32,10 +32,10 @@ from strongroom.cluster.protocol.service_ids import IdRange
 
 
 def find_isolation(secrets: Path) -> str:
-    """Return how well this process can isolate services from each other.
+    """Return how well this process can isolate services, such as `dev_paths.FULL_ISOLATION`.
 
-    The necessary system calls are tried out, because even root may lack permission to mount inside
-    a container.
+    Even root may lack permission to mount inside a container. So this function tries the system
+    calls, with a test mount in the directory `secrets`.
     """
     if _can_isolate(secrets, allow_swap=False):
         return dev_paths.FULL_ISOLATION
@@ -49,9 +49,10 @@ def _can_isolate(secrets: Path, *, allow_swap: bool) -> bool:
 
 
 def _try_isolating(secrets: Path, *, allow_swap: bool) -> None:
-    """Try the privileged system calls needed to mount a tmpfs and to sandbox a program.
+    """Try the system calls that isolate a service, and raise an exception if any is refused.
 
-    The calls are made in new namespaces. An exception is raised if any call is refused.
+    This enters new namespaces, mounts a test tmpfs in the directory `secrets`, and changes the uid.
+    With `allow_swap`, a tmpfs that can be swapped to disk is good enough.
     """
     linux.unshare(linux.CLONE_NEWNS | linux.CLONE_NEWIPC | linux.CLONE_NEWPID)
     linux.mount("none", "/", "", linux.MS_REC | linux.MS_PRIVATE)

@@ -18,7 +18,9 @@ from strongroom.cluster.protocol.printable import printable
 def build_path(launch: Launch, *, is_unisolated: bool) -> str:
     """Return the PATH for a service's program: the user's PATH, then the system directories.
 
-    Unless `is_unisolated`, directories that the service's uid cannot access are left out.
+    Normally the program runs under the service's uid, so directories that this uid cannot access
+    are left out. If `is_unisolated` is true, the program runs as the user, and those directories
+    stay.
     """
     # Through the cluster's own link, `strongroom-agent get` would not look in the program's /run.
     links = Path(dev_paths.get_dev_directory(), dev_paths.PROGRAMS)
@@ -30,9 +32,10 @@ def build_path(launch: Launch, *, is_unisolated: bool) -> str:
 
 
 def _warn_if_unreachable(launch: Launch) -> None:
-    """Warn if the service's uid cannot execute the program that is found on the user's PATH.
+    """Warn if the program is on the user's PATH, but the service is not allowed to run it.
 
-    Without the warning, a system program with the same name would silently run instead.
+    The service could then run a system program with the same name instead, and the user would not
+    notice.
     """
     name = launch.argv[0]
     if "/" in name or name == "strongroom-agent":
