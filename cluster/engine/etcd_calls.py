@@ -42,7 +42,10 @@ from strongroom.cluster.protocol import errors
 
 APPLIED = b"+"
 CANCELLED = b"x"
-"""The value stored in etcd under a cancelled request id. A committed id has `APPLIED` instead."""
+"""The value that is stored under a transaction's request id if it was cancelled.
+
+If the transaction was committed, `APPLIED` is stored instead.
+"""
 READ_GIVE_UP_S: Final = 5.0
 RETRY_S: Final = (0.02, 0.1)
 """The range, in seconds, of the random delay before a request to etcd is retried."""
@@ -69,7 +72,11 @@ def build_transaction(
 
 
 def build_cancellation(request_id: bytes, lease: int) -> pb.TxnRequest:
-    """Return the transaction that prevents a request id from ever committing."""
+    """Build an etcd request that cancels the transaction with the given `request_id`.
+
+    The request marks the id as cancelled, unless the transaction has already been committed. etcd
+    deletes the mark when the etcd lease with the id `lease` expires.
+    """
     return pb.TxnRequest(
         compare=[_build_id_compare(request_id)],
         success=[_build_id_record(request_id, CANCELLED, lease)],
@@ -79,7 +86,10 @@ def build_cancellation(request_id: bytes, lease: int) -> pb.TxnRequest:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """The outcome of a transaction in which a condition was false; etcd does not say which."""
+    """The outcome of a transaction that was not applied, because a condition was false.
+
+    etcd reports the revision at which it checked the conditions, but not which condition failed.
+    """
 
     revision: int
 
@@ -184,12 +194,16 @@ class EtcdCalls:
     ) -> pb.TxnResponse | interface.Committed | interface.Cancelled | interface.OutcomeUnknown:
         """Send a transaction repeatedly, until etcd replies or `give_up_s` seconds have passed.
 
-        `build` takes the id of the etcd lease under which `request_id` is recorded, and returns the
-        transaction.
+        Each attempt calls `build` with the id of an etcd lease, and sends the transaction that it
+        returns.
 
         Normally returns etcd's reply. Returns OutcomeUnknown after a timeout, for example if there
-        is no majority. If etcd is full, the outcome is looked up by `request_id`, and may be
-        Committed or Cancelled. Raises StorageFull or TransactionTooLarge if nothing was written.
+        is no majority.
+
+        If etcd's database is full, etcd sends an error but may have applied the transaction. The
+        real outcome is then looked up by `request_id`, and returned.
+
+        Raises StorageFull or TransactionTooLarge only if it is certain that nothing was written.
         """
         attempts = _Attempts()
         try:
@@ -261,7 +275,7 @@ class EtcdCalls:
         await asyncio.sleep(self._entropy.uniform(*RETRY_S))
 
     async def retry(self, ask: Callable[[], Awaitable[Result]]) -> Result:
-        """Repeat a read until etcd replies, for at most `READ_GIVE_UP_S`.
+        """Call `ask`, which reads from etcd, until etcd replies or `READ_GIVE_UP_S` has passed.
 
         When the time is up, raises NoQuorum if the member was reached, and Unavailable if it was
         not. Raises Compacted, StorageFull or InvalidRequest if etcd refuses the read.
@@ -327,7 +341,10 @@ class _Attempts:
         self.reason = "the storage engine does not answer"
 
     def note(self, fate: etcd_channel.Fate, reason: str) -> None:
-        """Record that an attempt to send the transaction failed, and why."""
+        """Record a failed attempt to send the transaction.
+
+        `fate` says whether etcd may have applied it anyway, and `reason` is the error text.
+        """
         self.may_be_applied = self.may_be_applied or fate is etcd_channel.Fate.UNKNOWN
         self.found_engine_full = fate is etcd_channel.Fate.FULL
         self.reason = reason

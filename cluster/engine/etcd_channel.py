@@ -81,7 +81,10 @@ class Fate(enum.Enum):
 
 
 def fate_of(error: grpc.aio.AioRpcError) -> Fate:
-    """Return what a gRPC error means for the request's outcome; in doubt, UNKNOWN."""
+    """Classify a gRPC error by what happened to the request, such as not sent or refused.
+
+    An unrecognised error gives `Fate.UNKNOWN`, because the request may have been applied.
+    """
     text = error.details() or ""
     match error.code():
         case grpc.StatusCode.INVALID_ARGUMENT | grpc.StatusCode.UNIMPLEMENTED:
@@ -101,7 +104,10 @@ def fate_of(error: grpc.aio.AioRpcError) -> Fate:
 
 
 def entry_of(kv: pb.KeyValue) -> Entry:
-    """Return a stored key and value, without the keyspace prefix."""
+    """Convert a key-value pair from etcd into an `Entry`.
+
+    The key's first byte is removed. It only separates stored data from request ids and elections.
+    """
     return Entry(kv.key[1:], kv.value, kv.create_revision, kv.mod_revision)
 
 
@@ -226,9 +232,9 @@ class _Outstanding:
 
     call: "grpc.aio.UnaryUnaryCall[Any, Any]"
     term: int
-    """The Raft term in which the request was sent.
+    """The Raft term (election number) that was current when the request was sent.
 
-    If no term was known at that time, this is the first term learnt afterwards.
+    If the term was not known yet, it is filled in later.
     """
     is_given_up: bool = False
 

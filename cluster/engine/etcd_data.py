@@ -139,7 +139,10 @@ class _Database:
 
 
 def meta_checksum(content: bytes) -> int:
-    """Return the 64-bit FNV-1a hash, by which bbolt recognises a torn meta page."""
+    """Return the checksum (64-bit FNV-1a) of a meta page, which is a bbolt file's header.
+
+    A wrong checksum reveals a page that was only partly written.
+    """
     value = 0xCBF29CE484222325
     for byte in content:
         value = (value ^ byte) * 0x100000001B3 % (1 << 64)

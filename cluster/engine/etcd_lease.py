@@ -32,25 +32,28 @@ from strongroom.cluster.host.system import Clock
 log = structlog.get_logger()
 
 ROLL_S = 60
-"""For how many seconds new request ids are attached to the same etcd lease.
+"""The seconds after which `RollingLease` switches to a new etcd lease.
 
-A short time limits the number of ids that expire at once.
+All request ids on a lease expire together. Frequent switches keep these groups small.
 """
 FEW_IDS: Final = 100
 IDLE_ROLL_S: Final = 600
-"""For how many seconds an etcd lease is reused while it has fewer than `FEW_IDS` request ids.
+"""The seconds after which `RollingLease` switches to a new etcd lease in an idle cluster.
 
-Each lease causes disk writes, both when it is created and when it expires. So an idle cluster
-replaces its lease less often than a busy cluster does.
+This replaces `ROLL_S` while the lease has fewer than `FEW_IDS` request ids. Switching less often
+saves disk writes, which happen whenever a lease is created or expires.
 """
 MARGIN_S = 60
 CALL_S = 2.0
 WRITE_S: Final = 8.0
-"""The timeout for writes in the election for a duty. They must reach a majority's disks."""
+"""The timeout for creating an etcd lease, and for writing the key that wins a duty.
+
+It is long because a majority of the members must write the change to disk.
+"""
 SHORTEST_TTL_S = 2
 RETRY_S: Final = 0.2
 RECHECK_S: Final = 5.0
-"""How long a candidate for a duty watches the duty's etcd key before reading the key again."""
+"""The maximum seconds between a waiting manager's checks of whether a duty is vacant."""
 
 
 class RollingLease:
@@ -68,7 +71,11 @@ class RollingLease:
         self._granting = asyncio.Lock()
 
     async def current(self) -> int:
-        """Return a lease that lasts at least `REQUEST_TTL_S`. Raises AioRpcError, NewTerm."""
+        """Return the id of the etcd lease to which the next request id should be attached.
+
+        The lease will last at least another `REQUEST_TTL_S` seconds. Raises AioRpcError or NewTerm
+        if a new lease is needed and cannot be created.
+        """
         async with self._granting:
             now_s = self._clock.boottime_s()
             if now_s - self._granted_s >= (IDLE_ROLL_S if self._ids < FEW_IDS else ROLL_S):
@@ -130,12 +137,16 @@ class EtcdDuty:
         self._lease = lease
         self._ttl_s = ttl_s
         self._until_s = sent_s + ttl_s
-        """The time, on the boot clock, until which the duty's etcd lease is certain to last."""
+        """The earliest time at which the duty's etcd lease can expire, in seconds since boot."""
         self._ended = asyncio.Event()
         self._keeping = asyncio.create_task(self._keep_lease_alive(), name="etcd-duty")
 
     def confirm(self, revision: int) -> None:
-        """Store in `guard` the `revision` at which this process won the duty."""
+        """Record that this process has won the duty, by a write at the given `revision`.
+
+        Transactions use that revision, through `guard`, to check that no other process has taken
+        over.
+        """
         self.guard = StillElected(self.guard.key, revision)
 
     @property
@@ -198,7 +209,7 @@ class EtcdDuty:
 
 
 class EtcdCampaigns:
-    """The duties this process holds or waits for."""
+    """Takes part in the elections for duties, and tracks the duties that this process has won."""
 
     def __init__(self, channel: etcd_channel.EtcdChannel, clock: Clock) -> None:
         self._channel = channel
@@ -215,7 +226,12 @@ class EtcdCampaigns:
     async def campaign(
         self, name: bytes, holder: str, ttl_s: float, *, take_over: bool = False
     ) -> EtcdDuty:
-        """Wait until this process holds the duty; retries after engine errors."""
+        """Run for election to the duty called `name`, and wait until this process wins.
+
+        `holder` identifies this process, and `ttl_s` is the TTL of the duty's etcd lease. If
+        `take_over` is true, the current holder is replaced at once. Failed requests to etcd are
+        retried.
+        """
         ttl = max(math.ceil(ttl_s), SHORTEST_TTL_S)
         while True:
             self._channel.check_open()
@@ -231,9 +247,10 @@ class EtcdCampaigns:
     async def _try_to_win(
         self, name: bytes, holder: str, ttl_s: int, *, take_over: bool
     ) -> EtcdDuty | None:
-        """Try once to win the duty `name`; return None if another process holds it.
+        """Try once to win a duty, and return None if another process holds it.
 
-        A lease that was created for a failed attempt is revoked.
+        The parameters are those of `campaign`. A failed attempt revokes any etcd lease that it
+        created.
         """
         read = pb.RangeRequest(key=etcd_channel.CAMPAIGN + name)
         holders = (await self._channel.ask(etcd_channel.RANGE, read, timeout_s=CALL_S)).kvs
