@@ -43,10 +43,10 @@ _UNKNOWN: Final = "Object contains unknown field "
 
 
 def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
-    """Decode the JSON `content` into the type `declared`, or raise InvalidRequest.
+    """Decode a JSON request body into an instance of the class given as `declared`.
 
-    `reference` is the documentation that the error message points to. The default is the API
-    reference.
+    Raises InvalidRequest if `content` is not valid for that class. The error message ends with
+    "see" and the text in `reference`, which by default names the API reference.
     """
     try:
         decoded = msgspec.json.decode(content, type=validated_type(declared))
@@ -60,12 +60,12 @@ def decode_body(content: bytes, declared: type[T], reference: str = "") -> T:
 
 
 def convert_body(content: object, declared: type[T], reference: str = "") -> T:
-    """Convert already parsed JSON to the type `declared`, or raise InvalidRequest."""
+    """Validate and convert a body like `decode_body`, but from JSON that is already parsed."""
     return decode_body(msgspec.json.encode(content), declared, reference)
 
 
 def body_fields(body: type) -> dict[str, Any]:
-    """Return the types of a body's fields, inherited ones included."""
+    """Map each field name of a `Body` subclass to its type, including inherited fields."""
     hints = get_type_hints(body, include_extras=True).items()
     return {name: hint for name, hint in hints if get_origin(hint) is not ClassVar}
 

@@ -52,11 +52,14 @@ async def long_poll(
     wait_s: float,
     rest_s: Callable[[T], float] = lambda _found: 0.0,
 ) -> T:
-    """Call `look` until `is_over(result)` is true, and return the last result.
+    """Wait until the store reaches a state that a client is waiting for.
 
-    `look` is called at once, and again whenever `view` changes. The wait ends after `wait_s`
-    seconds; 0 means no waiting. `rest_s` takes the previous result, and returns how long to pause
-    before the next call. The pause combines a burst of changes into one call.
+    `look` reads the current state, and `is_over` returns whether that state ends the wait. `look`
+    is called at once, and again whenever `view` changes. Its last result is returned, after at most
+    `wait_s` seconds.
+
+    `rest_s` takes the previous result, and returns how long to pause before calling `look` again.
+    With a pause, a burst of changes causes only one call.
 
     The client could lose its rights during the wait. So `look` must check them each time, with
     `Edge.current`.
@@ -112,8 +115,9 @@ class Edge:
     def _refuse_operator(self, request: Request) -> None:
         """Raise NoQuorum if `request` comes from an operator.
 
-        Call this method when this manager is cut off from the majority. Its records may then be
-        outdated, and the operator may even have been added or removed in the meantime.
+        Call this method when this manager is cut off from the majority. The manager cannot
+        authenticate operators reliably then, because other managers may have added or removed
+        operators without its knowledge.
         """
         caller = caller_of(request.scope)
         if caller is None or caller.identity.kind is not Kind.OPERATOR:
@@ -146,9 +150,10 @@ class Edge:
         return principal
 
     def current(self, principal: Principal) -> Principal:
-        """Return `principal` with up-to-date rights, to authorise a long poll again.
+        """Look up the rights of `principal` again, and return an updated `Principal`.
 
-        Raises Unauthenticated if the principal's certificate is no longer accepted.
+        A long poll calls this method because rights can change while the request waits. Raises
+        Unauthenticated if the principal's certificate is no longer accepted.
         """
         caller = principal.caller
         return principal if caller is None else principal_of(caller, self.store.view)
@@ -158,9 +163,10 @@ class Edge:
         return str(self.store.revision(self.store.view.revision))
 
     async def context(self, request: Request) -> RequestContext:
-        """Authenticate a write request, and return its principal, request id and content digest.
+        """Authenticate a write request, and return the `RequestContext` that a write needs.
 
-        The digest distinguishes a retry from a different request that reuses the id. If the client
+        The context holds the principal, the request id and a digest of the request. A request
+        counts as a retry only if both its id and its digest match an earlier request. If the client
         sent no id, a random id is used, and the request cannot be retried safely.
         """
         principal = await self.principal(request)
@@ -181,19 +187,21 @@ class Edge:
         )
 
     def _digest(self, content: bytes) -> str:
-        """Return a keyed digest of a request.
+        """Hash the content of a request with a secret key of the store.
 
-        An unkeyed digest would let a reader of the store guess short secret values.
+        The digest is stored, and the request may contain a short password. With a plain hash,
+        anybody who reads the digest could find that password by brute force.
         """
         return self.store.engine_key("request-digest", hashlib.sha256(content).hexdigest()).hex()
 
     @asynccontextmanager
     async def waiting(self, principal: Principal, wait_s: float) -> AsyncIterator[None]:
-        """Reserve a slot for a long poll while the `async with` block runs.
+        """Count a request toward the limit on concurrent long polls while the block runs.
 
-        If `wait_s` is 0, the request does not wait and needs no slot. Otherwise the block is
-        interrupted with NoQuorum if this manager loses the majority. The client then tries another
-        manager.
+        If this manager loses the majority, the block is interrupted with NoQuorum, and the client
+        tries another manager.
+
+        `wait_s` is how long the client wants to wait. If it is 0, this method does nothing.
         """
         busy = "too many requests are waiting on this manager; try again later, or without `wait`"
         if not wait_s:
@@ -228,14 +236,17 @@ class Edge:
 
 
 def _list_managers(view: View) -> bytes:
-    """Return the API addresses of the active managers, as a header's value."""
+    """Return the active managers' API addresses, joined by commas for a response header."""
     records = sorted((stored.record for stored in view.managers.intact()), key=lambda m: m.name)
     active = (record.api_address for record in records if record.state is ManagerState.ACTIVE)
     return quote(",".join(active), safe=",:[]").encode()
 
 
 def labels_of(pairs: Sequence[str]) -> dict[str, str]:
-    """Return repeated `key=value` parameters as labels, or raise InvalidRequest."""
+    """Parse the `key=value` strings of a query into a dictionary of labels.
+
+    Raises InvalidRequest if a string has another form, or if a key occurs twice.
+    """
     labels: dict[str, str] = {}
     for pair in pairs:
         key, equals, value = pair.partition("=")
@@ -257,10 +268,11 @@ class LocalEdge(Edge):
 
 
 def with_cluster(admin: ASGIApp, cluster: Callable[[], ASGIApp]) -> ASGIApp:
-    """Return an ASGI application that combines the admin API and the cluster API.
+    """Add the cluster API to `admin`, the ASGI application of the admin socket.
 
-    Requests under `/v1/` go to the application that `cluster()` returns. That call raises an error
-    while the manager is locked. All other requests go to `admin`.
+    For a path under `/v1/`, the returned application calls `cluster()` to get the cluster API, and
+    forwards the request to it. While the manager is locked, `cluster()` raises an error, which
+    becomes the response. All other requests go to `admin`.
     """
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:

@@ -25,9 +25,10 @@ log = structlog.get_logger(__name__)
 CLIENT_GONE: Final = 400
 REVISION_HEADER: Final = "strongroom-revision"
 _REVISION: Final = "strongroom.revision"
-"""The ASGI scope key of a function that returns the store's revision.
+"""The key under which `add_revision_header` stores its callback in a request's ASGI scope.
 
-Error responses put that revision in a header. Only authenticated requests have this key.
+The error handler calls the callback to put the store's revision in a response header. Only
+authenticated requests have this key.
 """
 
 

@@ -29,8 +29,8 @@ CLOSE: Final = (b"connection", b"close")
 VALUE_BYTES: Final = 512_000
 """The maximum size of a request body that carries a secret's value.
 
-This is slightly above the maximum size of a secret. A value that is just too large therefore
-reaches the route's handler, whose error states the exact limit.
+This limit is slightly above the maximum size of a secret. If a value is only a little too large,
+the route's handler refuses it, with a message that states the exact maximum.
 """
 LENGTH_DIGITS: Final = 18
 """The maximum number of digits in Content-Length. With more, the body counts as too large."""
@@ -38,7 +38,7 @@ LENGTH_DIGITS: Final = 18
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """The parameters of a token bucket."""
+    """A rate limit: `per_s` requests per second on average, and up to `burst` at once."""
 
     per_s: float
     burst: float
@@ -77,8 +77,8 @@ class RateLimiter:
 class Limits:
     """ASGI middleware that limits each client's rate, the total concurrency, and body sizes.
 
-    Up to `concurrency` requests may upload their bodies at once, and as many again may run their
-    handlers. The two counts are separate so that slow uploads do not block other requests.
+    `concurrency` limits two separate counts: the requests that are uploading a body, and the
+    requests that are being handled. So slow uploads do not block other requests.
     """
 
     app: ASGIApp
@@ -200,7 +200,10 @@ def _address(scope: Scope) -> str:
 
 
 def _declared_length(scope: Scope) -> int | None:
-    """Return the declared length of a request's body, or None for a chunked one."""
+    """Return the size of a request's body according to its Content-Length header.
+
+    Returns None for a chunked body, 0 for no body, and `sys.maxsize` for an invalid header.
+    """
     for name, value in scope["headers"]:
         if name == b"content-length":
             return int(value) if value.isdigit() and len(value) <= LENGTH_DIGITS else sys.maxsize

@@ -13,9 +13,9 @@ from strongroom.cluster.protocol.api.declaration import Operation
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 _STEMS: Final = {"confine": "confin", "canary": "canar"}
-"""The parameters that restrict a secret's delivery, mapped to their word stems.
+"""Maps each parameter that is checked for misspellings to its word stem.
 
-A stem detects wrong forms of the name, such as `confined` or `canaries`.
+An unknown parameter counts as a misspelling if it contains a stem, as `confined` and `canaries` do.
 """
 _SIMILARITY: Final = 0.82
 """The minimum difflib ratio at which an unknown parameter counts as a misspelling.
@@ -26,15 +26,20 @@ do not count as misspellings of `confine`.
 
 
 def restrictions_of(operation: Operation[..., object]) -> list[str]:
-    """Return the restricting parameters (`confine`, `canary`) that `operation` accepts.
+    """Return which of the parameters `confine` and `canary` an API operation accepts.
 
-    Both query parameters and body fields count.
+    These parameters restrict which nodes get a secret. The operation may accept them in the query
+    string or in the body.
     """
     return [name for name in _STEMS if name in operation.types or hasattr(operation.body, name)]
 
 
 def refuse_near_misses(operation: Operation[..., object], sent: Iterable[str]) -> None:
-    """Raise InvalidRequest if a query parameter in `sent` misspells `confine` or `canary`."""
+    """Raise InvalidRequest if a query parameter looks like a typo of `confine` or `canary`.
+
+    `sent` holds the names of the request's query parameters. Each of the two words is checked only
+    if `operation` accepts it.
+    """
     unknown = [name.lower() for name in sent if name not in operation.types]
     for right in restrictions_of(operation) if unknown else ():
         has_stem = any(_STEMS[right] in name for name in unknown)
