@@ -123,7 +123,10 @@ class LocalManager:
             raise errors.Conflict(f"{file.parent} is no writable directory; correct {flag}")
 
     def require_key(self) -> None:
-        """Load the unlock key before a change that needs it, and verify it if possible."""
+        """Read the unlock key now, so that a missing key stops setup before a step needs it.
+
+        If the manager is serving, it also checks that the key is correct. A dry run does nothing.
+        """
         if self._choices.dry_run:
             return
         self._key_text()
@@ -145,7 +148,11 @@ class LocalManager:
         settings_file.write(self._choices.new_settings)
 
     def configure_needrestart(self) -> None:
-        """Stop `needrestart` from restarting a manager that a person would have to unlock."""
+        """Exempt the manager from automatic restarts, unless it can unlock itself.
+
+        The system tool `needrestart` restarts daemons after package upgrades. The manager would
+        then stay locked until a person entered the unlock key.
+        """
         if fetch_status(self._choices)["unlocks_by_itself"]:
             NEEDRESTART_FILE.unlink(missing_ok=True)
         else:  # also without needrestart, which an upgrade of the distribution may bring
@@ -255,7 +262,11 @@ class LocalManager:
         units.remove_file(units.UNLOCK_DROP_IN, self._record)
 
     def delete_credential(self) -> None:
-        """Delete systemd's copy of the unlock key, after verifying the user's own copy."""
+        """Delete the systemd credential that holds the unlock key.
+
+        The user must supply the key first, so that the only copy is not deleted. Raises Conflict if
+        the manager is still configured to unlock itself.
+        """
         if fetch_status(self._choices)["unlocks_by_itself"]:
             raise errors.Conflict(
                 "a setting of yours still unlocks the manager; see `systemctl cat "

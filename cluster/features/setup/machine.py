@@ -78,9 +78,9 @@ def sudo_finds_commands() -> bool:
 
 
 def with_full_paths(advice: str) -> str:
-    """Return `advice` with the program's full path in each `sudo strongroom` command.
+    """Make the commands in the message `advice` work even if sudo cannot find Strongroom.
 
-    The text is returned unchanged if the program is on sudo's PATH.
+    If /usr/local/bin is not on sudo's PATH, the returned message gives the program's full path.
     """
     if sudo_finds_commands():
         return advice
@@ -105,7 +105,10 @@ def find_program(name: str) -> Path | None:
 
 
 def run(*words: str | Path, stdin: str = "") -> str:
-    """Run a program and return its output. On failure, raises Conflict with its error text."""
+    """Run the command line in `words`, and return its standard output.
+
+    If the command fails, raises Conflict with the command's error message.
+    """
     done = subprocess.run(  # noqa: S603  # the system's programs, and root's installation
         words,
         input=stdin,
@@ -124,7 +127,11 @@ def run(*words: str | Path, stdin: str = "") -> str:
 
 
 def wait_until(is_done: Callable[[], bool], explain: Callable[[], str]) -> None:
-    """Poll until `is_done()` is true. On timeout, raise Unavailable with `explain()`'s text."""
+    """Poll until `is_done()` is true. Raises Unavailable on timeout.
+
+    `explain()` returns the reason for the delay. The reason appears in the error, and in a warning
+    if the wait is long.
+    """
     clock = Clock()
     start_s, has_explained = clock.monotonic_s(), False
     while not is_done():
@@ -173,9 +180,9 @@ def require_only_root_writes(path: Path, *, with_content: bool = False) -> None:
 
 
 def require_free(address: Address, setting: str, file: Path) -> None:
-    """Raise Conflict if `address` cannot be bound, for example because its port is in use.
+    """Raise Conflict if the manager could not listen on `address`, such as on a busy port.
 
-    The error advises changing `setting` in `file`.
+    `setting` and `file` say where the address is configured, for the error message.
     """
     try:
         _listen(address).close()
@@ -187,9 +194,10 @@ def require_free(address: Address, setting: str, file: Path) -> None:
 
 
 def require_reachable(host: str, listener: Address) -> None:
-    """Raise Conflict unless `host` leads to this machine.
+    """Raise Conflict unless connections to `host` arrive at this machine.
 
-    The check listens at the address in `listener`, and connects to the same port on `host`.
+    To find out, open a temporary server on `listener`, the manager's listening address. Then
+    connect to the same port on `host`.
     """
     with _listen(listener) as server:
         server.settimeout(_CONNECT_S)
@@ -225,9 +233,10 @@ def _can_resolve(host: str) -> bool:
 
 
 def find_own_host(*, allow_leased: bool) -> str:
-    """Return the address or host name that this machine should advertise.
+    """Choose the IP address or host name at which other machines should reach this machine.
 
-    `allow_leased`: also accept a DHCP address, which may change after a reboot.
+    An address leased by DHCP may change after a reboot, so it is chosen only if `allow_leased` is
+    true.
     """
     if find_program("ip"):
         routes = json.loads(run("ip", "-json", "-4", "route", "show", "default") or "[]")

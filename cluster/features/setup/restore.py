@@ -47,9 +47,10 @@ class Restore:
         return self.is_recovery_key or self.new_authorities
 
     def run(self, socket_path: str, engine: str, operator: str, unlock_key: str) -> None:
-        """Restore the backup into the manager at `socket_path`, which has no cluster yet.
+        """Send the backup to a manager that has no cluster yet, and have it restored there.
 
-        `unlock_key` becomes the unlock key of the restored cluster.
+        `socket_path` is the manager's admin socket. The restored cluster uses the storage engine
+        named `engine`, has an admin named `operator`, and is unlocked with `unlock_key`.
         """
         old_key = credential_text(self.opening_key, "key") if self.needs_new_key else ""
         body = admin.RestoreRequest(

@@ -48,18 +48,20 @@ def is_running(unit: str) -> bool:
 
 
 def require_restart(record: Record, *units: str) -> None:
-    """Record that these systemd units, if running, must be restarted by the next `start`.
+    """Mark the given systemd units as needing a restart. Stopped units are skipped.
 
-    Call this function before changing the units' code or settings.
+    The function `start` performs the restart later. Mark a unit before changing its code or
+    settings, so that the restart is not forgotten if setup is killed.
     """
     record.restarts |= {unit for unit in units if is_running(unit)}
     record.save()
 
 
 def find_outdated(files: Mapping[Path, bytes], record: Record) -> dict[Path, bytes]:
-    """Return the entries of `files` that are missing on disk or date from another release.
+    """Return the entries of `files` that setup needs to write.
 
-    Files that the user has edited are left out.
+    `files` maps each path to the content that this release ships. A file needs writing if it is
+    missing or has other content, unless the user has edited it.
     """
     outdated = {}
     for path, content in files.items():
@@ -71,10 +73,10 @@ def find_outdated(files: Mapping[Path, bytes], record: Record) -> dict[Path, byt
 
 
 def install(files: Mapping[Path, bytes], record: Record) -> None:
-    """Install `files`, a mapping of path to content.
+    """Write `files`, a mapping of path to content, and mark the affected units for restart.
 
-    When setup uninstalls a file that the user has edited, it saves a copy. If such a copy exists,
-    it is restored instead of writing the given content.
+    An earlier `remove_file` may have saved the user's edited version of a file. That version is
+    then put back, and the given content is ignored.
     """
     record.digests |= {hashlib.sha256(content).hexdigest() for content in files.values()}
     require_restart(record, *(FILES[path] for path in files if path in FILES))
@@ -101,7 +103,11 @@ def start(unit: str, record: Record) -> None:
 
 
 def remove_file(path: Path, record: Record) -> None:
-    """Remove a drop-in file, or stop a unit and remove its file."""
+    """Uninstall a systemd unit file or drop-in file.
+
+    For a unit file, the unit is stopped and disabled first. A file that the user has edited is
+    renamed instead of deleted.
+    """
     if path.name == FILES[path]:
         machine.run("systemctl", "disable", "--now", path.name)
     if is_edited(path, record):

@@ -33,10 +33,10 @@ from strongroom.cluster.store.view import Stored, View
 MACHINES: Final = 8
 """The maximum number of certificates, one per machine, that a person can have from sign-on."""
 MOST_TAKEN: Final = 32
-"""The maximum number of recent logins that are remembered for one person.
+"""The maximum number of used ("taken") login proofs that are remembered per person.
 
-To prevent replay, a digest of each login's proof (such as an ID token) is stored until the proof
-expires. Further logins are refused at this limit.
+A proof, such as an ID token, is remembered until it expires, so that nobody can replay it. At this
+limit, the person cannot log in again until one of the proofs expires.
 """
 _NONE: Final = (
     "no identity provider is connected; an admin connects one with `strongroom sign-on set`, or "
@@ -58,11 +58,11 @@ class Admission:
     async def certify(
         self, sign_on: Stored[cluster.SignOnRecord], who: SignedOn, request: Request, peer_ip: str
     ) -> api.LoginEnrolment:
-        """Issue an operator certificate to the authenticated person `who`.
+        """Issue an operator certificate to `who`, a person who has just been authenticated.
 
-        `sign_on` holds the settings that were used to authenticate the person. A repeated request
-        gets the same reply. If the person is refused, the reason is written to the audit log and
-        raised as PermissionDenied.
+        `sign_on` holds the settings that were used for the authentication. Raises Conflict if they
+        have changed since. If the person is refused, audits the reason and raises PermissionDenied.
+        A repeated request gets the same reply.
         """
 
         def decide(view: View) -> Decision[api.LoginEnrolment]:
@@ -146,7 +146,7 @@ def get_sign_on(view: View) -> Stored[cluster.SignOnRecord]:
 
 
 def choose_role(sign_on: cluster.SignOnRecord, groups: Collection[str]) -> members.OperatorRole:
-    """Return the role of a person with these groups."""
+    """Return the admin role if `groups` includes the admin group, otherwise the member role."""
     is_admin = bool(sign_on.admin_group) and sign_on.admin_group in groups
     return members.OperatorRole.ADMIN if is_admin else members.OperatorRole.MEMBER
 
@@ -195,10 +195,11 @@ def _name_for_audit(view: View, who: SignedOn) -> str:
 def _take_proof(
     operator: members.OperatorRecord, who: SignedOn, now_s: float
 ) -> tuple[members.TakenIdToken, ...]:
-    """Return the operator's list of used login proofs, with the proof in `who` added.
+    """Return the operator's list of used login proofs, extended by the current login's proof.
 
-    A proof, such as an ID token, is listed until it expires, to prevent replay. Raises
-    PermissionDenied if the new proof is already listed or the list is full.
+    A proof, such as an ID token, is accepted only once, so it stays on the list until it expires.
+    `who` carries the digest of the current proof. Raises PermissionDenied if that proof was used
+    before, or if the list is full.
     """
     taken = tuple(proof for proof in operator.taken if now_s < proof.until)
     if any(hmac.compare_digest(proof.digest, who.digest) for proof in taken):

@@ -6,10 +6,10 @@ from strongroom.cluster.pki.ca_files import read_authorities
 from strongroom.cluster.protocol.errors import InvalidRequest
 
 STORED_BYTES: Final = 400 * 1024
-"""The maximum total size of the CA certificates in the sign-on settings.
+"""The maximum total size of the CA certificates stored in the sign-on settings.
 
-They must fit into one transaction twice, because the transaction stores both the settings and a
-copy of the API response, for retried requests.
+Two copies must fit into one transaction. One is in the settings. The other is in the API response,
+which is saved in case the client retries the request.
 """
 
 
