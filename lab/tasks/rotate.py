@@ -12,10 +12,10 @@ def _set_up(lab: Lab) -> Facts:
 
 
 def _was_interrupted(lab: Lab, since: float) -> bool:
-    """Return whether the `twitter` service's API calls were interrupted after Unix time `since`.
+    """Return whether the API calls of the service `twitter` were interrupted at any point.
 
-    The service writes to its log only when the outcome of its calls changes, for example from
-    accepted to refused. Any write to the log therefore counts as an interruption.
+    Only the time after `since`, a Unix time, counts. The service logs nothing while its calls keep
+    succeeding, so any write to its log is taken as an interruption.
     """
     return (lab.layout.logs / f"{TWITTER.name}.log").stat().st_mtime > since
 

@@ -39,9 +39,9 @@ def command(layout: Layout) -> list[str]:
 
 
 def create(lab: Lab, settings: str) -> Path:
-    """Start the third party, create the example shop's files, and return their directory.
+    """Create the shop's source directory, and return its path. Also start the third party.
 
-    `settings` contains shell commands for the beginning of the shop's `start.sh`.
+    `settings` is shell code, which the shop's `start.sh` runs before it starts the shop.
     """
     start_third_party(lab)
     directory = lab.layout.task / "shop"

@@ -144,11 +144,11 @@ WORDS: Mapping[str, Callable[[Layout], int]] = {
 
 
 def run_command(layout: Layout, word: str, name: str | None, student: Path | None) -> int:
-    """Run the learner's command `word`, such as `check`, and return its exit code.
+    """Run one of the learner's commands, and return its exit code.
 
-    If `student` names a student's key file, a successful `check` also prints a proof that the
-    student can submit to the trainer. Raises LabError if `name` is given and is not the running
-    exercise.
+    `word` is the command, such as "check". `name`, if given, must be the name of the running
+    exercise; otherwise LabError is raised. `student` is the path of the learner's key file. With
+    that key, a successful `check` prints a proof to hand in to the trainer.
     """
     running = Memory.load(layout).task
     if name not in {None, running}:

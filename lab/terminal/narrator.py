@@ -37,9 +37,10 @@ _INDENT = 12
 """The column at which a check's description starts, to the right of a result such as OK."""
 _OUTPUT_INDENT = "    "
 _CONTROL = "control: "
-"""The prefix of a check's description if the check is a control experiment.
+"""Marks a check as a control experiment, when the check's description starts with it.
 
-A control shows that the method works, for example that a search does find a planted password.
+A control experiment shows that a method works. For example, a search must find a password that was
+put there on purpose.
 """
 
 
@@ -56,7 +57,7 @@ _COLOURS = {Verdict.OK: "32", Verdict.DIFFERS: "31;1", Verdict.NOT_SHOWN: "33"}
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """The recorded result of one check in a lab step, with the value that was observed."""
+    """The result of one check: its step, its description, its verdict and the value seen."""
 
     step: str
     check: str
@@ -132,7 +133,10 @@ class Narrator:
 
     @contextmanager
     def highlight(self, *, when: bool = True) -> Iterator[None]:
-        """Mark the `with` block's output as essential, so that `condensed` does not omit it."""
+        """Print the `with` block's output even if the step is being shortened by `condensed`.
+
+        If `when` is false, the block is not highlighted.
+        """
         before, self._highlighted = self._highlighted, when
         try:
             yield
@@ -173,7 +177,7 @@ class Narrator:
             self._line(self._colour(line, "1"))
 
     def command(self, words: Sequence[str], note: str = "") -> None:
-        """Print a command as a user would type it."""
+        """Print the command line in `words` as a user would type it, with `note` appended."""
         if self._brief:
             return
         quoted = [self._quote(word) for word in words]
@@ -224,7 +228,10 @@ class Narrator:
         self._record("the step runs to its end", Verdict.DIFFERS, reason)
 
     def summary(self, *, repeats_not_shown: bool = True) -> None:
-        """Print the table of all steps, and the checks that are not OK."""
+        """Print a table of each step's results, and then list the failed and skipped checks.
+
+        If `repeats_not_shown` is false, the skipped (NOT SHOWN) checks are left out of the list.
+        """
         self._line()
         self._line(self._colour("── What was observed ".ljust(self._width, "─"), "1"))
         for step in self.steps:
@@ -318,9 +325,10 @@ def _count_checks(checks: Sequence[str]) -> str:
 
 
 def _break_command(words: Sequence[str], note: str, width: int) -> str:
-    """Wrap a long shell command to `width` columns, using backslash continuations.
+    """Break a long shell command into lines of `width` columns, joined by backslashes.
 
-    No line break is inserted between a flag and its value, or within the arguments after `--`.
+    `note` is appended to the last word. A flag stays on the same line as its value, and all
+    arguments after `--` stay together.
     """
     pieces = [f"$ {words[0]}"]
     for at, word in enumerate(words[1:], 1):

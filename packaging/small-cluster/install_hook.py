@@ -48,13 +48,15 @@ END $do$;
 
 
 def read_hook(description: Path) -> tuple[Server, dict[str, bytes], str]:
-    """Read and validate a hook's configuration file, and the files that it refers to.
+    """Read the hook's TOML file at `description`, and validate it as a manager would.
 
-    `description` is the path of the configuration file. Validation uses the same rules as the
-    manager. Raises ClusterError and OSError.
+    Return three values:
 
-    Return (database settings, file contents by name, name of the generated password file). The last
-    item is empty if no password was generated.
+    - the settings of the database server;
+    - the content of each file to install, by name;
+    - the name of the password file if its password was generated, otherwise an empty string.
+
+    Raises ClusterError and OSError.
     """
     if description.suffix != ".toml":
         raise HookFailed("name a description, such as shop.toml")
@@ -90,11 +92,11 @@ def _check_file_name(field: str, name: str) -> None:
 
 
 def plan_files(description: Path, directory: Path) -> tuple[Server, dict[str, bytes], str]:
-    """Read a hook as `read_hook` does, and check that it can be installed in `directory`.
+    """Work out which files to install in `directory` for a hook, without writing any.
 
-    If `directory` already has a password for the same database server, that password replaces the
-    generated one. Raises HookFailed if installing would overwrite a file that belongs to another
-    secret's hook.
+    The result is like that of `read_hook`. However, if a password for the same database server is
+    already installed, it is reused instead of a newly generated one. Raises HookFailed if a file of
+    another secret's hook would be overwritten.
     """
     server, files, generated = read_hook(description)
     installed = {
@@ -138,13 +140,14 @@ def _list_files(fields: Fields) -> set[str]:
 def _is_password_for_same_server(
     name: str, fields: Fields, installed: Mapping[str, Fields]
 ) -> bool:
-    """Return whether a new hook may reuse the password file called `name`.
+    """Return whether the installed file `name` holds the password for a new hook's server.
 
-    `fields` holds the new hook's settings, and `installed` holds those of each existing hook. Reuse
-    is safe if the file is in use, and only as the password for the same server address.
+    `fields` holds the new hook's settings, and `installed` the settings of each existing hook. At
+    least one existing hook must use the file. Every hook that does must use it as its password
+    file, and have the same server address as the new hook.
 
-    The file name alone proves nothing. All compose projects share the hook directory, and names
-    such as `db.password` are common.
+    A matching file name is not enough, because all compose projects share the hook directory and
+    names such as `db.password` are common.
     """
     users = [other for other in installed.values() if name in _list_files(other)]
     keys = ("address", "password_file")

@@ -16,7 +16,10 @@ REPEAT_S: Final = 300.0
 
 
 def repeat(attempt: Callable[[], bool], admin: AdminShell) -> None:
-    """Call `attempt` until it returns True; fail after `REPEAT_S`."""
+    """Call `attempt` once a second until it returns True.
+
+    After `REPEAT_S` seconds, fail the test and show the last command that `admin` ran.
+    """
     deadline = time.monotonic() + REPEAT_S
     while not attempt():
         assert time.monotonic() < deadline, f"it never works: {admin.log[-1]}"
@@ -24,10 +27,11 @@ def repeat(attempt: Callable[[], bool], admin: AdminShell) -> None:
 
 
 def admit(admin: AdminShell, agent: FaultAgent, counts: Counter[str]) -> None:
-    """Admit the node of `agent` to a restored cluster.
+    """Let the node of `agent` work again after the cluster was restored from a backup.
 
-    This normally runs `node admit`. After a CA rotation, the node and the restored cluster may no
-    longer trust each other's certificates. The node then gets a trust token instead.
+    Normally, `node admit` is enough. If a CA rotation has left the node and the cluster unable to
+    verify each other, the node gets a trust token instead. `counts` tallies how often each method
+    was used.
     """
     node, operator = Credential.of_node(agent.data_dir), admin.cluster.operator
     assert operator is not None

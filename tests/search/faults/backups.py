@@ -40,10 +40,10 @@ class Content:
     node, it is always 0.
     """
     value: str = ""
-    """The text that identifies which write produced this state.
+    """A unique text that shows which of the test's writes the backup contains for this object.
 
-    For a secret, it is the first line of the primary value. For a service or node, it is the label
-    `tag`.
+    The test puts this text in the first line of a secret's value, or in the `tag` label of a
+    service or node. For a secret, it is read from the primary version.
     """
 
 
@@ -65,25 +65,29 @@ class Backup:
         return self.files[-1].name
 
     def has(self, secret: str, version: int | None) -> bool:
-        """Return whether the backup contains `version` of `secret`.
+        """Return whether the backup contains this version of the secret.
 
-        The result is reliable only for secrets that the test never removes.
+        Only version numbers are compared. The result can therefore be wrong for a secret that was
+        removed and created again.
         """
         highest = self.contents.get(key_of("secret", secret), Content(None)).number
         return version is not None and version <= (highest or 0)
 
     def inheritance(self, now: float) -> Iterator[Operation]:
-        """Yield an `inherit` operation for each object in the backup.
+        """Describe the state that a cluster inherits when it is restored from this backup.
 
-        An `inherit` operation is not a real request. It tells the linearizability checker in which
-        state the object starts after a restore.
+        Yield one artificial "inherit" operation for each object, with the time `now`. The
+        linearizability checker takes it as the object's initial state.
         """
         for key, content in self.contents.items():
             what = {"start": now, "end": now, "outcome": "ok", "result": content.number}
             yield Operation(0, self.name, key, "inherit", content.value, **what)
 
     def reads(self) -> Iterator[Operation]:
-        """Yield the backup's contents as read operations, for the linearizability check."""
+        """Yield operations as if a client had read every object while the backup was being made.
+
+        The linearizability checker can then test whether the backup's contents are up to date.
+        """
         for key, content in self.contents.items():
             what = {"start": self.start, "end": self.end, "outcome": "ok"}
             is_secret = key.startswith("secret:")
@@ -94,9 +98,10 @@ class Backup:
 
 
 def judge_backups(backups: Sequence[Backup], admin: AdminShell, workload: Workload) -> list[str]:
-    """Verify and restore each backup, and return a message for each failure.
+    """Check that each backup can be restored, and return a message for each that cannot.
 
-    Each backup's contents are added to `workload.history` as read operations.
+    The restored contents are not checked here. They are added to `workload.history` as reads, for
+    the linearizability checker.
     """
     wrong = []
     for backup in backups:
@@ -133,10 +138,10 @@ def _restore_and_read(backup: Backup, admin: AdminShell, workload: Workload) -> 
 
 
 def _export_marks(shell: CommandLine, opened: Sequence[str]) -> dict[str, str]:
-    """Export the secrets in `CHAIN_SECRETS` from a backup; return each value's first line.
+    """Export the secrets in `CHAIN_SECRETS` from a backup, and return the mark of each.
 
-    Every value that the test writes has a unique first line. `opened` holds the command-line
-    arguments that specify the backup and its unlock key.
+    A mark is the unique first line that the test gives to every value. `opened` holds the arguments
+    with which `backup export` opens the backup: its files and its unlock key.
     """
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
         chosen = [f"--secret={name}" for name in CHAIN_SECRETS]

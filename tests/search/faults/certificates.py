@@ -37,9 +37,10 @@ class CertificateSet:
     authority: bytes
 
     def fault(self, service: str) -> str:
-        """Return an error message unless the TLS files match each other and belong to `service`.
+        """Describe what is wrong with these TLS files; return an empty string if nothing is.
 
-        Return an empty string if they do. The certificate's validity period is not checked.
+        The certificate must match the key, be signed by a CA in `ca.crt`, and name `service`.
+        Expiry is not checked.
         """
         try:
             leaf = x509.load_pem_x509_certificates(self.chain)[0]
@@ -63,7 +64,11 @@ class CertificateSet:
 
 
 def find_distrust(sets: Mapping[str, CertificateSet]) -> Iterator[str]:
-    """Yield a message for each certificate that another agent's `ca.crt` rejects."""
+    """Check that a service's instances on different nodes would accept each other.
+
+    `sets` maps each agent's name to the service's TLS files there. Yield a message whenever one
+    agent's certificate is not signed by any CA in another agent's `ca.crt`.
+    """
     for (name, own), (peer, other) in itertools.permutations(sets.items(), 2):
         leaf = x509.load_pem_x509_certificates(own.chain)[0]
         if not any(
@@ -114,7 +119,10 @@ class CertificateObserver:
     agents: Sequence[AgentProcess]
     service: str
     lasting: str
-    """The agent on which the certificate must never disappear after its first delivery."""
+    """The name of the agent that must keep the service's certificate for the whole test.
+
+    On other agents, a certificate that disappears is not an error.
+    """
     faults: list[str] = field(default_factory=list)
     seen: dict[str, set[bytes]] = field(default_factory=dict)
     """All certificate chains that were observed on each agent, by the agent's name."""
@@ -144,7 +152,11 @@ class CertificateObserver:
             raise
 
     def look_at(self, agent: AgentProcess, last: dict[str, CertificateSet]) -> None:
-        """Check one agent's certificate files; `last` holds each agent's previous files."""
+        """Read the service's TLS files on `agent`, and add any problem to `self.faults`.
+
+        `last` maps each agent's name to the files seen in the previous poll, and is updated. It is
+        used to notice that a valid certificate was replaced by an invalid one.
+        """
         found = look(agent.mount(self.service))
         if found is None:
             if agent.name == self.lasting and self.seen.get(agent.name):
@@ -166,11 +178,11 @@ class CertificateObserver:
             self.faults.append(f"{agent.name} {self.service}: gave up a valid certificate")
 
     def require_valid(self, all_serve: Callable[[], None], patience_s: float = RENEWAL_S) -> None:
-        """Wait until every agent has a valid certificate; record a failure on timeout.
+        """Wait up to `patience_s` seconds for the service to have a valid certificate everywhere.
 
-        The managers may still be restarting after an injected fault. This method therefore first
-        calls `all_serve`, which waits for them. It then waits up to `patience_s` for the
-        certificates.
+        Record a failure for each agent where it does not. Renewal needs the managers, which may
+        still be restarting. The timeout therefore starts only after calling `all_serve`, a function
+        that waits until all managers serve requests.
         """
         self.judged_under_skew += 1
         if not self._list_invalid():
