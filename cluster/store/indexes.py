@@ -49,11 +49,11 @@ HOLDING = frozenset({RolloutState.RUNNING, RolloutState.PAUSED})
 
 
 class StoredReceipt(Stored[ReceiptRecord], frozen=True, gc=False):
-    """A receipt that is stored inside a `DeliveryRecord`, with its position in that record.
+    """One of the receipts inside a `DeliveryRecord`, with its position in that record.
 
-    `mod_revision` is the revision at which this receipt last changed, so changes to other receipts
-    in the record do not make this receipt look newer. After a manager restarts, `mod_revision`
-    starts as the revision of the whole record.
+    The inherited field `mod_revision` says when this receipt last changed; changes to other
+    receipts do not count. A manager that has just started does not know this, and uses the revision
+    of the whole `DeliveryRecord`.
     """
 
     delivery: str = ""
@@ -73,12 +73,15 @@ class ReceiptChange(NamedTuple):
 class ReceiptTable(Table[ReceiptRecord]):
     """All receipts by id, whether they are stored separately or inside a `DeliveryRecord`.
 
-    A receipt has several copies if its version was sent again, or by two managers at once. A copy
-    is *open* until the node reports that it has dropped the version. A lookup returns one copy. It
-    prefers open copies, among those the acknowledged copies, and among those the newest.
+    If a version is sent to a node twice, for example by two managers, the store has two copies of
+    the receipt. A lookup chooses one copy by these rules, in order:
 
-    The newest copy is not always the best. A node acknowledges a version only once, and a slow
-    manager may store another copy afterwards.
+    1. Prefer an *open* copy: one that does not say that the node has dropped the version.
+    2. Among open copies, prefer one that the node has acknowledged.
+    3. Prefer the newest copy.
+
+    Rule 2 is needed because a node acknowledges a version only once. A copy that a slow manager
+    stores after that is never acknowledged.
     """
 
     def __init__(self) -> None:
@@ -89,7 +92,11 @@ class ReceiptTable(Table[ReceiptRecord]):
     def move(
         self, before: Stored[Record] | None, after: Stored[Record] | None
     ) -> Iterator[ReceiptChange]:
-        """Update the table for a record that has changed, and yield the changes of its receipts."""
+        """Update the table after a stored record has changed from `before` to `after`.
+
+        The record contains one or more receipts. `before` is None if it is new, and `after` is None
+        if it was removed. Yields a `ReceiptChange` for each affected receipt.
+        """
         old, new = before and before.record, after and after.record
         # The usual case: some nodes have reported, and only their receipts need to be rebuilt.
         if (
@@ -110,10 +117,11 @@ class ReceiptTable(Table[ReceiptRecord]):
             yield self._set_copy(stored)
 
     def open_copies(self, shown: Stored[ReceiptRecord]) -> Iterator[Stored[ReceiptRecord]]:
-        """Yield the receipt in `shown`, and its duplicates that are not marked as dropped.
+        """Yield all copies of a receipt that must be updated when its node sends a report.
 
-        A node reports only once that it has received or dropped a version. The caller must apply
-        that report to all these copies, because a skipped copy would never be updated.
+        `shown` is the copy that a lookup returned, and comes first. The other copies follow, unless
+        they already say that the node dropped the version. A node sends each report only once, so a
+        copy that is skipped would stay out of date.
         """
         yield shown
         for copy in self._several.get(shown.record.id, {}).values():
@@ -145,9 +153,10 @@ class ReceiptTable(Table[ReceiptRecord]):
 
 
 class Steps:
-    """Collects the steps of a write, merging changes to receipts of the same `DeliveryRecord`.
+    """Collects the steps (changes to single records) that make up one write.
 
-    They must be merged because a write may change each record only once.
+    A write may change each record only once, but a `DeliveryRecord` contains many receipts. So all
+    changes to those receipts are merged into one step.
     """
 
     def __init__(self, deliveries: Table[DeliveryRecord]) -> None:
@@ -176,11 +185,13 @@ class Steps:
 
 
 def mounted_versions(receipts: Iterable[Stored[ReceiptRecord]]) -> tuple[MountedVersion, ...]:
-    """Return the versions that a task has mounted, according to its acknowledged receipts.
+    """Return the secret versions that a task has mounted, given the task's `receipts`.
 
-    Thanks to this, a rotation need not rewrite the status record of every task. The result is empty
-    if none of the acknowledged receipts is stored in a `DeliveryRecord`, as in store format 1. The
-    caller should then read the versions from the task's status record.
+    A version counts as mounted if the node has acknowledged it. Using the receipts saves a write to
+    every task's status record at each rotation.
+
+    Store format 1 has no `DeliveryRecord`s. If no acknowledged receipt comes from such a record,
+    the result is empty, and the caller must read the task's status record instead.
     """
     acked = [stored for stored in receipts if stored.record.acked_at is not None]
     if not any(isinstance(stored, StoredReceipt) for stored in acked):
@@ -196,9 +207,10 @@ def mounted_versions(receipts: Iterable[Stored[ReceiptRecord]]) -> tuple[Mounted
 
 
 def with_mounted(status: TaskStatusRecord, mounted: tuple[MountedVersion, ...]) -> TaskStatusRecord:
-    """Return a copy of `status` with `mounted` as its mounted versions.
+    """Return a copy of a task's `status` that lists the secret versions in `mounted`.
 
-    If this changes the versions, the results of the health check and `on-change` are cleared.
+    The results of the health check and of the `on-change` action apply only to the old versions. So
+    they are cleared if the versions differ.
     """
     at = max(status.at, *(version.since for version in mounted))
     after = msgspec.structs.replace(status, mounted=mounted, at=at)
@@ -246,7 +258,7 @@ def _delivery_id_of(stored: Stored[ReceiptRecord]) -> str:
 
 
 def _rank_of(stored: Stored[ReceiptRecord]) -> tuple[bool, bool, float, str]:
-    """Return a sort key for duplicates of a receipt; `ReceiptTable` uses the highest."""
+    """Return a sort key by which the best copy of a receipt sorts last; see `ReceiptTable`."""
     receipt = stored.record
     is_open = receipt.dropped_at is None
     return (
@@ -258,7 +270,10 @@ def _rank_of(stored: Stored[ReceiptRecord]) -> tuple[bool, bool, float, str]:
 
 
 def is_holding(rollout: RolloutRecord) -> bool:
-    """Return whether a rollout is in a state in which it can delay the change for tasks."""
+    """Return whether `rollout` can still hold tasks back on their old version or spec.
+
+    Only an unfinished rollout with an update policy can.
+    """
     return rollout.finished_at is None and rollout.policy is not None and rollout.state in HOLDING
 
 
@@ -268,10 +283,13 @@ def includes_new_tasks(rollout: RolloutRecord) -> bool:
 
 
 def earlier_number_of(rollout: RolloutRecord, target: RolloutTarget | None) -> int | None:
-    """Return the number of the earlier version or spec on which `rollout` keeps a task.
+    """Return which old version a task must use until its turn in `rollout` comes.
 
-    Returns None if the task already gets the change. `target` is the task's entry in the rollout,
-    or None if the task was placed after the rollout began.
+    The result is a version number if the rollout changes a secret, and a spec number if it changes
+    a service. It is None if the task need not wait.
+
+    `target` is the task's entry in the rollout. Pass None for a task that was placed after the
+    rollout began.
     """
     good = rollout.before_version or rollout.before_spec_number
     if target is None:
@@ -299,9 +317,9 @@ class RolloutHolds:
         self._of_secret: dict[SecretId, _OpenRollout] = {}
         self._of_service: dict[ServiceId, _OpenRollout] = {}
         self._holding = defaultdict[SecretId, set[ServiceId]](set)
-        """Maps each secret to the services whose earlier specs refer to that secret.
+        """For each secret, the services that still use it in their settings from before a rollout.
 
-        Listing secrets needs this lookup once per secret, so it is indexed.
+        Without this index, listing the secrets would scan all rollouts for each secret.
         """
         for rollout in rollouts:
             self.put(rollout)
@@ -371,7 +389,10 @@ class RolloutHolds:
                 yield service_id, earlier
 
     def earlier_uids(self) -> dict[str, frozenset[int]]:
-        """Return, by service id, the uids that tasks may still use under an earlier spec."""
+        """Return the Unix user ids that each service had before its unfinished rollout.
+
+        Tasks that the rollout has not reached still use them. The keys are service ids.
+        """
         uids: dict[str, frozenset[int]] = {}
         for service_id, earlier in self.earlier_specs():
             uids[service_id] = uids.get(service_id, frozenset()) | {earlier.spec.uid}
@@ -390,11 +411,13 @@ def _secrets_of_earlier_specs(rollout: RolloutRecord) -> set[SecretId]:
 def nodes_moved(
     before: RolloutRecord | None, after: RolloutRecord | None
 ) -> tuple[frozenset[NodeId], bool]:
-    """Return which nodes are affected when a rollout changes from `before` to `after`.
+    """Return which nodes need an update when a rollout changes from `before` to `after`.
 
-    The result is a pair. The first item has the nodes on which a task of the rollout must now get a
-    different version or spec. The second item says whether tasks that were placed after the rollout
-    began are affected too.
+    The result is a pair:
+
+    - The nodes with a task that now moves to another version or spec. This covers only the tasks
+      that the rollout lists.
+    - Whether the unlisted tasks move too. Those were placed after the rollout began.
     """
     before = before if before is not None and is_holding(before) else None
     after = after if after is not None and is_holding(after) else None
@@ -407,10 +430,10 @@ def nodes_moved(
 def _find_changed_targets(
     before: RolloutRecord | None, after: RolloutRecord | None
 ) -> tuple[Sequence[RolloutTarget], Sequence[RolloutTarget]]:
-    """Return a pair: the rollout's `targets` before a change, and its `targets` afterwards.
+    """Return the old and the new task entries (`targets`) of a rollout that has changed.
 
-    A rollout stores its progress as small steps (see `rollout_journal`). If the change consists of
-    such steps, both lists contain only the targets that differ.
+    If `after` is the same rollout as `before` and has made progress, unchanged entries are left
+    out. Otherwise both lists are complete.
     """
     old, new = () if before is None else before.targets, () if after is None else after.targets
     if before is None or after is None or before.steps >= after.steps or before.id != after.id:
@@ -422,7 +445,10 @@ def _find_changed_targets(
 def _earlier_numbers_of(
     rollout: RolloutRecord | None, targets: Iterable[RolloutTarget]
 ) -> dict[tuple[ServiceId, NodeId], int]:
-    """Map each task that still awaits the change to the number of its earlier version or spec."""
+    """Return the old version or spec number of each task that waits for its turn in `rollout`.
+
+    Only the tasks in `targets` are considered. A task is identified by (service id, node id).
+    """
     return {
         (target.service_id, target.node_id): number
         for target in targets

@@ -58,7 +58,7 @@ Records contain no reference cycles, and each full collection would pause the pr
 
 
 class _Staged(msgspec.Struct, frozen=True):
-    """An entry of the engine that has been decrypted, but is not in the view yet."""
+    """A record that was read from the storage engine, and waits to be added to the view."""
 
     kind: Kind
     entry: Entry
@@ -125,9 +125,11 @@ class Ingest:
                 await asyncio.sleep(RETRY_S)
 
     def end(self) -> None:
-        """Undo the `gc.freeze` of the loaded records. Call this when the store is closed.
+        """Let the garbage collector free the store. Call this when the store is closed.
 
-        The store object is part of a reference cycle, so it would otherwise never be freed.
+        Loading a large store calls `gc.freeze`, which hides all existing objects from the
+        collector. This undoes it. The store is in a reference cycle, so only the collector can free
+        it.
         """
         gc.unfreeze()
 
@@ -245,10 +247,12 @@ class Ingest:
             reading.cancel()
 
     async def _fetch_page(self, prefix: bytes, after: bytes | None, revision: int) -> Page:
-        """Fetch one page of the engine entries under `prefix`, retrying temporary failures.
+        """Fetch the next page of entries whose engine keys start with `prefix`.
 
-        The engine may stall for longer than its client's own retries last. If every stall restarted
-        the load from the first page, the load might never finish.
+        `after` is the last key of the previous page, or None for the first page.
+
+        The engine can stall for so long that its client gives up. This method then retries the same
+        page. Starting again from the first page each time might never finish.
         """
         list_page = self._engine.list_page
         for _ in range(PAGE_ATTEMPTS - 1):

@@ -51,10 +51,11 @@ BATCH: Final = 40
 
 
 class KeyringCell:
-    """A holder of the current keyring, shared by all parts of the store and updated by `ingest`.
+    """A shared reference to the current keyring, so that the whole store sees a new one at once.
 
-    During a root key rotation, the holder receives the new root key in advance, so that it can
-    decrypt the next keyring.
+    `ingest` updates it when the stored keyring changes. The cell also has the root key, which
+    decrypts the stored keyring. While the root key is being rotated, it has both the old and the
+    new key.
     """
 
     def __init__(
@@ -103,8 +104,9 @@ class KeyringCell:
         Raises OpenFailed if decryption fails, and StoreRolledBack if that keyring is older than the
         current keyring.
 
-        A cell that was created without a root key cannot decrypt. It assumes that the first entry
-        contains the keyring that it already has, and raises Locked for any newer entry.
+        If the constructor got no root key, nothing can be decrypted. The first call then assumes
+        that `entry` matches the keyring given to the constructor. A later call raises Locked if the
+        entry has changed.
         """
         if entry.mod_revision == self.revision:
             return
@@ -125,7 +127,8 @@ class KeyringCell:
     async def wait_changed(self, compare: interface.Compare, timeout_s: float) -> None:
         """Wait until the keyring has been replaced. Raises Unavailable on timeout.
 
-        `compare` is the value that `self.compare` had for the old keyring.
+        `compare` identifies the old keyring: read the property `compare` while that keyring is
+        current, and pass the value here.
         """
         try:
             async with asyncio.timeout(timeout_s):

@@ -27,9 +27,10 @@ log = structlog.get_logger(__name__)
 
 TICK_S: Final = 1.0
 CUT_OFF_S: Final = 10.0
-"""How long a manager must get no response from the majority before it counts as cut off.
+"""A manager counts as cut off after this many seconds without a response from the majority.
 
-This limit applies once the manager's etcd has had no leader for `LEADERLESS_S` seconds.
+Its etcd must also have had no leader for `LEADERLESS_S` seconds. Otherwise the limit is
+`CUT_OFF_WITH_LEADER_S`.
 """
 LEADERLESS_S: Final = 5.0
 CUT_OFF_WITH_LEADER_S: Final = 30.0

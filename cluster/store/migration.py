@@ -54,7 +54,7 @@ class Fingerprint:
 
 @dataclass(slots=True)
 class _Content:
-    """The fingerprint of the records and audit records seen so far."""
+    """Computes a checksum of a store's content, record by record, to verify a copy."""
 
     count: int = 0
     _sum: int = 0
@@ -116,11 +116,12 @@ class StoreCopy:
     _content: _Content = field(default_factory=_Content, init=False)
 
     async def steps(self, root_key: SecretBytes, count: int | None = None) -> AsyncIterator[str]:
-        """Copy the store, verify the copy, and yield progress messages.
+        """Copy the store and verify the copy, yielding a progress message at each step.
 
-        `count` is the number of records and audit records in the source, if known.
+        `root_key` encrypts the keyring of the copy. `count` is the total for messages such as
+        "copied 10 of 500"; if it is None, the source is counted first.
 
-        Raises the errors of `run`, and IntegrityError if the copy differs.
+        Raises the same errors as `run`, and IntegrityError if the verification fails.
         """
         if count is None:
             count = 0
@@ -202,7 +203,11 @@ class StoreCopy:
     async def _commit(
         self, batch: list[interface.Operation], compares: list[interface.Compare] | None = None
     ) -> int:
-        """Write `batch` to the target engine, and return the number of operations in the batch."""
+        """Write `batch` to the target engine, and return the number of operations in the batch.
+
+        `compares` are conditions that check that the target has no store yet. Raises AlreadyExists
+        if they fail.
+        """
         request_id = self.entropy.token(interface.REQUEST_ID_SIZE)
         match await self.target.transact(request_id, compares or [], batch):
             case interface.Committed():
