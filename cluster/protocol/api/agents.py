@@ -9,10 +9,11 @@ from strongroom.cluster.protocol.api.declaration import Body, operation
 
 
 class IssueRequest(Body):
-    """A node's request for the value of one of a service's secrets.
+    """A node's request that the manager issue (send) the value of a secret.
 
-    `secret` is the secret's name or its target file name. `envelope_keys` lists (cipher suite,
-    public key) pairs, generated for this request, with which the manager can encrypt the value.
+    `service` must use the secret. `secret` is the secret's name, or the name of its file in that
+    service. The node generates key pairs for this request, and lists them in `envelope_keys` as
+    (cipher suite, public key). The manager encrypts the value with one of these keys.
     """
 
     service: str

@@ -31,9 +31,10 @@ class AuditDelivery(TypedDict):
 
 
 class AuditLogEntry(TypedDict):
-    """An audit log entry, which represents `count` identical requests.
+    """One entry in the audit log.
 
-    `position` is null if the entry was read from an export file.
+    Identical refused requests can share an entry, and `count` says how many there were. `position`
+    is the entry's place in the log, or null if the entry was read from an export file.
     """
 
     position: int | None
@@ -51,9 +52,10 @@ class AuditLogEntry(TypedDict):
 
 
 class AuditCheckpoint(TypedDict):
-    """The point up to which audit entries have been moved from the store to export files.
+    """Where the audit log was last trimmed. This is not a signed checkpoint.
 
-    `export` names the newest export file.
+    Trimming moves old entries from the store to an export file. `export` names the newest such
+    file.
     """
 
     number: int
@@ -66,8 +68,8 @@ class AuditCheckpoint(TypedDict):
 class AuditPosition(TypedDict):
     """A page of audit entries, with its position in the log.
 
-    `next` is the cursor of the next page, or null at the end. Even an empty page may have a next
-    page. `up_to` is the position of the newest entry.
+    To get the following page, send `next` as the query parameter `cursor`. Continue until `next` is
+    null, even if a page is empty. `up_to` is the position of the newest entry.
     """
 
     entries: list[AuditLogEntry]
@@ -90,7 +92,7 @@ class ChainHead(TypedDict):
 
 
 class Contradiction(TypedDict):
-    """A difference between the store and its audit log."""
+    """A case in which the stored data does not match the history in the audit log."""
 
     kind: str
     what: str
@@ -145,9 +147,10 @@ class SignedCheckpoint(TypedDict):
 
 
 class Archive(TypedDict):
-    """The result of verifying one export file of the audit log.
+    """The result of verifying one archive: a file of old entries from the audit log.
 
-    `verdict` is `whole` or `broken`. For a broken file, `why` gives the reason.
+    `verdict` is `whole` if the file is intact. Otherwise it is `broken`, and `why` gives the
+    reason.
     """
 
     name: str
@@ -193,7 +196,8 @@ def read_audit(
 def verify_audit() -> AuditVerdict:
     """Verify the audit log, and check the store's records against it.
 
-    Every audit chain is recomputed, starting where the log was last trimmed.
+    The manager recomputes the digests of all audit records in the store. Older records that were
+    moved to export files are not checked.
     """
 
 

@@ -6,9 +6,10 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class AwaitedMember(TypedDict):
-    """A manager, node or operator that must renew a certificate for a CA rotation.
+    """A manager, node or operator for which a CA rotation is waiting.
 
-    If `services` is present, the node has yet to renew the certificates of the listed services.
+    The member still has to renew a certificate. For a node, `services` may list the services whose
+    certificates the node has not renewed yet.
     """
 
     kind: str
@@ -19,11 +20,11 @@ class AwaitedMember(TypedDict):
 class AuthorityProgress(TypedDict):
     """The progress of a certificate authority's rotation.
 
-    The control and workload CAs are rotated in numbered steps. If no step is running, `step` is
-    null and the details of the step are absent.
+    The control CA and the workload CA are rotated in numbered steps. `step` is the current step. If
+    no step is running, `step` is null and the fields that describe a step are absent.
 
-    The root CA is rotated without steps. Its `waits_for_intermediates` is true until the other two
-    CAs have been replaced too.
+    A rotation of the root CA has no steps, but requires replacing the other two CAs as well. Until
+    then, `waits_for_intermediates` is true.
     """
 
     step: int | None
@@ -84,10 +85,11 @@ class AuthorityUpdate(Body):
 
 
 class UpdatedAuthorities(Written):
-    """The new and the previous lifetime of service certificates.
+    """The result of changing the lifetime of service certificates.
 
-    Reducing the lifetime does not shorten existing certificates. `longer_certificates_end_at` is
-    when the last of them expires, or null if none can still be valid.
+    Existing certificates keep their lifetime, which may be longer than the new setting.
+    `longer_certificates_end_at` is the time by which all such certificates will have expired, or
+    null if none can still be valid.
     """
 
     service_ttl_s: float

@@ -15,7 +15,10 @@ class StoredBackup(Body):
 
 
 class BackupsDue(TypedDict):
-    """The types of cryptographic keys that have changed since a backup was last saved."""
+    """The reasons why a new backup is due.
+
+    `changed` lists the types of cryptographic keys that have changed since the last saved backup.
+    """
 
     changed: list[str]
 
@@ -58,8 +61,8 @@ def create_backup(
 def record_stored_backup(*, body: StoredBackup) -> BackupsDue:
     """Record that the client has saved a backup.
 
-    `strongroom status` then stops warning that a backup is due. Copy `keys` from the backup file's
-    header.
+    The backup file's header has a field `keys`. Send that value as `keys` in the request body.
+    `strongroom status` then stops warning that a backup is due.
     """
 
 
@@ -75,7 +78,7 @@ def get_audit_export(name: str) -> bytes:
 
 @operation("GET", "/admin/backup", listener="admin")
 def create_backup_while_waiting() -> bytes:
-    """Download a backup from an unlocked manager that has no quorum.
+    """Download a backup from an unlocked manager that is waiting for a quorum.
 
     Creating the backup restarts the manager's storage engine.
     """

@@ -62,9 +62,9 @@ def checked_response(content: Mapping[str, object], declared: object) -> object:
 
 
 def present(value: T | None, key: str) -> T:
-    """Return `value`, or raise MalformedMessage if it is None.
+    """Return `value`, a response field that must be present (not None).
 
-    `key` is the name of the response field, for the error message.
+    Raises MalformedMessage if `value` is None. `key` is the field's name, for the error message.
     """
     if value is None:
         raise _invalid_field(key)
@@ -80,15 +80,16 @@ def is_undeclared(response: object, key: str) -> bool:
 
 
 class _Declared:
-    """The types allowed for a value in an API response, in a form that is fast to check.
+    """Checks a value in an API response against the value's type annotation.
 
-    The annotations are analyzed only once, because a long list has thousands of values of one type.
+    An instance analyzes the annotation once and is then reused, because a long list has thousands
+    of values of the same type.
     """
 
     def __init__(self, hints: tuple[object, ...]) -> None:
         self._types = [kind for hint in hints for kind in _alternatives(hint)]
         self.plain = frozenset((*self._types, _CheckedObject))
-        """The allowed types whose instances are accepted without inspecting their contents."""
+        """The types, such as `str`, for which checking `type(value)` is enough."""
 
     def check(self, value: object, key: str) -> object:
         """Return `value` if it has an allowed type, and otherwise raise MalformedMessage.
@@ -111,7 +112,10 @@ class _Declared:
 
     @cached_property
     def _fields(self) -> Mapping[str, "_Declared"] | None:
-        """The merged fields of all allowed TypedDict types, or None if no TypedDict is allowed."""
+        """A checker for each field name, or None if the annotation allows no TypedDict.
+
+        For a union of TypedDicts, the result has the fields of all of them.
+        """
         objects = [kind for kind in self._types if is_typeddict(kind)]
         fields: dict[str, list[object]] = {}
         for kind in objects:
@@ -138,7 +142,7 @@ def _declare(*hints: object) -> _Declared:
 
 
 def _alternatives(hint: Any) -> tuple[Any, ...]:  # noqa: ANN401  # any annotation
-    """Return the types that an annotation allows."""
+    """Return the types that the annotation `hint` allows: `(int, str)` for `int | str`."""
     origin, arguments = get_origin(hint), get_args(hint)
     if origin in {NotRequired, Annotated}:
         return _alternatives(arguments[0])

@@ -84,6 +84,7 @@ def label_config(name: str, *, body: LabelChange) -> LabelsChanged:
 def remove_config(name: str, *, drop_rollback: bool = False) -> ConfigWritten:
     """Remove a config that is not in use.
 
-    Each service keeps its previous spec for a rollback. If such a spec refers to the config, the
-    request is refused. Set `drop_rollback` to discard these specs instead.
+    Each service keeps its previous settings, so that it can be rolled back. The request is refused
+    if those settings use the config. Set `drop_rollback` to discard those settings and remove the
+    config anyway.
     """

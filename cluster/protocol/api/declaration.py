@@ -59,7 +59,7 @@ _NOT_UTF8: Final = "an argument is not UTF-8; check the terminal's encoding"
 
 
 class Unset(Enum):
-    """A sentinel for an omitted request field, where omitting differs from sending null."""
+    """Marks a request field as omitted, for fields in which null has a meaning of its own."""
 
     UNSET = "unset"
 
@@ -107,16 +107,18 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
     def without_defaults(self) -> Self:
         """Return a copy of the request body without the fields that have their default value.
 
-        Older managers would reject fields that they do not know.
+        An older manager rejects a request with a field that it does not know. Omitting unused
+        fields lets that manager accept the request.
         """
         cls, fields = type(self), vars(self).items()
         return cls(**{name: value for name, value in fields if value != getattr(cls, name, UNSET)})
 
     def over(self, base: "Body | Mapping[str, object] | None") -> Self:
-        """Return a copy of this request body in which missing fields are filled in from `base`.
+        """Lay this body's fields over those of `base`, and return the result as a new body.
 
-        `base` may come from an API response. Any fields in `base` that this client does not know
-        are sent back unchanged, so that a newer manager does not reset them.
+        This works like `{**base, **self}`. `base` may be a newer manager's response, with fields
+        that this client does not know. The result includes those fields, so sending it does not
+        reset them.
         """
         inherited = vars(base) if isinstance(base, Body) else base or {}
         own = {name.rstrip("_") for name in vars(self)}
@@ -290,9 +292,10 @@ def operation(
 ) -> Callable[[Callable[P, R_co]], Operation[P, R_co]]:
     """Return a decorator that declares an API operation from a function's signature.
 
-    `status` is the HTTP status of a successful response. `other_statuses` maps additional status
-    codes with the same body type to their descriptions. `media_type` overrides the default content
-    type of a file or stream response.
+    - `status` is the HTTP status of a successful response.
+    - `listener` says which of the manager's sockets serves the operation.
+    - `other_statuses` describes further HTTP statuses whose responses have the same type.
+    - `media_type` replaces the default Content-Type if the response is a file or a stream.
     """
     return lambda function: Operation(
         function, method, path, status, listener, other_statuses or {}, media_type
@@ -323,5 +326,9 @@ def _path_segment(value: object) -> str:
 
 
 def _is_text(word: str) -> bool:
-    """Return whether the command-line argument `word` was valid UTF-8 (has no surrogates)."""
+    """Return whether `word` can be encoded as UTF-8.
+
+    If a command-line argument has invalid bytes, Python turns them into surrogate characters, which
+    cannot be encoded.
+    """
     return not any("\ud800" <= char <= "\udfff" for char in word)

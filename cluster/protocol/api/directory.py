@@ -62,7 +62,10 @@ class DirectoryPerson(TypedDict):
 
 
 class DirectoryGroup(TypedDict):
-    """Warnings that some or all members of an LDAP group would not be recognized at login."""
+    """The result of checking an LDAP group.
+
+    Each warning gives a reason why a login might not recognize a person as a member of the group.
+    """
 
     warnings: list[str]
 
