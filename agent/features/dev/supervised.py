@@ -24,8 +24,9 @@ _POLL_S: Final = 0.05
 def run_supervised(become_program: Callable[[], int], watches: Sequence[Watch]) -> int:
     """Run a program in a child process, and return the program's exit code.
 
-    The child calls `become_program` to execute the program. When the program exits, any processes
-    that it left behind are terminated.
+    The child calls `become_program`, which must replace it with the program. `watches` are checks
+    that the parent repeats while the program runs. When the program exits, any processes that it
+    left behind are terminated.
     """
     with suppress(OSError):  # an emulator may refuse it; `strongroom dev` has warned of that
         linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
@@ -50,7 +51,10 @@ def run_supervised(become_program: Callable[[], int], watches: Sequence[Watch]) 
 
 
 def _end_orphans(program: int) -> None:
-    """Terminate the processes that `program` left behind: SIGTERM, then SIGKILL after a delay."""
+    """Terminate the processes that an exited program left behind. `program` is its pid.
+
+    They get SIGTERM first, and SIGKILL after `GRACE_S` seconds.
+    """
     children = Path("/proc/thread-self/children")
     terminated: set[int] = set()
     waited_s = 0.0

@@ -13,7 +13,10 @@ from strongroom.agent.feature_interfaces import Listener
 def build_listener(
     address: str, counters: Counters, read_state: Callable[[], AgentState]
 ) -> Listener:
-    """Return the listener for `/metrics` at a loopback HOST:PORT."""
+    """Return an HTTP server for `/metrics` at `address`, which is a loopback HOST:PORT.
+
+    Each response shows `counters` and the current result of `read_state()`.
+    """
     from strongroom.agent.features.metrics.exposition import CONTENT_TYPE, render
     from strongroom.agent.features.metrics.listener import MetricsListener
 

@@ -37,10 +37,10 @@ MAX_CONCURRENT: Final = 4
 Further requests are refused, so that one service cannot occupy all reader threads.
 """
 READERS: Final = 40
-"""The number of threads that handle log requests, enough for the full load of five managers.
+"""The number of threads that read services' logs.
 
-Each thread blocks while it reads a log. With fewer threads, a slow service would delay the requests
-for other services.
+Each request blocks one thread. There are enough threads for all requests that five managers can
+send at once, so that a slow service does not delay the requests for other services.
 """
 KEEPERS: Final = 8
 """The maximum number of log keeper processes to query for a service. The newest are chosen."""
@@ -120,8 +120,8 @@ class ServiceLogs:
 def _read(directory: Path, files: int, request: LogRequest, clock: Clock) -> LogChunk:
     """Return the log lines that `request` asks for, with secret values redacted.
 
-    `files` is a file descriptor of the service's tmpfs, which has the values to redact. This
-    function closes it.
+    `directory` contains the service's log sockets. The values to redact are read from the service's
+    tmpfs through the file descriptor `files`. This function closes that descriptor.
     """
     with linux.closing(files):
         return _collect_lines(directory, Path(f"/proc/self/fd/{files}"), request, clock)
@@ -130,7 +130,8 @@ def _read(directory: Path, files: int, request: LogRequest, clock: Clock) -> Log
 def _collect_lines(directory: Path, mount: Path, request: LogRequest, clock: Clock) -> LogChunk:
     """Collect a service's log lines from the sockets in `directory`, and redact secret values.
 
-    Lines that are written after this call began are left for the next request.
+    The values to redact are read from the service's tmpfs at `mount`. If the service prints new
+    lines during this call, they are left for the next request.
     """
     until_s = clock.boottime_s()
     end_s = clock.monotonic_s() + READ_S
@@ -166,11 +167,13 @@ def _collect_lines(directory: Path, mount: Path, request: LogRequest, clock: Clo
 
 
 def _limit_lines(lines: list[Line], limit: int, *, last: bool) -> tuple[list[Line], float | None]:
-    """Select at most `limit` log lines, with a total size of at most `LOG_BYTES`.
+    """Shorten `lines` to at most `limit` lines and a total size of `LOG_BYTES`.
 
-    The newest lines are selected if `last` is true, and otherwise the oldest. Returns the lines and
-    the timestamp after which the next request should continue. The timestamp is None if no newer
-    lines were left out.
+    If `last` is true, this takes the last lines, like `tail`. Otherwise it takes the first lines,
+    like `head`.
+
+    Returns (lines, cursor). If lines were cut off at the end, the cursor is the timestamp of the
+    last returned line, so that the next request can continue there. Otherwise it is None.
     """
     selected: list[Line] = []
     size = 0

@@ -28,16 +28,19 @@ LOOK_PERIOD_S = 0.5
 
 @dataclass(frozen=True, slots=True)
 class _Place:
-    """The paths of a service's files and of its SPIFFE socket.
+    """Where the SPIFFE server reads a service's files, and where it creates its socket.
 
-    `owner`: the socket's uid and gid, or None for the user of this process.
+    `owner` is the uid and gid that should own the socket. None means the user of this process.
     """
 
     files: Path
     socket: Path
     owner: tuple[int, int] | None
     mounted_at: Path | None = None
-    """The mount point of the service's tmpfs, or None if the `--files` flag was given."""
+    """The mount point of the service's tmpfs, which is watched in case the tmpfs is replaced.
+
+    It is None if the user named the directory with `--files`.
+    """
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -143,9 +146,10 @@ def _serve(place: _Place) -> int:
 
 
 async def _serve_until_signalled(place: _Place) -> bool:
-    """Serve the SPIFFE Workload API until a signal arrives or the service's tmpfs is replaced.
+    """Serve the SPIFFE Workload API until SIGTERM or SIGINT arrives, then return False.
 
-    Returns True if the tmpfs was replaced.
+    Stops early and returns True if the service's tmpfs is replaced, because the new tmpfs could
+    belong to another service.
     """
     import asyncio
 

@@ -88,7 +88,7 @@ def load_svid(mount: Path) -> Svid:
 
 
 class SvidFeed:
-    """Watches a service's tmpfs, and provides its current certificate and a change counter."""
+    """Watches a service's certificate (SVID) in its tmpfs, and lets callers wait for changes."""
 
     def __init__(self, mount: Path) -> None:
         self._mount = mount
@@ -121,9 +121,10 @@ class SvidFeed:
             log.info("svid.changed", present=svid is not None)
 
     async def next(self, after: int) -> tuple[int, Svid | None]:
-        """Wait until the certificate's change counter exceeds `after`.
+        """Wait for the service's certificate to change; return (sequence number, certificate).
 
-        Returns the counter and the current certificate, which is None if the service has none.
+        `after` is the sequence number that the previous call returned, or 0 for the first call. The
+        certificate is None if the service has no certificate.
         """
         async with self._changed:
             await self._changed.wait_for(lambda: self._count > after)

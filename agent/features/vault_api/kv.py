@@ -71,9 +71,10 @@ Response = tuple[int, SecretBytes]
 
 
 def handle_request(source: LocalApi, service: str, method: str, target: str) -> Response:
-    """Handle a Vault API request from the service whose id is `service`.
+    """Respond to an HTTP request from a service's Vault client.
 
-    `target` is the URL's path and query string.
+    `service` is the service's id, and `source` provides the service's files. `target` is the URL's
+    path and query string.
     """
     if refusal := source.explain_refusal(service):
         return _errors(403, refusal)
@@ -159,10 +160,11 @@ class _File(NamedTuple):
 
 
 def _find_file(source: LocalApi, service: str, path: Sequence[str]) -> _File:
-    """Return the service's file that the Vault path `path` refers to.
+    """Return the service's file that a Vault client asks for.
 
-    The path is matched first against file names, then against the names of secrets and configs.
-    These names cannot contain a slash, so `myapp/db` is looked up as `myapp.db`.
+    `path` holds the segments of the Vault path. They are joined with dots, because Strongroom's
+    names cannot contain a slash: `myapp/db` becomes `myapp.db`. The result is looked up first as a
+    file name, then as the name of a secret or config.
     """
     spec = source.find(service, ".".join(path))
     return _File(spec.target, spec.version, source.written_at(service, spec))

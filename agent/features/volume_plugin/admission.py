@@ -19,9 +19,10 @@ from strongroom.agent.features.volume_plugin.volumes import Volume, Volumes
 CONNECT_WAIT_S: Final = 2.0
 """How long a mount request from Docker waits while the agent is connecting to a manager."""
 BLOCKED_MARK: Final = "is held"
-"""A phrase in the error message of every refused volume mount.
+"""A phrase that the agent puts in its error message whenever it refuses to mount a volume.
 
-Docker stores that message with the container, so the agent can recognise blocked containers later.
+Docker stores the message with the container that failed to start. The agent later recognises its
+own message by this phrase.
 """
 
 
@@ -60,10 +61,10 @@ class Admission:
         return f"it lacks files of service {volume.service}: {fault}; see the agent's log"
 
     def awaits_files(self, volume: Volume) -> bool:
-        """Return whether Docker's request to mount `volume` should wait for missing files.
+        """Return whether `volume` is waiting for files that the node has not received yet.
 
-        The request does not wait if the node has the files, and only a signing policy keeps them
-        out of the volume.
+        If so, it is worth delaying Docker's mount request. Files that the agent withholds because
+        of an unsigned container image do not count.
         """
         if self.gate.is_restricted(volume.name):
             return bool(self._explain_undelivered(volume))
@@ -72,12 +73,12 @@ class Admission:
     def get_wait_s(self, volume: Volume) -> float:
         """Return how many seconds Docker's request to mount `volume` may wait for the files.
 
-        By default, the request does not wait if no manager is reachable and the agent can start the
-        container later.
+        This is normally `volume.wait_s`. But if no manager is reachable, the agent prefers to
+        refuse at once and start the container later, unless the user chose a waiting time.
 
-        Waiting could block the manager itself. A starting Docker daemon serves no commands until
-        all mounts have finished. If the manager runs in a container, nobody could unlock it during
-        that time.
+        This avoids a deadlock when the manager itself runs in a container. While Docker starts up,
+        it accepts no commands until all mounts have finished. So nobody could unlock the manager,
+        and the files would not arrive.
         """
         starts_later = self.engine is not None and not self._allows_empty(volume)
         if self.deliveries.is_in_session or volume.has_own_wait or not starts_later:

@@ -37,9 +37,10 @@ POLL_S: Final = 5.0
 """The polling interval for blocked containers, which a user may start or remove at any time."""
 FAST_POLLING_S: Final = 10.0
 FAST_POLL_S: Final = 1.0
-"""The interval for polling Docker during the `FAST_POLLING_S` seconds after a refused mount.
+"""The interval for polling Docker just after the agent has refused to mount a volume.
 
-Polling is needed because Docker records the container's error only after a delay.
+The agent is looking for the container that failed to start, but Docker records the failure only
+after a delay. The fast polling lasts `FAST_POLLING_S` seconds.
 """
 UNREACHABLE_S: Final = 30.0
 """How long Docker may fail to respond before the agent reports it as unreachable.
@@ -55,7 +56,7 @@ _NETWORK_ERROR: Final = "cannot join network"
 
 @dataclass(slots=True)
 class _Hold:
-    """What the agent knows about one blocked container."""
+    """Why one container is on hold (blocked), and when the agent may next try to start it."""
 
     causes: tuple[BlockedContainer, ...] = ()
     """Why the container is blocked: one entry for each volume that it waits for."""
@@ -90,9 +91,10 @@ class BlockedContainers:
         self._refused: set[str] = set()
         """The names of the volumes that the agent refused to mount since it last polled Docker."""
         self._replaced: dict[str, list[BlockedContainer]] = {}
-        """Error reports about volumes that Docker has replaced, keyed by volume name.
+        """Errors to report for volumes that no longer belong to the plugin, by volume name.
 
-        If Docker cannot reach the plugin, it may create an empty local volume with the same name.
+        If Docker cannot reach the plugin, it may replace one of the plugin's volumes with an empty
+        local volume of the same name.
         """
         self._wake = asyncio.Event()
         self._poll_fast_until_s = 0.0
@@ -116,7 +118,7 @@ class BlockedContainers:
             self._wake.set()
 
     def note_engine(self) -> None:
-        """Trigger a search for blocked containers.
+        """Start a search for blocked containers, because Docker Engine has contacted the plugin.
 
         Call this when Docker has activated the plugin or created a volume.
         """
@@ -242,11 +244,14 @@ class BlockedContainers:
             await self._start(engine, container, hold, volumes)
 
     async def _renew_error(self, engine: Engine, container: ListedContainer, hold: _Hold) -> None:
-        """Try once to start a blocked container, only to update the error that Docker stores.
+        """Make Docker replace the outdated error message that it shows for a blocked container.
 
-        If the container first failed while the agent was down, its error says that the plugin is
-        missing. Another failed start replaces that with the current reason. This matters while no
-        manager is reachable, because users then cannot see the reason anywhere else.
+        If the container failed while the agent was down, the message says that the plugin is
+        missing. This method tries once to start the container. The start fails again, and Docker
+        stores the current reason.
+
+        This is done only while no manager is reachable, because users then cannot see the reason
+        anywhere else.
         """
         deliveries = self._admission.deliveries
         if hold.has_renewed_error or deliveries.is_in_session or deliveries.is_connecting:
@@ -277,10 +282,11 @@ class BlockedContainers:
         hold.causes = ()  # the next check removes it; those that use its network follow before
 
     def _find_failed_subpaths(self, error: str, volumes: Iterable[Volume]) -> dict[str, str]:
-        """Return {volume name: file name} for the files that Docker's `error` calls missing.
+        """Find out from Docker's `error` message which files a container failed to mount.
 
-        A container can mount a single file of a volume with Docker's `subpath` option. The
-        container fails to start if the volume lacks that file.
+        A container can mount a single file of a volume with Docker's `subpath` option. If the
+        volume lacks that file, the container fails to start. Returns {volume name: missing file's
+        name}.
         """
         files = {}
         for volume in volumes:
@@ -313,7 +319,11 @@ def _restate(
 
 
 def _is_about_volumes(error: str, container: ListedContainer, volumes: Iterable[Volume]) -> bool:
-    """Return whether the container's `error` means that the agent refused a mount or was down."""
+    """Return whether `container` failed to start because of one of the agent's `volumes`.
+
+    `error` is Docker's message about the failure. It must show either that the agent refused the
+    mount, or that Docker could not reach the agent.
+    """
     names = {volume.name for volume in volumes}
     drivers = {mount.driver for mount in container.mounts or () if mount.name in names}
     patterns = (
