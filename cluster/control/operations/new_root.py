@@ -31,14 +31,18 @@ from strongroom.cluster.store.steps import Create, Remove, Step
 from strongroom.cluster.store.view import View
 
 MAX_TOKENS: Final = 64
-"""The maximum number of join tokens that replacing the root CA can delete."""
+"""The maximum number of usable join tokens that may exist when the root CA is replaced.
+
+The replacement deletes all of them in one transaction.
+"""
 _VERSIONS_WITH_FIXED_ROOT: Final = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.", "0.6.")
 
 
 def replace_root(view: View, clock: Clock, entropy: Entropy) -> Decision[AuthorityRotation]:
-    """Return the `Decision` that replaces the root CA. Raises Conflict.
+    """Prepare the transaction that replaces the root CA.
 
-    If the previous replacement is still in progress, the decision writes nothing.
+    If the previous replacement is still in progress, nothing is written. Raises Conflict if the
+    cluster is not ready, for example because an intermediate CA is being rotated.
     """
     (old_root,) = authorities.list_for_role(view, "root")
     if is_unfinished(view, old_root.record):
@@ -77,8 +81,9 @@ def is_unfinished(view: View, root: AuthorityRecord) -> bool:
 def _derive_id(role: str, root: AuthorityRecord) -> str:
     """Return the id for an intermediate CA that is created together with a new root CA.
 
-    The id contains the root's serial number, so that `is_unfinished` can tell that the two belong
-    together. The id is used for this because managers of earlier releases leave it unchanged.
+    The id consists of `role` ("control" or "workload") and the root's serial number. This lets
+    `is_unfinished` find the CAs that belong to a root. Managers of earlier releases preserve an id,
+    so it is a safe place for this information.
     """
     return role + root.id.removeprefix("root")
 
@@ -100,9 +105,10 @@ def _check_agents(view: View) -> None:
 
 
 def _remove_tokens(view: View, now_s: float) -> list[Step]:
-    """Return the write steps that delete all join tokens that can still be used.
+    """Return write steps to delete the join tokens that can still be used.
 
-    Used tokens are not deleted, because they show who enrolled.
+    Tokens that are used up stay in the store, as a record of who joined. Raises Conflict if more
+    than `MAX_TOKENS` would have to be deleted.
     """
     steps: list[Step] = [
         Remove(token)

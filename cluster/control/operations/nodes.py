@@ -54,9 +54,10 @@ from strongroom.cluster.store.steps import Create, Remove, Replace, Step, Write
 from strongroom.cluster.store.view import Stored, View
 
 TASKS_PER_WRITE: Final = 30
-"""The maximum number of tasks that are removed in the same transaction as their node.
+"""The maximum number of tasks to delete in the transaction that removes a node.
 
-The placement duty removes the node's other tasks later. Those tasks receive no secrets meanwhile.
+Any further tasks of the node are deleted later, in the background. They receive no secrets
+meanwhile.
 """
 log = structlog.get_logger(__name__)
 
@@ -279,9 +280,10 @@ class Evictions:
         return eviction_damage.with_damaged_secrets(view, node_id, outcomes)
 
     async def _store_reported(self, node_id: ids.NodeId) -> None:
-        """Store receipts for versions that the node has but a restored backup lacks.
+        """Store receipts for the versions that a node reported having after a restore.
 
-        Only as many receipts are stored as fit into one transaction.
+        The restored backup has no record of these deliveries. At most `RECEIPTS_PER_WRITE` receipts
+        are stored.
         """
 
         def decide(view: View) -> Write | None:
@@ -315,9 +317,10 @@ class Evictions:
     async def _mark_values(
         self, principal: Principal, node_id: ids.NodeId
     ) -> dict[ids.SecretId, frozenset[ids.VersionNumber]]:
-        """Mark the versions that an evicted node held as exposed, and return them.
+        """Mark every version whose value an evicted node knew as exposed.
 
-        Other versions that have the same values are included.
+        These are the versions that the node received, and any others with the same values. Returns
+        their numbers, keyed by secret id.
         """
         view, exposed = self.requests.store.view, ExposedValues(self.requests.store)
         issued = eviction_damage.intact_held_versions(
@@ -339,9 +342,10 @@ class Evictions:
         node_id: ids.NodeId,
         held: dict[ids.SecretId, frozenset[ids.VersionNumber]],
     ) -> None:
-        """Mark the versions in `held` as exposed, and end their overlap periods.
+        """Mark the versions that an evicted node received (`held`) as exposed.
 
-        Destroyed versions are not marked.
+        A replaced version normally stays valid for an overlap period; marking ends that period.
+        Versions whose value is already destroyed are skipped.
         """
         store = self.requests.store
         now_s = self.requests.clock.now_s()
@@ -371,8 +375,8 @@ class Evictions:
         `held` contains the versions that the node knew. Secrets without a rotation schedule are
         skipped. Returns an error message for each secret whose rotation could not start.
 
-        A retry does not rotate a secret twice: a running rotation is reused, as long as no node has
-        received the new value.
+        A retry may find a rotation already running. If no node has received its new value yet, no
+        second rotation is started.
         """
         failed: dict[ids.SecretId, str] = {}
         if self.scheduled is None:
@@ -413,10 +417,10 @@ def operation_id(node_id: ids.NodeId) -> str:
 
 
 def rotation_context(context: RequestContext, secret: SecretRecord) -> RequestContext:
-    """Return the context for rotating one secret as part of a larger request.
+    """Derive a request context for rotating one secret, in a request that rotates several.
 
-    The new request id is derived from the original request id and the secret's id, so a retry gets
-    the same id.
+    Each rotation needs its own request id. The id is computed from the original request's id and
+    the secret's id, so a retry gets the same id.
     """
     request_id = _derive_id("evict-rotate", context.request_id, secret.id)
     return RequestContext(context.principal, request_id, context.digest)
@@ -437,9 +441,10 @@ def _name_of(view: View, node_id: ids.NodeId) -> str:
 def _find_unmarked(
     view: View, held: dict[ids.SecretId, frozenset[ids.VersionNumber]], node: str, now_s: float
 ) -> Iterable[tuple[Stored[SecretRecord], SecretRecord]]:
-    """Yield the secrets whose versions in `held` still have to be marked as exposed.
+    """Yield (stored record, updated record) for each secret that lacks an exposure mark.
 
-    Each item is a pair of the stored record and the updated record.
+    `held` contains the versions that the evicted `node` received. The updated record marks those
+    versions as exposed.
     """
     for secret_id in sorted(held):
         if (stored := view.secrets.get(secret_id)) is not None:
@@ -469,7 +474,11 @@ def _with_exposure_marks(
 def scheduled_primary(
     view: View, secret_id: ids.SecretId, numbers: Collection[ids.VersionNumber]
 ) -> SecretRecord | None:
-    """Return the secret if it has a rotation schedule and its primary version is in `numbers`."""
+    """Return the secret if a node's eviction should rotate it automatically, or else None.
+
+    `numbers` lists the versions that the node received. They must include the primary version, and
+    the secret must have a rotation schedule.
+    """
     stored = view.secrets.get(secret_id)
     if stored is None or stored.record.schedule is None:
         return None

@@ -1,7 +1,8 @@
-"""Searches the audit log for the creator of an operator whose record names no creator.
+"""Finds out from the audit log who added an operator.
 
-Releases before 0.3.0 did not store the creator. The search may miss some creators, because it has a
-timeout and old audit entries may have been deleted.
+This is needed for operators who were added before release 0.3.0, whose records do not name a
+creator. The search can miss a creator, because it has a timeout and because old audit entries may
+have been deleted.
 """
 
 import asyncio
@@ -22,9 +23,9 @@ from strongroom.cluster.store.view import View
 TIMEOUT_S: Final = 10.0
 """The timeout for searching the audit log, well below the timeout of the operator's command."""
 SAME_REQUEST_S: Final = 5.0
-"""The maximum time between an operator's creation and the audit entry that records it.
+"""How close in time an audit entry must be to an operator's creation to belong to it.
 
-Matching by name alone is not enough, because operator names can be reused.
+An entry from another time may be about a different operator with the same name.
 """
 OPERATORS_PER_WRITE: Final = 40
 

@@ -64,7 +64,10 @@ class Previews:
     async def check_secret(
         self, context: RequestContext, name: str, body: api.SecretPlan
     ) -> api.ValidPlan:
-        """Validate a secret's planned settings and rotation schedule in combination."""
+        """Check that a secret could be created or changed as `body` describes; store nothing.
+
+        A rotation schedule in `body` is checked against the secret as it would be after the change.
+        """
         steps: list[Step] = []
         context = dataclasses.replace(context, previewed=steps)
         if body.is_new:

@@ -150,9 +150,10 @@ def _apply(
     check: Callable[[Iterable[str]], tuple[str, ...]],
     absent: str,
 ) -> tuple[str, ...]:
-    """Apply `change` to the labels or constraints in `present`, and return the result.
+    """Return the labels or constraints in `present`, with the edits in `change` applied.
 
-    `absent` is the error message for an attempt to remove an entry that is not in `present`.
+    `check` validates a list of entries. Removing an entry that does not exist raises Conflict, and
+    `absent` is the template for that error's message.
     """
     added, removed = set(check(change.add)), set(check(change.remove))
     if not added and not removed:
@@ -199,9 +200,13 @@ def describe_impact(
     tagged: Sequence[str],
     retaining: Iterable[str],
 ) -> api.RestrictionImpact:
-    """Return the tasks and services affected by reserving a node or confining a secret.
+    """Build the API's report on the effects of reserving a node or confining a secret.
 
-    Tasks that `principal` may not see are counted, but not listed.
+    - `leaving` lists the tasks that must stop. Tasks hidden from `principal` are only counted.
+    - `tagged` names other teams' services that already have the label for which the node is
+      reserved, and so could still run there.
+    - `retaining` names the nodes that keep files despite the change, because the files hold
+      versions that a restored backup lacks.
     """
     tasks: list[api.AffectedTask] = [
         {"service": service.name, "node": node.name, "is_connected": _is_connected(view, node)}
