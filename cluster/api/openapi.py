@@ -92,7 +92,7 @@ def describe(title: str, operations: Iterable[Operation[..., object]]) -> Schema
 
 
 def description_of(declared: object) -> str:
-    """Return the docstring of a declared function or class, on one line."""
+    """Return the docstring of a function or class as one line, for an OpenAPI description."""
     return " ".join((declared.__doc__ or "").split())
 
 
@@ -158,7 +158,11 @@ class _Schemas:
         self._names: dict[type, str] = {}
 
     def of(self, hint: Any, *, null: bool = True) -> Schema:  # noqa: ANN401  # any annotation
-        """Return the JSON Schema for the type `hint`. If `null` is false, unions omit None."""
+        """Return the JSON Schema for the type annotation in `hint`.
+
+        If `null` is false, the schema does not allow null: an optional string becomes a plain
+        string.
+        """
         origin, arguments = get_origin(hint), get_args(hint)
         if origin is None:
             return self._of_class(getattr(hint, "__supertype__", hint))

@@ -62,7 +62,7 @@ At this limit, the oldest connection of the busiest IP address is closed to make
 
 
 def caller_of(scope: Mapping[str, Any]) -> Caller | None:
-    """Return the caller that TLS has authenticated; None without a client certificate."""
+    """Return the authenticated client of an ASGI request, or None if it sent no certificate."""
     caller = scope.get("state", {}).get(_CALLER)
     return caller if isinstance(caller, Caller) else None
 
@@ -86,7 +86,11 @@ def _identify(caller: Caller | None) -> tuple[str, bool] | None:
 
 
 def connection_places() -> FairSlots:
-    """Return a pool of slots for authenticated connections, sized by the open file limit."""
+    """Return the pool of slots ("places") that limits authenticated connections.
+
+    Each open connection takes one slot. The number of slots depends on how many files this process
+    may open.
+    """
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     total = max(descriptors - OTHER_DESCRIPTORS, descriptors // 2)
     return FairSlots(total, min(RESERVED_CONNECTIONS, total // 4), CONNECTIONS_PER_PEER)
@@ -119,10 +123,12 @@ class ConnectionRegistry:
     ) -> None:
         """Create an empty registry of connections.
 
-        Certificate expiry is rechecked every `look_again_s` seconds, in case the system clock
-        jumps. `on_eviction` is called whenever an unauthenticated connection is closed to make room
-        for a new connection. `places` is the pool of connection slots, and `limited` logs each
-        identity that exceeds its share of the pool.
+        - `look_again_s`: how often certificates are checked for expiry, in case the system clock
+          jumps.
+        - `on_eviction`: called when an anonymous connection is closed to make room for a new
+          connection.
+        - `places`: the pool from which each authenticated connection takes a slot.
+        - `limited`: logs the clients that open too many connections.
         """
         self._on_eviction = on_eviction
         self._places = places or connection_places()
@@ -195,9 +201,10 @@ class ConnectionRegistry:
         return self._cut_all(list(self._by_identity.get(identity, ())), "revoked")
 
     def cut_untrusted(self, authorities: Collection[str]) -> int:
-        """Close the connections whose certificate has an untrusted issuer; return how many.
+        """Close each connection whose client certificate is from a CA that is no longer trusted.
 
-        `authorities` are the key ids of the trusted certificate authorities.
+        `authorities` holds the key ids of the CAs that are still trusted. Returns the number of
+        closed connections.
         """
         known = list(self._by_transport.values())
         untrusted = [watched for watched in known if watched.caller.issuer not in authorities]
@@ -216,8 +223,9 @@ class ConnectionRegistry:
     def _has_room(self, address: str) -> bool:
         """Return whether `address` may open one more unauthenticated connection.
 
-        At the total limit, make room by closing the oldest connection of the busiest address,
-        provided that it has at least two more connections than `address`.
+        If the total limit is reached, this method tries to make room. It finds the address with the
+        most connections. If that address has at least two more than `address`, its oldest
+        connection is closed.
         """
         if len(self._anonymous) < MAX_ANONYMOUS_CONNECTIONS:
             return True
@@ -305,9 +313,10 @@ class PeerWebSocketProtocol(WebSocketsSansIOProtocol):
 def peer_protocols(
     registry: ConnectionRegistry, count_refused: CountRefused = ignore_refusal
 ) -> tuple[type[PeerHttpProtocol], type[PeerWebSocketProtocol]]:
-    """Return the classes for uvicorn's `http=` and `ws=`, which report to `registry`.
+    """Return HTTP and WebSocket protocol classes that track their connections in `registry`.
 
-    The registry is a class attribute, because uvicorn creates the instances.
+    Pass the classes to uvicorn as `http=` and `ws=`. uvicorn creates the instances itself, so
+    `registry` and the `count_refused` callback are stored as class attributes.
     """
     own = {"registry": registry, "count_refused": staticmethod(count_refused)}
     http = type("BoundPeerHttpProtocol", (PeerHttpProtocol,), own)

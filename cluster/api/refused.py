@@ -54,7 +54,7 @@ CountRefused = Callable[[Refused], None]
 
 
 def ignore_refusal(_why: Refused) -> None:
-    """Do nothing. Local-only servers use this callback instead of counting refusals."""
+    """Do nothing. This is the `count_refused` callback of servers that count no refusals."""
 
 
 @dataclass(slots=True)
@@ -67,7 +67,10 @@ class LimitedLog:
     """When each client identity was last logged for exceeding a limit, oldest first."""
 
     def note(self, caller: Caller | None, address: str, why: Refused) -> None:
-        """Log a caller that exceeded a limit, unless it was logged within the last minute."""
+        """Log a warning that `caller` has exceeded the limit named by `why`.
+
+        Each caller is logged at most once a minute. Anonymous clients (None) are never logged.
+        """
         if caller is None:
             return
         identity = str(caller.identity)

@@ -34,10 +34,17 @@ REQUEST_ID: Final = "strongroom.request_id"
 """The key under which the request id is stored in the ASGI scope."""
 _HEADER: Final = REQUEST_ID_HEADER.encode()
 RENEW: Final = "strongroom.renew"
-"""The ASGI scope key of the flag that tells an operator to renew their certificate early."""
+"""The key of a boolean in a request's ASGI scope: must the client renew its certificate?
+
+If the value is true, a response header asks the client to renew the certificate early.
+"""
 _RENEW_HEADER: Final = b"strongroom-renew"
 MANAGERS: Final = "strongroom.managers"
-"""The ASGI scope key of the managers' API addresses. They are sent to operators in a header."""
+"""The key under which a request's ASGI scope holds the API addresses of the managers.
+
+The addresses are sent to an operator's client in a response header, so that the client can try
+another manager.
+"""
 _MANAGERS_HEADER: Final = b"strongroom-managers"
 
 
@@ -51,9 +58,10 @@ class RequestCounters:
         """
 
     def refusing(self, _listener: str, _reasons: Iterable[str], /) -> Callable[[str], None]:
-        """Return a callback that counts the refusals of one HTTP server.
+        """Return a callback that counts refused connections and requests in the metrics.
 
-        The server calls it with the reason for each refusal.
+        The arguments are the name of an HTTP server and all possible reasons for a refusal. That
+        server calls the callback with the reason each time it refuses a client.
         """
         return lambda _reason: None
 
@@ -123,9 +131,10 @@ class RequestLog:
 
 
 def _interruption_error(method: str) -> Unavailable:
-    """Return the error for an interrupted request with the HTTP method `method`.
+    """Return the error to send if the manager stops while it is handling a request.
 
-    A read gets Unavailable. A write gets OutcomeUnknown, because it may have been applied.
+    `method` is the request's HTTP method. A read gets Unavailable. A write gets OutcomeUnknown,
+    because it may have been applied.
     """
     return Unavailable() if method in _READS else OutcomeUnknown()
 

@@ -31,9 +31,9 @@ def routes(edge: Edge, requests: Requests, enrolment: Enrolment) -> Router:
 
 
 def lost_version_routes(edge: Edge, lost: LostVersions) -> Router:
-    """Return the routes that list, rotate or discard lost versions.
+    """Return the routes with which an operator deals with lost versions after a restore.
 
-    These are versions that nodes hold, and that are newer than a restored backup.
+    A version of a secret is lost if a node still has it, but the restored backup does not.
     """
     router = Router(edge)
     router.read(lost_api.list_lost_versions)(lost.list)
