@@ -1,9 +1,10 @@
-"""Queries an etcd member over HTTPS, on the port where it listens for other members.
+"""Asks an etcd member about its cluster, even when the cluster has no majority.
 
-Without a majority, etcd does not serve its gRPC clients, but `fetch_view` can still get the list of
-members from this port. The response may be outdated. It is used to tell operators how many managers
-are still missing, and which cluster a member belongs to. Source: the `/members` handler of etcd's
-peer listener, which returns the cluster id in a header.
+Without a majority, etcd does not serve its gRPC clients. But it still responds to HTTPS requests on
+its *peer* port, which is meant for the other members. The response may be outdated. It is used to
+tell operators how many managers are still missing, and which cluster a member belongs to.
+
+Source: the `/members` handler of etcd's peer listener, which returns the cluster id in a header.
 """
 
 import contextlib
@@ -53,7 +54,10 @@ def fetch_view(peer_address: str, identity_pem: Path, ca_pem: bytes) -> PeerView
 
 
 def fetch_cluster_version(peer_address: str, identity_pem: Path, ca_pem: bytes) -> Minor | None:
-    """Return the cluster version that a member reports, if any. See `fetch_view` for arguments."""
+    """Ask an etcd member for the cluster version: the oldest etcd version among all members.
+
+    Returns None if the member reports no version. The parameters are the same as for `fetch_view`.
+    """
     content, _ = _fetch(peer_address, "/version", identity_pem, ca_pem)
     match = re.search(rb'"etcdcluster": ?"([0-9.]+)"', content or b"")
     return parse_cluster_version(match[1].decode()) if match else None

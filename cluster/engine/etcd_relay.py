@@ -39,9 +39,10 @@ _READ_BYTES: Final = 65_536
 
 
 def member_host(name: str) -> str:
-    """Return the artificial host name that identifies the etcd member `name` in its certificate.
+    """Derive an artificial host name from an etcd member's `name`.
 
-    This host name stays the same when the member's address changes.
+    The member's certificate contains this host name, so the member can be recognised at any
+    address.
     """
     return hashlib.sha256(name.encode()).hexdigest()[:32] + _MEMBER_DOMAIN
 
@@ -77,7 +78,10 @@ class PeerRelay:
         self._found_at: dict[str, str] = {}
         """The address at which each etcd member last responded, by member name."""
         self._connections: dict[asyncio.Task[None], str] = {}
-        """Maps each connection's task to the address that etcd asked for, or "" until it asks."""
+        """The open connections from etcd: for each asyncio task, the requested destination.
+
+        The destination is "" until etcd has sent its CONNECT request.
+        """
 
     async def start(self) -> dict[str, str]:
         """Listen, and return the environment variables that make etcd use the relay."""
@@ -100,8 +104,8 @@ class PeerRelay:
     async def _needs_no_relay(self, address: str) -> bool:
         """Return whether etcd may connect to `address` directly, without the relay.
 
-        The result is true if no member is recorded at `address`, or if the recorded member still
-        runs there.
+        The relay is needed only if etcd expects a member at `address`, and that member does not
+        respond there.
         """
         if address not in self._names:
             return True
@@ -111,7 +115,11 @@ class PeerRelay:
         return peer is not None
 
     async def _follow_members(self) -> None:
-        """Poll etcd's member list, and close the connections to addresses that have changed."""
+        """Keep the relay's copy of etcd's member list up to date, by polling.
+
+        When a member is removed or gets a new address, the connections for its old address are
+        closed.
+        """
         own, identity = self._settings.own_peer_address, self._settings.peer_pem
         while True:
             await asyncio.sleep(MEMBERS_POLL_S)
@@ -169,7 +177,10 @@ class PeerRelay:
         return None
 
     async def _connect(self, address: str, name: str) -> _Peer | None:
-        """Return a connection to `address` if the member `name` runs there."""
+        """Open a TLS connection to `address`, expecting the etcd member called `name`.
+
+        Returns None if the connection fails, or if the certificate does not identify that member.
+        """
         host, port = Address.parse(address, 0)
         try:
             async with asyncio.timeout(CONNECT_S):

@@ -22,11 +22,15 @@ Minor = tuple[int, int]
 """A minor version, such as (3, 5)."""
 
 OLDEST_PATCH: Final = {(3, 4): 22, (3, 5): 6, (3, 6): 0}
-"""Maps each tested minor version of etcd to its first patch that loses no data in a crash."""
-FRESH_PATCH: Final = {(3, 4): 42, (3, 5): 28, (3, 6): 9}
-"""Maps each minor version of etcd to its first patch that fixes etcd issue 20418.
+"""The oldest supported patch release of each tested minor version of etcd.
 
-Earlier patches can return stale data for a linearizable read after the process was paused.
+For example, 3.5 is supported from 3.5.6 on. Older releases can lose data in a crash.
+"""
+FRESH_PATCH: Final = {(3, 4): 42, (3, 5): 28, (3, 6): 9}
+"""For each minor version of etcd, the first patch release without the stale-read bug.
+
+If the process of an older release is paused and resumed, even a linearizable read can return
+outdated data (etcd issue 20418).
 """
 UPGRADE_PAGE: Final = "docs/how-to/upgrade.md#upgrade-etcd"
 

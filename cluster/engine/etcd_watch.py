@@ -42,11 +42,13 @@ class StreamEnded(ConnectionError):  # noqa: N818  # caught by the loop below
 async def watch(
     channel: EtcdChannel, prefix: bytes, from_revision: int
 ) -> AsyncGenerator[WatchBatch, None]:
-    """Yield the changes to keys under `prefix`, one batch per revision, from `from_revision` on.
+    """Yield the changes to keys that start with `prefix`, one batch per revision.
 
-    `prefix` must begin with the byte that selects a keyspace, such as `etcd_channel.DATA`.
-    Reconnects for as long as the channel is open. Raises Compacted if etcd no longer has a needed
-    revision.
+    The changes start at `from_revision`. `prefix` must include the first byte of the etcd key,
+    which gives the key's category, such as `etcd_channel.DATA`.
+
+    A broken stream is reopened for as long as the channel is open. Raises Compacted if etcd has
+    discarded a needed revision.
     """
     following = from_revision  # the first revision that has not been yielded
     backoff_s = FIRST_BACKOFF_S
@@ -144,9 +146,10 @@ def _build_watch_request(prefix: bytes, from_revision: int) -> pb.WatchRequest:
 async def _ask_for_progress(
     call: "grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse]",
 ) -> None:
-    """Periodically ask etcd for a progress reply on a watch stream, as a sign of life.
+    """Ping etcd periodically on the watch stream, so that even an idle stream gets replies.
 
-    Errors are ignored here, because the code that reads the stream detects a failure.
+    etcd calls such a ping a progress request. Errors are ignored here, because the code that reads
+    the stream detects them too.
     """
     request = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
     with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):

@@ -51,7 +51,10 @@ Within this time, a transaction that is sent again is not applied twice.
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """A stored key and its value, with the revisions (>= 1) of its creation and its last write.
+    """A stored key and its value.
+
+    The key was created at `create_revision`, and last written at `mod_revision`. Both are at least
+    1.
 
     This is a `msgspec.Struct` for speed: a manager creates hundreds of thousands of entries at
     startup.
@@ -124,9 +127,11 @@ class Committed:
 class CompareFailed:
     """The outcome of a transaction that was not applied, usually because a condition was false.
 
-    `current[i]` is the entry that the transaction's `compares[i]` tested, or None if the key was
-    absent. All entries are from the same revision. `current` is empty if the request id was
-    cancelled, or if the engine no longer has that revision.
+    `current` shows what the conditions found. For each condition, in order, it has the tested key's
+    entry, or None if the key did not exist. All entries are from the same revision.
+
+    `current` is empty if the engine has discarded that revision, or if the transaction was
+    cancelled.
     """
 
     current: tuple[Entry | None, ...]
@@ -166,7 +171,10 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change of one key; for a removal `entry.value` is empty and `deleted` is true."""
+    """A write or removal of one key, as reported by `Engine.watch`.
+
+    For a removal, `deleted` is true and `entry.value` is empty.
+    """
 
     entry: Entry
     deleted: bool
@@ -182,7 +190,7 @@ class WatchBatch:
 
 @dataclass(frozen=True, slots=True)
 class EngineMember:
-    """A member of the engine's consensus group."""
+    """One of the servers that hold a copy of the data, such as a member of an etcd cluster."""
 
     member_id: int
     name: str
@@ -201,7 +209,7 @@ class EngineStatus:
     version: str
     members: tuple[EngineMember, ...]
     leader: str
-    """Name of the leading member, empty while there is none."""
+    """The name of the member that is the Raft leader, or "" if there is no leader."""
     revision: int
     size_bytes: int
     quota_bytes: int
@@ -278,10 +286,11 @@ class Engine(Protocol):
         limit: int = PAGE_SIZE,
         linearizable: bool = True,
     ) -> Page:
-        """Return up to `limit` entries under `prefix`, in key order, after key `after`.
+        """Return up to `limit` entries whose keys start with `prefix`, sorted by key.
 
-        Pass the first page's revision as `at_revision` to see one consistent state. Raises
-        Compacted.
+        To get the next page, pass the last key of this page as `after`. Also pass the first page's
+        revision as `at_revision`, so that all pages show the store at the same moment. Raises
+        Compacted if the engine has discarded that revision.
         """
         ...
 
@@ -300,10 +309,10 @@ class Engine(Protocol):
     async def campaign(
         self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
     ) -> Leadership:
-        """Wait until this process wins the duty `name`, and return its `Leadership`.
+        """Run for election to the duty called `name`, and wait until this process wins.
 
-        `holder` is a name that identifies this process. The engine keeps renewing the duty until it
-        is given up or lost.
+        `holder` is a name that identifies this process. The win lasts for `ttl_s` seconds, and the
+        engine keeps renewing it until the duty is given up or lost.
 
         If `take_over` is true, the current holder is replaced at once and is not notified. Use this
         only when that holder is certain to be an earlier run of this process.
@@ -315,11 +324,11 @@ class Engine(Protocol):
         ...
 
     async def compact(self, revision: int) -> None:
-        """Remove history below `revision`."""
+        """Discard the revisions older than `revision`, so that they can no longer be read."""
         ...
 
     async def recover_space(self) -> None:
-        """Free space after the quota was reached and accept writes again."""
+        """Discard old revisions and shrink the database, so that a full engine can write again."""
         ...
 
     async def status(self) -> EngineStatus:
