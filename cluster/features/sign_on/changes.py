@@ -121,10 +121,10 @@ def hand_over(
 
 
 def _warn_of_requirements(people: Sequence[OperatorRecord], after: SignOnRecord) -> Iterator[str]:
-    """Yield a warning that names the operators who could no longer sign on.
+    """Yield a warning if the new settings would lock out some of `people`.
 
-    `after` holds the new settings. They are compared with the groups and the email domain that each
-    operator had at their last login.
+    `after` holds the new settings, which may require a group or an email domain. Each person is
+    judged by the groups and email address that they had at their last login.
     """
 
     def is_refused(operator: OperatorRecord) -> bool:
@@ -160,10 +160,10 @@ def _warn_of_other_kind(view: View, people: Sequence[OperatorRecord]) -> Iterato
 
 
 def _can_claim_match(operator: OperatorRecord, sign_on: SignOnRecord) -> bool:
-    """Return whether anybody could sign on with the user name stored for `operator`.
+    """Return whether a future login could match the user name stored for `operator`.
 
-    That is impossible if the settings identify people by email address, but the stored name has no
-    `@`.
+    That name is in `operator.claim`. For example, "ada" can never match if the settings in
+    `sign_on` identify people by email address.
     """
     names_by_email = sign_on.directory is None and sign_on.name_claim == "email"
     return not names_by_email or operator.claim is None or "@" in operator.claim.value

@@ -28,9 +28,10 @@ class IdToken(NamedTuple):
 
     claims: Claims
     digest: str
-    """The hex SHA-256 of the token's signed part.
+    """The hex SHA-256 of the token without its signature, used to detect a replayed token.
 
-    The signature is left out because one signature can have several encodings.
+    One signature can be encoded in several ways. If the digest covered it, an attacker could make a
+    used token look new.
     """
     until_s: float
     """The Unix time after which all managers reject the ID token, allowing for clock skew."""
@@ -51,7 +52,10 @@ def find_claim(claims: Claims, path: str) -> object:
 
 
 def lacks_claims(token: IdToken, sign_on: SignOnRecord) -> bool:
-    """Return whether the ID token lacks a claim that the userinfo endpoint may have."""
+    """Return whether the ID token lacks a claim that sign-on needs, such as the groups.
+
+    The provider's userinfo endpoint may be able to supply the missing claims.
+    """
     wanted = [sign_on.name_claim, sign_on.groups_claim]
     if sign_on.name_claim == "email" or sign_on.required_domains:
         wanted += ["email", "email_verified"]
@@ -59,11 +63,13 @@ def lacks_claims(token: IdToken, sign_on: SignOnRecord) -> bool:
 
 
 def is_issued_with(token: IdToken, access_token: str) -> bool:
-    """Return whether `access_token` matches the ID token's `at_hash` claim.
+    """Return whether the provider issued the ID token together with `access_token`.
 
-    The access token is used to fetch more claims from the userinfo endpoint. Without this check, an
-    attacker could supply a token from their own OAuth client, and so choose those claims. The
-    result is True if the ID token has no `at_hash`.
+    The ID token's `at_hash` claim, a hash of the access token, proves this. If there is no such
+    claim, the result is True.
+
+    The check matters because the access token is used to fetch more claims. With an access token
+    from their own OAuth client, an attacker could choose those claims.
     """
     stated = token.claims.get("at_hash")
     if stated is None:
@@ -99,7 +105,10 @@ def _same_email(claims: Claims, other: Claims) -> bool:
 
 
 def read_person(token: IdToken, sign_on: SignOnRecord) -> SignedOn:
-    """Return the identity in an ID token. Raises PermissionDenied with the reason."""
+    """Extract a person's id, name, groups and email domain from an ID token.
+
+    `sign_on` says which claims to read. Raises PermissionDenied if the claims are unusable.
+    """
     claims = token.claims
     return SignedOn(
         Person(issuer=sign_on.issuer, subject=str(claims["sub"])),

@@ -93,7 +93,10 @@ class Client:
     """Whether to send the client secret in the POST body even if HTTP Basic is supported."""
 
     def build_parameters(self) -> dict[str, str]:
-        """Return the request parameters that browser and device-code sign-on share."""
+        """Return the OAuth parameters that start a login: client id, scopes, nonce and claims.
+
+        They are the same for a login in a browser and a login with a device code.
+        """
         known = self.provider.scopes_supported
         wanted = (*_SCOPES, *self.claims)
         scopes = self.scopes or (
@@ -113,11 +116,19 @@ class Client:
         return parameters
 
     def request_tokens(self, grant: Mapping[str, str]) -> TokenResponse:
-        """Send an OAuth grant to the token endpoint. Returns the response, even for an error."""
+        """Ask the identity provider to exchange a login's code for tokens.
+
+        `grant` holds the form fields from `code_grant` or `device_grant`. An OAuth error response
+        is returned, not raised.
+        """
         return self._post(self.provider.token_endpoint, grant, TokenResponse)
 
     def start_device(self, code_challenge: str) -> DeviceCode:
-        """Request an OAuth device code. Raises ClusterError if the identity provider refuses."""
+        """Start a login by device code, and return the code and the URL at which to enter it.
+
+        `code_challenge` is the login's PKCE challenge. Raises ClusterError if the identity provider
+        refuses.
+        """
         endpoint = self.provider.device_authorization_endpoint
         if not endpoint:
             raise errors.InvalidRequest(
@@ -164,7 +175,11 @@ class Client:
 
 
 def code_grant(code: str, redirect_uri: str, verifier: str) -> dict[str, str]:
-    """Return the form fields that exchange an OAuth authorisation code for tokens."""
+    """Return the form fields with which to request tokens after a login in a browser.
+
+    `code` is the authorisation code that the provider sent to `redirect_uri`. `verifier` is the
+    login's PKCE secret.
+    """
     return {
         "grant_type": "authorization_code",
         "code": code,
@@ -174,7 +189,10 @@ def code_grant(code: str, redirect_uri: str, verifier: str) -> dict[str, str]:
 
 
 def device_grant(device_code: str, verifier: str) -> dict[str, str]:
-    """Return the form fields that exchange an OAuth device code for tokens."""
+    """Return the form fields with which to request tokens for a login by device code.
+
+    `verifier` is the login's PKCE secret.
+    """
     return {
         "grant_type": "urn:ietf:params:oauth:grant-type:device_code",
         "device_code": device_code,

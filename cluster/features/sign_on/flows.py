@@ -47,7 +47,10 @@ _STRANGE: Final = "This is not the answer that Strongroom waits for. Go on in th
 def by_browser(
     client: Client, port: int, entropy: Entropy, open_page: Callable[[str], None]
 ) -> dict[str, str]:
-    """Let a person sign on in a browser, and return the OAuth authorisation code grant.
+    """Let a person sign on in a browser, and return the form fields for the token request.
+
+    `open_page` is called with the URL of the provider's login page. After the login, the provider
+    redirects the browser to a temporary local server on `port`.
 
     Raises Conflict if `port` is in use or the login times out. Raises PermissionDenied if the
     person cancels or the identity provider denies access.
@@ -72,7 +75,11 @@ def by_browser(
 
 
 def parse_redirect(target: str, state: str) -> Mapping[str, str] | None:
-    """Return a redirect's query parameters, or None if its path or `state` is wrong."""
+    """Return the query parameters of `target`, the URL that the browser was redirected to.
+
+    Returns None if the URL does not belong to this login. It must have the expected path, and
+    repeat `state`, the random value with which the login began.
+    """
     try:
         url = urlsplit(target)
         found = dict(parse_qsl(url.query))
@@ -144,7 +151,7 @@ class _Page(BaseHTTPRequestHandler):
 
 
 def _new_pkce(entropy: Entropy) -> tuple[str, str]:
-    """Return a code verifier and its challenge."""
+    """Return a new PKCE pair: a random secret (the verifier) and its hash (the challenge)."""
     verifier = _encode_base64url(entropy.token(32))
     return verifier, _encode_base64url(sha256(verifier.encode()).digest())
 
@@ -170,9 +177,13 @@ def by_device_code(
 ) -> T:
     """Run the OAuth device flow: show a code, and poll until the person has entered it.
 
-    `start` takes the PKCE challenge and returns the device code. `redeem` is then called repeatedly
-    with the fields of the token request. While the login is pending, `redeem` returns the
-    provider's error code as a string. Its first result that is not a string is returned.
+    Three callbacks do the work:
+
+    - `start` takes the PKCE challenge, and gets a device code from the provider.
+    - `show` displays a URL and the code to enter there.
+    - `redeem` takes the fields of a token request, and tries to complete the login. It returns an
+      OAuth error code (a string) while the login is pending. Otherwise it returns the login's
+      result, which this function returns.
     """
     verifier, challenge = _new_pkce(entropy)
     code = start(challenge)

@@ -168,8 +168,9 @@ def _lacks(claim: str) -> str:
 def check_nonce(nonce: object, key_digest: str, *, device_codes: bool) -> None:
     """Raise PermissionDenied unless an ID token's `nonce` equals `key_digest`.
 
-    This check binds the token to the public key that is to be certified. If `device_codes` is true,
-    a token without a nonce is accepted too.
+    `key_digest` is the digest of the public key for which the person wants a certificate.
+    `device_codes` says whether logins by device code are allowed. Their tokens may have no nonce,
+    so a missing nonce is then accepted.
     """
     if nonce is None and device_codes:
         return

@@ -110,10 +110,11 @@ def _name_with_suffix(who: SignedOn) -> str:
 
 
 def _is_from_former_provider(operator: OperatorRecord, who: SignedOn) -> bool:
-    """Return whether the provider or OAuth client has changed since `operator` signed on.
+    """Return whether `operator` last signed on with another provider or OAuth client.
 
-    After such a change, the same person may have a new subject (user id), so `who` may still be
-    this operator. Some providers give a person a different subject for each client.
+    The comparison is with `who`, the current login. A person's subject (user id) can differ between
+    providers, and even between clients. So if the result is True, `who` may be this operator
+    despite having another subject.
 
     The result is also True if the operator's subject is the wildcard `ANY_SUBJECT`.
     """

@@ -61,9 +61,9 @@ class Verdict:
     why_ended: str = ""
     doubt: str = ""
     state_doubt: str = ""
-    """Why the check could not tell whether the LDAP account is disabled or expired.
+    """A warning that explains why the account's state (such as disabled) is unknown.
 
-    This text is only a warning, and does not affect the person's logins.
+    It does not affect the person's logins.
     """
 
 
@@ -99,9 +99,13 @@ def apply_verdict(
     verdict: Verdict,
     spellings: Mapping[str, str | None],
 ) -> OperatorRecord:
-    """Return the operator's record, updated with the result of the directory lookup.
+    """Return a copy of `operator`, updated with `verdict`, the result of an LDAP lookup.
 
-    `spellings` maps each group name that a team uses to its normalised DN.
+    The operator either gets their current groups and role, or loses all certificates. An
+    inconclusive lookup changes nothing.
+
+    One group's DN can be spelled in several ways. `spellings` maps each spelling that a team uses
+    to the normalised DN.
     """
     if not verdict.entry or operator.claim is None:
         return operator
@@ -202,10 +206,11 @@ class DirectoryDuty:
     def _write_result(
         self, sign_on: SignOnRecord, failure: str, doubts: tuple[str, ...], view: View
     ) -> Write | None:
-        """Return the write that stores an LDAP check's `failure` and warnings (`doubts`).
+        """Prepare a write that saves the outcome of an LDAP check, for `strongroom status`.
 
-        Once they are stored, `strongroom status` can show them on every manager. Returns None if
-        they are unchanged, or if the sign-on settings changed during the check.
+        `failure` says why the check failed, if it did, and `doubts` lists its warnings. `sign_on`
+        holds the settings that the check used. Returns None if those settings have changed since,
+        or if the same outcome is already stored.
         """
         stored = view.sign_on.get(SIGN_ON_ID)
         if stored is None or stored.record != sign_on or sign_on.directory is None:
@@ -235,7 +240,7 @@ class _DirectoryFailed(Exception):  # noqa: N818  # as the errors of the cluster
 
 
 def list_signed_on(view: View) -> list[OperatorRecord]:
-    """Return the operators who have certificates from a login at the directory."""
+    """Return the operators who got their certificates by logging in through LDAP."""
     return [stored.record for stored in view.operators.intact() if _is_signed_on(stored.record)]
 
 

@@ -92,7 +92,11 @@ def add_test(verbs: Verbs) -> None:
 
 
 def set_directory(args: Namespace, authorities: str) -> SignOnSettings:
-    """Send the settings of `sign-on set --ldap` to a manager, and return the response."""
+    """Configure the cluster's LDAP directory from the flags, and return the new settings.
+
+    The user supplies the password of the account that searches the directory. `authorities` holds
+    the CA certificates with which to verify the LDAP servers.
+    """
     connection = connect(args)
     draft = api.DirectoryDraft(
         urls=args.ldap,
@@ -132,7 +136,10 @@ def _test(args: Namespace) -> int:
 
 
 def sign_on_at_directory(cluster: "ProvenCluster", user: str | None, csr: bytes) -> LoginEnrolment:
-    """Ask for `user`'s LDAP password, log in with it, and return the manager's response."""
+    """Prompt for `user`'s LDAP password, and send it to a manager to get a certificate.
+
+    `csr` is the certificate signing request for the operator's key.
+    """
     if user is None:
         raise InvalidRequest(
             "people log in to this cluster with their directory account; add --user NAME"

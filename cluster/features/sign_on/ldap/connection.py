@@ -154,7 +154,10 @@ class Connection(asyncio.Protocol):
         self._arrived.set()
 
     async def bind(self, name: str, password: SecretBytes) -> bool:
-        """Return whether the server accepts a password, which has to be UTF-8."""
+        """Log in to the LDAP server as `name`, and return whether it accepts `password`.
+
+        LDAP calls this a bind. The password must be valid UTF-8.
+        """
         if not name or not password:
             return False  # servers take this for an anonymous bind, and report success
         self._decoder.session.bind_simple(name, password.reveal().decode())
@@ -176,11 +179,13 @@ class Connection(asyncio.Protocol):
         subtree: bool = True,
         limit: int = 0,
     ) -> list[searches.Entry]:
-        """Return the LDAP entries under `base` that meet all `conditions`.
+        """Return the LDAP entries at or below the DN in `base` that meet all `conditions`.
 
-        The list is empty if `base` does not exist. A positive `limit` caps the number of entries.
-        Raises SearchFailed if the server truncates the result for another reason, such as its own
-        size limit.
+        Only the listed `attributes` are fetched. If `subtree` is false, only `base` itself is
+        examined. The list is empty if `base` does not exist.
+
+        A positive `limit` caps the number of entries. Raises SearchFailed if the server cuts the
+        result short for any other reason.
         """
         self._decoder.session.search_request(
             escape_for_server(base),
