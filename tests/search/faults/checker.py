@@ -33,7 +33,7 @@ class _Node:
     operation: Operation
     bit: int
     returns: "_Node | None" = None
-    """For an operation's start event, the matching end event; None for an end event."""
+    """The event at which this operation returns; None if this node is that event itself."""
     before: "_Node | None" = None
     after: "_Node | None" = None
 
@@ -104,13 +104,14 @@ def linearizable(operations: Sequence[Operation], initial: State = None) -> bool
 
 
 def _list_candidates(head: _Node, state: State) -> Iterator[_Node]:
-    """Return the operations that could be linearized next, in the order in which to try them.
+    """Return the operations that could take effect next, with the most promising first.
 
-    An operation can come next unless another remaining operation ended before it started. The
-    candidates are sorted by end time, because a slow operation usually took effect near its end.
+    `head` begins the list of remaining operations, and `state` is the object's current state. An
+    operation cannot be next if another remaining operation ended before it started. Candidates are
+    sorted by end time, because a slow operation usually took effect near its end.
 
-    There is one shortcut. If a candidate changes nothing and agrees with `state`, it is always safe
-    to apply first. Only that candidate is then returned.
+    A candidate that changes nothing, such as a read, can safely go first if its result matches
+    `state`. In that case, it is the only candidate returned.
     """
     calls = []
     node = head.after
@@ -132,10 +133,10 @@ _BEGINNINGS = frozenset({"create", "inherit", "remove", "assign"})
 
 
 def _claimed_numbers(operations: Sequence[Operation]) -> frozenset[int]:
-    """Return the version or spec numbers that successful writes to one object produced.
+    """Return the version or spec numbers that are known to be taken by successful writes.
 
-    The set is empty unless the object was created exactly once and never removed. This is because a
-    recreated object can use the same number twice.
+    All `operations` concern one object. An object that is removed and created again reuses its
+    numbers. The result is therefore empty unless the object was created once and never removed.
     """
     creations = [operation for operation in operations if operation.action in _BEGINNINGS]
     if len(creations) != 1:
@@ -166,9 +167,10 @@ def _build_list(operations: Sequence[Operation]) -> _Node:
 
 
 def smallest_failing(operations: Sequence[Operation], initial: State = None) -> list[Operation]:
-    """Return the shortest prefix of `operations` that is not linearizable.
+    """Shrink a history that is not linearizable, so that a person can see the violation.
 
-    Reads that are not needed to show the violation are omitted.
+    Return the shortest prefix that still fails, without any irrelevant reads. `initial` is the
+    object's state before the first operation.
     """
     ends = sorted({operation.end for operation in operations if operation.end != FOREVER})
     low, high = 0, len(ends) - 1
@@ -261,7 +263,7 @@ def watch_faults(watches: Sequence[Watched]) -> list[str]:
 
 
 def unbroken(watches: Sequence[Watched]) -> int:
-    """Return the highest revision up to which every change was received by at least one watch."""
+    """Return the revision up to which `watches` recorded etcd's history without a gap."""
     spans = [
         (0 if watch.from_start else watch.batches[0][0], watch.batches[-1][0])
         for watch in watches

@@ -60,11 +60,11 @@ async def fetch_keyring(socket: Path, root_key: SecretBytes) -> Keyring:
 
 
 def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: SecretBytes) -> Keyring:
-    """Return `keyring` plus the encryption keys that were destroyed during the test.
+    """Return a copy of `keyring` that can also decrypt the oldest records of the test.
 
-    The destroyed keys are needed to decrypt old records. They are recovered from `lines`, the
-    recorded etcd changes, which include every earlier version of the keyring. The root keys that
-    decrypt those versions are also in the store.
+    A key rotation starts a new key epoch, and the old epoch's key is later destroyed. This function
+    recovers such keys from the earlier keyrings in `lines`, the recorded etcd changes. To decrypt
+    those keyrings, it tries `root_key` and every root key that it finds in `lines`.
     """
     root_keys, wrapped = [root_key], []
     kind = Kind.ROOT_KEY
@@ -84,10 +84,10 @@ def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: Secr
 
 
 def opened(lines: Iterable[str], keyring: Keyring) -> Iterator[Event]:
-    """Decrypt the recorded etcd changes in `lines`, and yield one event per revision, in order.
+    """Decrypt (open) the recorded etcd changes in `lines`, and yield them in revision order.
 
-    An event lists the changed records, any change of the manager that holds the duties, and any
-    audited actions of those duties.
+    Each item is (revision, time, changes). Besides changed records, the changes include elections
+    for the duties, and audit entries that the duties wrote.
     """
     opener = _Opener(keyring)
     for moment, revision, changes in sorted(map(json.loads, lines), key=lambda line: line[1]):
@@ -111,10 +111,10 @@ class _Opener:
         self._rollouts: dict[str, RolloutRecord] = {}
 
     def records(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
-        """Decrypt `changes`, and yield (kind, id, record) for each; a deleted record is None.
+        """Decrypt the etcd (key, value) pairs in `changes`, and yield (kind, id, record) for each.
 
-        A record that starts an audit chain is not yielded. It is remembered for the method `duty`,
-        which needs it to decrypt the chain's entries.
+        For a deletion, `record` is None. Records that start an audit chain are only remembered, so
+        that `duty` can later decrypt that chain.
         """
         for key, sealed in changes:
             kind = self._kinds.get(key[:PREFIX_SIZE])
@@ -152,10 +152,10 @@ class _Opener:
             yield Kind.ROLLOUT.value, after.id, plain(after)
 
     def duty(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
-        """Yield the events in `changes` that show which manager runs the duties.
+        """Yield evidence of which manager runs the duties, from one revision's etcd changes.
 
-        There are two kinds of event: the elected manager changes, or an audit record shows that a
-        manager performed a duty.
+        An item is yielded when the election's winner changes, and when an audit record shows a
+        manager performing a duty.
         """
         for key, value in changes:
             stream = self._streams.get(key[:PREFIX_SIZE])

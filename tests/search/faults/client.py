@@ -37,7 +37,7 @@ class Newest:
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def see(self, text: str) -> None:
-        """Remember a response's revision if it is the newest so far."""
+        """Parse `text`, the revision in a manager's response, and keep it if it is the newest."""
         if not text:
             return
         number = Revision.parse(text).number
@@ -109,9 +109,10 @@ class Client:
         body: bytes | Mapping[str, Any] | None = None,
         interpret: Callable[[ApiResponse], Operation] | None = None,
     ) -> ApiResponse | None:
-        """Send the API request for `operation`, and record the outcome in the operation history.
+        """Send an HTTP request, and record it in the history as `operation`, with its outcome.
 
-        A write with an unknown outcome is added to `unresolved` instead.
+        `interpret` is an optional function that extracts the operation's result from the response.
+        If a write's outcome is unknown, the write goes into `self.unresolved`, to be resent later.
         """
         content = body if isinstance(body, bytes) else json.dumps(body).encode() if body else b""
         writes = method != "GET" and operation.action != "issue"
@@ -150,7 +151,8 @@ class Client:
     ) -> ApiResponse | None:
         """Send an API request without recording it in the operation history.
 
-        Return the response, or None if the outcome is unknown.
+        Pass `writes=False` for a request that changes nothing, and so needs no request id. Return
+        the response, or None if the outcome is unknown.
         """
         content = body if isinstance(body, bytes) else json.dumps(body).encode() if body else b""
         headers = {"strongroom-request-id": format_id(self.random.randbytes(16))} if writes else {}
@@ -158,10 +160,10 @@ class Client:
         return response
 
     def resolve(self, left: UnresolvedWrite) -> None:
-        """Resend a write of unknown outcome with its original request id, and record the outcome.
+        """Find out whether a write that was left unresolved took effect, and record the outcome.
 
-        Call this only when no earlier attempt can still be in progress. Only then does an error
-        response prove that the write did not take effect.
+        The write is sent again with its original request id. All earlier attempts must have ended
+        first. Otherwise, one of them could still succeed after this attempt has returned an error.
         """
         response, _, manager = self._send_until_definite(
             left.method, left.path, left.body, dict(left.headers), writes=True

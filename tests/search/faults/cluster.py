@@ -175,7 +175,7 @@ class FaultCluster(RunningCluster):
     # --- keeping ---
 
     def keep(self) -> None:
-        """Start the thread that unlocks locked managers."""
+        """Keep the managers unlocked, with a background thread that runs until `stop_keeping`."""
         self._keeper = threading.Thread(target=self._run_keeper, name="keeper", daemon=True)
         self._keeper.start()
 

@@ -53,14 +53,14 @@ def file_faults(
     lasting: Iterable[tuple[str, str, str]],
     wanted: Callable[[str, str, str], Sequence[tuple[str, int]]] | None,
 ) -> Iterator[str]:
-    """Yield a message for each incorrect secret file in `sights`, the observed file changes.
+    """Check the secret files that were observed on the agents; yield a message for each error.
 
-    A file is incorrect if it is partly written, holds another secret's value, has its versions out
-    of order, or has no receipt. A file listed in `lasting` must also never disappear.
+    `sights` lists the observed changes. Each file must hold a complete value of the right secret,
+    and `receipts` must record its delivery. `service_names` maps the receipts' service ids to
+    names. The files in `lasting`, given as (node, service, target), must never disappear.
 
-    `wanted(node, service, target)` returns the sequence of versions that a file should have held. A
-    file may skip versions in that sequence, but never move backwards. If `wanted` is None, the
-    order is not checked.
+    If `wanted` is given, `wanted(node, service, target)` returns the versions that a file should go
+    through, in order. The file may skip some, but must not go back.
     """
     issued = {
         (receipt.secret, receipt.version, receipt.node, service_names.get(receipt.service_id, "?"))
@@ -93,7 +93,11 @@ def file_faults(
 
 @dataclass(slots=True)
 class _Order:
-    """Tracks how far a secret file has advanced through its expected sequence of versions."""
+    """Checks that one secret file goes through its versions in the expected order.
+
+    `wanted` lists the expected (secret name, version) pairs, and `position` is the index that the
+    file has reached.
+    """
 
     wanted: Sequence[tuple[str, int]]
     position: int = 0
@@ -118,13 +122,14 @@ class _Order:
 def held_file_faults(
     sights: Iterable[Sight], admitted_at: Mapping[str, float], lacking: Container[Place]
 ) -> Iterator[str]:
-    """Yield a message for each secret file that changed too early after a backup was restored.
+    """Check that the nodes keep their secret files unchanged after a restore.
 
-    `sights` lists the file changes observed since the test destroyed the original managers. A
-    node's files must not change until the node is admitted.
+    `sights` lists the file changes observed since the original managers were destroyed. Yield a
+    message for each change that breaks one of these rules:
 
-    `lacking` lists the files that contain a lost version. These files must not change even after
-    admission, because the operator has not yet agreed to discard them.
+    - No file changes before its node is admitted. `admitted_at` gives that time for each node.
+    - The files in `lacking`, whose versions the backup lacks, do not change at all. The operator
+      has not yet agreed to discard those versions.
     """
     for sight in sights:
         what = f"{sight.agent} {sight.service}/{sight.target} became {sight.mark or 'no file'}"
@@ -139,11 +144,13 @@ def lost_list_faults(
     lacking: Mapping[Place, tuple[str, int | None]],
     is_in_backup: Callable[[str, int], bool],
 ) -> Iterator[str]:
-    """Yield a message for each missing or wrong entry in `rows`, the output of `backup lost`.
+    """Check `rows`, the output of `backup lost`; yield a message for each missing or wrong row.
 
-    `lacking` lists the files that contain a lost version. Each of them must be in the output. An
-    extra entry is allowed if its version is in the backup, because the command also lists versions
-    that are no longer assigned to a node.
+    `lacking` describes the files on the nodes whose versions the backup lacks. The output must list
+    all of these versions.
+
+    The command also lists versions that a node holds but is no longer assigned. An extra row is
+    therefore accepted if `is_in_backup(secret, version)` is true.
     """
     expected = {(node, service, *version) for (node, service, _), version in lacking.items()}
     watched = {service for _, service, _ in lacking}
@@ -167,11 +174,14 @@ def probe_faults(
     receipts: Mapping[tuple[str, int, str], Sequence[str]],
     first_written: Mapping[str, int],
 ) -> Iterator[str]:
-    """Yield a description of each protocol violation in the messages that the probe received.
+    """Check the messages that the probe, a simulated agent, received; yield each violation.
 
-    The probe is a simulated agent. One rule is that a receipt must be stored before a version is
-    sent. To check this, `receipts` gives the receipts' etcd keys for each (secret id, version,
-    service id). `first_written` gives the revision at which each etcd key was created.
+    A snapshot must be at least as new as the client `operations` that ended before it was
+    requested. The operations' times are relative to `began`.
+
+    A version's receipt must be stored before the version is sent. `receipts` maps (secret id,
+    version, service id) to the etcd keys of the receipts. `first_written` maps each etcd key to the
+    revision that created it.
     """
     seen = sorted(
         (began + operation.end, int(operation.revision))
@@ -237,7 +247,12 @@ def differences(
     found: Mapping[tuple[str, str, str], str],
     values: Values,
 ) -> list[str]:
-    """Return the differences between the files found on agents and the desired files."""
+    """Return a message for each secret file that is missing, unwanted or at the wrong version.
+
+    Files are identified by (node, service, file name). `desired` gives the (secret, version) that
+    each file should hold. `found` gives each file's actual first line, and `values` translates that
+    line to a version.
+    """
     wrong: list[str] = []
     for place, mark in found.items():
         wanted = desired.get(place)
@@ -255,10 +270,10 @@ def differences(
 
 
 def waiting_faults(store: Mapping[str, Any]) -> list[str]:
-    """Return a message for each delivered secret version that its node never reported on.
+    """Return a message for each receipt that is still waiting for its node's acknowledgement.
 
-    Once the cluster is idle, each node must have reported every version sent to it as applied,
-    removed or failed. Nodes that were evicted or removed are exempt.
+    `store` is a dump of the idle cluster's store. By then, nodes must have reported each delivered
+    version as applied, removed or failed. Evicted and removed nodes are exempt.
     """
     gone = set(store["evicted"])
     return [

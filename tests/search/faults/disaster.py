@@ -52,7 +52,11 @@ Files with a lease are excluded, because they expire while no manager is running
 def lose_and_restore(
     options: Options, nemesis: Nemesis, maintenance: Maintenance, lost: Workload, verdict: Verdict
 ) -> None:
-    """Destroy all managers, restore a random backup, and record violations in `verdict`."""
+    """Destroy all managers, restore a random backup, and record violations in `verdict`.
+
+    `nemesis` injects the faults, and `maintenance` has the backups. `lost` is the workload that ran
+    against the original cluster.
+    """
     backup = nemesis.random.choice(maintenance.backups)
     admin = AdminShell(nemesis.cluster, nemesis.cluster.base / "restored-home")
     admin.log = maintenance.admin.log
@@ -94,10 +98,13 @@ class Disaster:
         self.observer = Observer(list(self.cluster.agents), WATCHED)
 
     def restore_and_admit(self) -> Iterator[str]:
-        """Destroy the managers, restore the backup, admit the nodes, and yield any violations.
+        """Destroy the managers, restore the backup, and admit the nodes.
 
-        It is a violation if a secret file changes before its node is admitted, or if a file with a
-        lost version changes at all. Incorrect output of `backup lost` is also a violation.
+        Yield a message for each of these errors:
+
+        - A secret file changed before its node was admitted.
+        - A file changed although it held a lost version.
+        - The output of `backup lost` is wrong.
         """
         lose_managers(self.cluster, self.options.managers)
         self.observer.look_at_all()
@@ -206,8 +213,8 @@ class Disaster:
     def judge(self, verdict: Verdict) -> None:
         """Check the restored cluster, and record violated guarantees in `verdict`.
 
-        By now, no secret file should contain a lost version. If a file does, the violation calls
-        its value unknown.
+        All lost versions should be gone from the nodes by now. A file that still has one is
+        reported with the message "holds what nobody wrote".
         """
         self.workload.learn()
         after = Verdict(await_rotations(self.admin, self.nemesis.rest))
