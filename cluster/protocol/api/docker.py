@@ -46,7 +46,7 @@ class DockerServiceUpdate(Body):
 
 
 class DockerWarnings(TypedDict):
-    """Warnings about how a service update behaved differently than it would in Docker."""
+    """The response to a service update. It warns where Strongroom differs from Docker."""
 
     Warnings: list[str]
 
@@ -68,7 +68,11 @@ class DockerName(TypedDict):
 
 
 class DockerIndex(TypedDict):
-    """An object's version number, which an update request must pass as `version`."""
+    """A number that changes whenever the object changes.
+
+    An update must send this number as the query parameter `version`. The update is refused if the
+    object has changed in the meantime.
+    """
 
     Index: int
 
@@ -82,7 +86,10 @@ class DockerObject(DockerId):
 
 
 class DockerContentSpec(TypedDict):
-    """A secret or config; `Data` is a config's content in base64."""
+    """The name and labels of a secret or config.
+
+    For a config, `Data` has the content in base64.
+    """
 
     Name: str
     Labels: dict[str, str]
@@ -105,7 +112,10 @@ class DockerNodeSpec(TypedDict):
 
 
 class DockerNodeDescription(TypedDict):
-    """A node's name, and the version of its agent or manager as `EngineVersion`."""
+    """The name and software version of a node or manager.
+
+    `Engine.EngineVersion` is the version of Strongroom on that machine.
+    """
 
     Hostname: str
     Platform: dict[str, str]
@@ -246,7 +256,7 @@ class DockerService(DockerObject):
 
 
 class DockerTaskStatus(TypedDict):
-    """A task's status, which reflects the delivery of the task's secret and config files."""
+    """A task's status, which says whether its secrets and configs have been delivered."""
 
     Timestamp: str | None
     State: str
@@ -463,8 +473,9 @@ def docker_update_service(
 ) -> DockerWarnings:
     """Update a service from a Docker service spec.
 
-    Settings that Docker's format cannot express stay unchanged. With `rollback=previous`, the
-    service is rolled back instead.
+    `version` must be the service's current `Version.Index`. Settings that have no field in Docker's
+    format stay unchanged. With `rollback=previous`, the service returns to its previous settings
+    instead.
     """
 
 

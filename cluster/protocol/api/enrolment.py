@@ -8,9 +8,10 @@ from typing import Annotated, Final, TypedDict
 from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, operation
 
 FORMAT_HEADER: Final = "x-strongroom-format"
-"""The header with the newest store format that a joining manager can read.
+"""The HTTP header in which a joining manager says which stored data it can read.
 
-Without the header, the first format is assumed.
+The format of the store's data has a version number, and the header gives the highest version that
+the manager supports. A missing header means the first version.
 """
 ETCD_HEADER: Final = "x-strongroom-etcd"
 """The HTTP header with a joining manager's etcd version. Older managers do not send it."""
@@ -25,7 +26,11 @@ class NodeJoinRequest(Body):
 
 
 class ReturnRequest(Body):
-    """A node's request to renew its expired certificate, signed with that certificate's key."""
+    """A request for a new certificate, from a node that returns after a long absence.
+
+    `certificate` is the node's expired certificate. `signature` is a signature of `csr`, made with
+    that certificate's private key.
+    """
 
     csr: bytes
     certificate: bytes
@@ -33,7 +38,10 @@ class ReturnRequest(Body):
 
 
 class TrustRequest(Body):
-    """A node's request for a certificate for a new key. `node_id` may be the node's name."""
+    """A request in which an existing node uses a trust token to replace its key.
+
+    `csr` is a certificate signing request for the new key. `node_id` is the node's id or name.
+    """
 
     token: str
     csr: bytes
@@ -91,7 +99,8 @@ class NodeEnrolment(Enrolment):
 class TrustEnrolment(NodeEnrolment):
     """The certificate that a node receives in exchange for a trust token.
 
-    `incarnation` is the store's current incarnation, as the pair [counter, id].
+    `incarnation` is a pair [counter, id] that identifies the store's current history. A restore, a
+    migration or a quorum recovery changes it.
     """
 
     incarnation: list[int | str]
@@ -145,9 +154,9 @@ def renew_expired_node(*, body: ReturnRequest) -> NodeEnrolment:
 
 @operation("POST", "/v1/trust", listener="join")
 def spend_trust_token(*, body: TrustRequest) -> TrustEnrolment:
-    """Exchange a trust token for a certificate for a node's new key.
+    """Replace a node's key, using a trust token.
 
-    The node's other certificates are revoked.
+    The node gets a certificate for its new key, and its other certificates are revoked.
     """
 
 
@@ -168,6 +177,7 @@ def join_manager(*, body: ManagerJoinRequest) -> ManagerEnrolment:
 def admit_node(name: str, *, wait: Annotated[float, Bounds(ge=0, le=20.0)] = 0.0) -> AdmittedNode:
     """Admit a node after a restore.
 
-    The cluster accepts the certificate that the node's agent presents. `wait` is the number of
-    seconds to wait for the agent to connect.
+    A restored cluster refuses each node until the node is admitted. This operation approves the
+    certificate with which the node's agent is trying to connect. `wait` is the maximum number of
+    seconds to wait for such an attempt.
     """

@@ -16,7 +16,7 @@ class EventLine(TypedDict):
 
     revision: str
     history_starts: NotRequired[bool]
-    """True if the events up to this line's `revision` are no longer stored."""
+    """True if the available history starts at `revision`: older events are no longer stored."""
     type: NotRequired[str]
     action: NotRequired[str]
     id: NotRequired[str]
@@ -27,7 +27,11 @@ class EventLine(TypedDict):
     """The action that caused the event, as the audit log names it."""
     request_id: NotRequired[str | None]
     attributes: NotRequired[Attributes]
-    """The changed attributes, with Docker Swarm's keys: `NAME.old` and `NAME.new`."""
+    """The object's changed attributes.
+
+    As in Docker Swarm, the key `NAME.old` has the previous value of the attribute NAME, and
+    `NAME.new` has the new value.
+    """
 
 
 @operation("GET", "/v1/events")
@@ -41,9 +45,13 @@ def follow_events(
 ) -> Iterator[EventLine]:
     """Show who created, changed or removed which objects.
 
-    The response has one JSON object per line, in commit order, and starts after the revision
-    `since`. Without `since`, the response starts with the oldest retained event, or with the next
-    new event if `follow` is true. A line that has only a revision means that all events up to that
-    revision have been sent. Pass that revision as `since` to resume. `"history_starts": true` means
-    that earlier events are no longer available.
+    The response has one JSON object per line, oldest first. With `follow`, it stays open for new
+    events. `type`, `action` and `name` are filters.
+
+    The events start after the revision given in `since`. By default, they start with the oldest
+    stored event or, with `follow`, with the next new event.
+
+    A line with only a `revision` marks progress: all events up to that revision have been sent.
+    Pass that revision as `since` to resume. `"history_starts": true` means that earlier events are
+    no longer available.
     """

@@ -13,13 +13,13 @@ class Eviction(Body):
     rotate: bool = False
     """Whether to rotate the secrets that the node may have leaked.
 
-    This affects a secret if the node had a version that is still in use. A secret without a
-    rotation schedule is marked as exposed instead.
+    Only leaked versions that are still in use matter. The cluster can rotate a secret by itself
+    only if the secret has a rotation schedule. Other leaked secrets are marked as exposed instead.
     """
 
 
 class Receipt(TypedDict):
-    """A version that a node may have received for a service."""
+    """The record that a node may have received one version of a secret for one service."""
 
     secret: str
     config: bool
@@ -80,11 +80,14 @@ class SecretExposure(NodePaging):
     versions_left_out: NotRequired[int]
     """The number of old versions omitted to keep the response within `max_bytes`."""
     incomplete: NotRequired[bool]
-    """Whether a restore or recovery may have lost records of deliveries."""
+    """True if receipts may be missing, because a restore or quorum recovery can lose them."""
 
 
 class SecretDeliveries(TypedDict):
-    """A secret, with the receipts of its deliveries to the nodes on the current page."""
+    """One row of the table of deliveries: a secret, and the nodes that may have received it.
+
+    `receipts` covers only the nodes on the current page of the table.
+    """
 
     id: str
     name: str
@@ -93,7 +96,10 @@ class SecretDeliveries(TypedDict):
 
 
 class DeliveryMatrix(TypedDict):
-    """A table of which nodes may have received which secrets, paginated along both axes."""
+    """One page of a table that shows which nodes may have received which secrets.
+
+    `next` is the cursor for more secrets, and `nodes_next` is the cursor for more nodes.
+    """
 
     secrets: list[SecretDeliveries]
     next: str | None
@@ -118,7 +124,10 @@ class EvictionPreview(TypedDict):
 
 
 class SecretOutcome(TypedDict):
-    """Whether a secret needs rotation because an evicted node had some of its versions."""
+    """What a node's eviction means for one secret that the node may have received.
+
+    `outcome` says whether the secret needs a new value.
+    """
 
     secret: str
     versions: list[int]
@@ -144,15 +153,15 @@ class NodeExposure(TypedDict):
     left_out: NotRequired[int]
     """The number of old receipts omitted to keep the response within `max_bytes`."""
     removed_left_out: NotRequired[list[str]]
-    """The names of removed secrets that the node had, but whose receipts are not listed.
+    """The names of secrets that were left out of `receipts` to stay within `max_bytes`.
 
-    The receipts were omitted to keep the response within `max_bytes`.
+    The node once had these secrets, but they have since been removed from the cluster.
     """
     eviction: NotRequired[list[EvictionPreview]]
     secrets: NotRequired[list[SecretOutcome]]
     """The eviction's outcome for each secret; empty unless the node is evicted."""
     incomplete: NotRequired[bool]
-    """Whether a restore or recovery may have lost records of deliveries."""
+    """True if receipts may be missing, because a restore or quorum recovery can lose them."""
 
 
 class EvictionReport(TypedDict):
@@ -169,9 +178,12 @@ class EvictionReport(TypedDict):
     settled: int
     secrets: list[SecretOutcome]
     damaged: NotRequired[list[str]]
-    """The types of any damaged store records. Such damage can make this report incomplete."""
+    """The kinds of stored records in which the manager found corruption.
+
+    If the list is not empty, this report may be incomplete.
+    """
     incomplete: NotRequired[bool]
-    """Whether a restore or recovery may have lost records of deliveries."""
+    """True if receipts may be missing, because a restore or quorum recovery can lose them."""
 
 
 @operation("GET", "/v1/secrets/{name}/where")
@@ -224,9 +236,10 @@ def show_node_exposure(
 ) -> NodeExposure:
     """Show every secret version that a node may have received.
 
-    The response says which versions are still in use. Evicted nodes can be queried too. If the
-    response would exceed `max_bytes`, the oldest receipts are omitted, but every secret and every
-    version that may still be valid remains listed.
+    The response says which versions are still in use. Evicted nodes can be queried too.
+
+    If the response would exceed `max_bytes`, the oldest receipts are omitted. Even then, the
+    response names every secret. It also lists every version that may still be valid.
     """
 
 
