@@ -31,9 +31,9 @@ class ReceiptAges:
     def __init__(self) -> None:
         self._unmarked = defaultdict[SecretId, _Group](dict)
         self._marked = defaultdict[float, _Group](dict)
-        """The records with receipts for removed versions, grouped by the hour of `orphaned_at`."""
+        """The records with orphaned receipts, grouped by the hour in which they were marked."""
         self._unchecked: dict[SecretId, None] = {}
-        """The secrets whose receipts must be checked for removed versions, oldest change first."""
+        """The secrets that `to_mark` still has to check. The dict serves as an ordered set."""
 
     def move(self, before: Stored[Record] | None, after: Stored[Record] | None) -> None:
         """Update the index for a record that changed from `before` to `after`.
@@ -64,10 +64,13 @@ class ReceiptAges:
     def to_mark(
         self, versions_of: Callable[[SecretId], frozenset[VersionNumber]]
     ) -> Iterator[Stored[Record]]:
-        """Yield the records that contain a receipt which must now be marked as orphaned.
+        """Yield the records with a receipt that should be marked as orphaned, but is not yet.
 
-        `versions_of` returns the versions that a secret has. A record may be yielded more than
-        once. Consume or drop the iterator before any record changes.
+        A receipt is orphaned when its version no longer exists. `versions_of` returns the existing
+        versions of a secret.
+
+        A record may be yielded more than once. Do not use the iterator after any record has
+        changed.
         """
         for secret_id in tuple(self._unchecked):
             known, is_complete = versions_of(secret_id), True
@@ -85,10 +88,10 @@ class ReceiptAges:
                 del self._unchecked[secret_id]
 
     def marked_until(self, at: float) -> Iterator[Stored[Record]]:
-        """Yield the records that contain a receipt which was marked as orphaned by the time `at`.
+        """Yield the records with a receipt that was marked as orphaned before the time `at`.
 
-        `at` is rounded up to the end of its hour. A record may be yielded more than once. Consume
-        or drop the iterator before any record changes.
+        The index is exact only to the hour, so marks from later in the same hour are included. A
+        record may be yielded more than once. Do not use the iterator after any record has changed.
         """
         for hour, group in self._marked.items():
             if hour <= at:

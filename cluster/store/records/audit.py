@@ -100,9 +100,10 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class AuditStreamRecord(Record, frozen=True, kw_only=True):
-    """Registers an audit chain; id is `audit_stream()`.
+    """Records that an audit chain (a *stream*) exists, so that readers can list all chains.
 
-    Created in the same transaction as the first audit record, so every chain is registered.
+    It is written in the same transaction as the chain's first audit record. The function
+    `audit_stream` computes its id.
     """
 
     kind = Kind.AUDIT_STREAM
@@ -113,7 +114,10 @@ class AuditStreamRecord(Record, frozen=True, kw_only=True):
 
 
 class TrimmedHead(msgspec.Struct, frozen=True):
-    """The position up to which one audit chain was exported and deleted at a checkpoint."""
+    """Identifies the last audit record that trimming removed from one audit chain.
+
+    The chain continues after that record. A checkpoint has one `TrimmedHead` for each chain.
+    """
 
     stream: str
     manager_id: ManagerId
@@ -123,10 +127,10 @@ class TrimmedHead(msgspec.Struct, frozen=True):
     digest: bytes
     """The SHA-256 of the last audit record that was trimmed from the chain."""
     since: int
-    """The number of the first checkpoint that lists this audit chain.
+    """The number of the checkpoint in which this audit chain first appeared.
 
-    A manager begins new chains each time it starts. This number tells its newer chains from its
-    older chains.
+    If a manager has several chains, a higher number means a newer chain. A manager begins new
+    chains each time it starts.
     """
     finished: bool = False
     """Whether the audit chain will never grow again, so its `AuditStreamRecord` can be deleted."""
@@ -148,7 +152,10 @@ class AuditCheckpointRecord(Record, frozen=True, kw_only=True):
     at: float
     heads: tuple[TrimmedHead, ...]
     summary: str
-    """The id that is shared by all `AuditSummaryRecord`s of this checkpoint."""
+    """The id of the summary: the list of all records that existed at this checkpoint.
+
+    The list is stored in `AuditSummaryRecord`s, whose `summary` field has the same value.
+    """
     pieces: int
     exported_by: ManagerId
     """The manager whose data directory contains the file with the exported audit records."""
@@ -174,5 +181,9 @@ def summary_id(summary: str, piece: int) -> str:
 
 
 def audit_stream(manager_id: ManagerId, boot: str, lane: int) -> str:
-    """Return the name of the audit chain with the given manager, boot id and lane number."""
+    """Return the name of an audit chain.
+
+    `boot` identifies one run of the manager's process. That process sends transactions through
+    several senders, each with its own chain; `lane` is the sender's number.
+    """
     return f"audit/{manager_id}/{boot}/{lane}"

@@ -51,7 +51,7 @@ class RootKeyStep(StrEnum):
     SHARE = "share"
     """Every manager saves the new root key beside the old key."""
     RESEAL = "reseal"
-    """Records are re-encrypted with a new key, which only the new root key can decrypt."""
+    """All records are re-encrypted, so that the old root key no longer gives access to them."""
     DROP = "drop"
     """The keys that encrypted records before the root key rotation are destroyed."""
 
@@ -63,9 +63,10 @@ class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
     key_id: str = ""
     """The id of the new root key; empty until a manager has made it."""
     epoch: int = 0
-    """The epoch (serial number) of the new key with which this rotation re-encrypts records.
+    """The epoch (serial number) of the key that this rotation added to the keyring.
 
-    The old root key cannot decrypt that key. The field is 0 during the `SHARE` step.
+    All records are re-encrypted with that key, and only the new root key gives access to it. The
+    field is 0 during the `SHARE` step, when the key does not exist yet.
     """
 
 
@@ -89,11 +90,11 @@ class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
     """The certificates of the replaced control authorities, without their private keys."""
     root_key_ids: tuple[str, ...]
     index_key: SecretBytes
-    """The key that computed digests of secret values before the restore; empty if unneeded.
+    """The old key for digests of secret values; empty if no stored digest still needs it.
 
-    The cluster stores a digest of each exposed value, to notice if someone reuses that value. The
-    restore recomputes these digests with a new key. That is impossible for a value that was already
-    destroyed, so its digest still needs the old key.
+    When a value is exposed, the cluster stores a keyed digest of it, to notice if someone uses the
+    value again. The restore replaces the key and recomputes these digests. But it cannot recompute
+    the digest of a value that no longer exists. So values are checked with the old key too.
     """
 
 
@@ -126,9 +127,10 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     first_service_id: int = FIRST
     last_service_id: int = LAST
     first_version: int = 1
-    """The lowest version number that the rotation of a secret may assign.
+    """The minimum number for the next version of any secret that is rotated.
 
-    A restore increases this number, so that the numbers of lost versions are not reused.
+    A restore raises it. For example, the backup may end at version 4 while a node already has
+    version 5. The next rotation must not create a different version 5.
     """
     unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     """The cluster's unlock keys.
@@ -137,9 +139,9 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     manager has recorded its own unlock key.
     """
     previous_incarnation: str = ""
-    """The incarnation from which this store was copied.
+    """The store's incarnation before the last restore, migration or quorum recovery.
 
-    Managers of that earlier incarnation may still be running.
+    Some managers may still be running with that old store.
     """
     root_rotation: RootKeyRotation | None = None
     root_key_at: float = 0.0
@@ -151,14 +153,15 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     incarnation has had no such rotation.
     """
     backed_up_keys: dict[str, str] = msgspec.field(default_factory=dict)
-    """Digests of the keys that the cluster had at the last saved backup, by type of key.
+    """Records which keys the cluster had at its last backup: one digest per type of key.
 
     If the keys have changed since then, a new backup is due (see `cluster.backup.due`).
     """
     root_key_fresh: bool = False
-    """Whether the root key was rotated after the last removal of a key, operator or manager.
+    """True if no key, operator or manager was removed since the last root key rotation began.
 
-    Only a rotation that began after the removal counts. Added in store format 3.
+    Someone who was removed may still know the root key of that time. False if there has been no
+    rotation. Added in store format 3.
     """
     waiting_unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     """The unlock keys that are disabled after a restore, until an operator admits them.
@@ -167,10 +170,10 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """
     former_authorities: tuple[FormerAuthorities, ...] = ()
     longer_certificates_end_at: float = 0.0
-    """When the last service certificate with an earlier, longer lifetime expires.
+    """When all service certificates issued before `service_ttl_s` was reduced will have expired.
 
-    This is set when an operator reduces `service_ttl_s`, the lifetime of new certificates. Added in
-    store format 6.
+    Reducing that lifetime affects only new certificates. Existing certificates keep their longer
+    lifetime. Added in store format 6.
     """
 
     @property
@@ -223,16 +226,19 @@ class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class RecoveryKeyRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """The part of a recovery key that the cluster stores, to encrypt backups for that key.
+    """Lets the cluster encrypt backups so that a recovery key can decrypt them.
 
-    The id is derived from the public key.
+    The recovery key itself is not stored. The record's id is derived from `public_key`.
     """
 
     kind = Kind.RECOVERY_KEY
     public_key: bytes
     """The X25519 public key (32 bytes) that is derived from the recovery key."""
     proof_key: SecretBytes
-    """32 bytes derived from the recovery key, which prove that this cluster sealed a backup."""
+    """A 32-byte key with which the cluster proves that it created a backup.
+
+    It is derived from the recovery key, so the owner of the recovery key can check the proof.
+    """
     created_at: float
     created_by: str
     waiting: bool = False
@@ -251,7 +257,11 @@ class RootKeyRecord(Record, frozen=True, kw_only=True):
 
 
 class RootKeyShare(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A manager's progress in getting the new root key: requested, sent, or saved."""
+    """Passes the new root key to one manager during a root key rotation.
+
+    The manager requests the key by setting `public_key`. Another manager puts the encrypted root
+    key in `sealed`. The first manager saves the key, and confirms this in `key_id`.
+    """
 
     public_key: bytes = b""
     """The X25519 public key (32 bytes) with which a manager requests the new root key.
@@ -266,7 +276,10 @@ class RootKeyShare(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
 SIGN_ON_ID = "provider"
 WAITING_SIGN_ON_ID = "waiting"
-"""The record id of sign-on settings that are disabled after a restore, until they are admitted."""
+"""The record id under which restored sign-on settings wait for an admin's approval.
+
+Nobody can sign on with these settings until then.
+"""
 
 
 class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -286,9 +299,10 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     authorities: str = ""
     """The CA certificates (PEM) that verify the identity provider; empty for the system's CAs."""
     device_codes: bool = False
-    """Whether the OAuth device code flow is allowed.
+    """Whether people may log in by entering a code on another device (the OAuth device flow).
 
-    ID tokens from that flow are not bound to the key of the client that logs in.
+    This is less safe, because the resulting ID token is not tied to the key of the client that logs
+    in.
     """
     port: int = 0
     """The loopback port to which the provider redirects the browser; 0 for any port."""
@@ -312,14 +326,14 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     directory: Directory | None = None
     """The LDAP settings, or None if people sign on at an OpenID Connect provider."""
     client_secret_in_form: bool = False
-    """Whether the OAuth client secret is always sent in the form body (`client_secret_post`).
+    """Whether to always send the OAuth client secret in the request body, not in a header.
 
-    Added in store format 4.
+    OAuth calls this method `client_secret_post`. Added in store format 4.
     """
 
     @property
     def place(self) -> str:
-        """The URL of the identity provider, or the URLs of the LDAP servers.
+        """Where people sign on: the identity provider's URL, or the LDAP servers' URLs.
 
         An admin sees this text when deciding whether to trust the sign-on settings.
         """
@@ -381,11 +395,18 @@ class ManagerRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The serial numbers, in hex, of the manager's two newest certificates."""
     pending: PendingJoin | None = None
     renewed_in: str = ""
-    """The step of a CA rotation during which the manager's newest certificate was issued."""
+    """The step that a CA rotation was in when the manager last got a certificate.
+
+    It is empty if no rotation was running. The manager compares it with the current step to see
+    whether it must renew its certificate.
+    """
     backup: BackupStatus | None = None
     """The result of the manager's scheduled backups; None if it has no schedule."""
     unlocked_by: str = ""
-    """The source of the manager's unlock key (a `KeySource`); empty if an operator enters it."""
+    """Where the manager gets its unlock key when it starts: a `KeySource`, such as "tpm".
+
+    Empty if an operator enters the key by hand.
+    """
     unlock_keys: dict[str, str] = msgspec.field(default_factory=dict)
     """The names of the unlock keys that open the manager's seal file, by key id.
 
