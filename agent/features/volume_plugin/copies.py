@@ -25,7 +25,10 @@ _Files = dict[str, SecretBytes]
 
 
 class Copy(NamedTuple):
-    """A mounted volume, with the owner and mode of its files."""
+    """The copy of a service's files in one Docker volume.
+
+    `mount` is the volume's tmpfs. The copied files get the given `uid`, `gid` and `mode`.
+    """
 
     mount: ServiceMount
     uid: int
@@ -48,13 +51,15 @@ class Copy(NamedTuple):
         return changed
 
     def reduce(self, service: ServiceAssignment | None, swapped: frozenset[str]) -> bool:
-        """Erase the files that `service` no longer has from the volume, including old copies.
+        """Erase the volume's copies of files that `service` no longer has.
 
-        Returns whether any current file was erased.
+        Older sets of files in the volume are cleaned too. Returns whether the current set lost a
+        file. If `service` is None, all files are erased.
 
-        When a service switches from secret A to secret B, its tmpfs retains A for one more minute.
-        `swapped` has the ids of such secrets, which may stay in the volume too. They must not stay
-        longer than in the tmpfs, because the agent enforces leases only there.
+        There is one exception. If a service swaps secret A for secret B, its own tmpfs retains A
+        for one more minute. During that minute, A's id is in `swapped`, and A may stay in the
+        volume. It must not stay longer, because the agent checks leases only for files in the
+        service's tmpfs.
         """
         service = service or _NOTHING
         generations, held = self.mount.generations, set(self.mount.held())
@@ -75,10 +80,11 @@ class Copy(NamedTuple):
     def _find_lost(
         self, name: str | None, service: ServiceAssignment, swapped: frozenset[str]
     ) -> set[str]:
-        """Return the names of the volume's files that `service` is no longer allowed to have.
+        """Return the names of the volume's files to which `service` has lost access.
 
-        `name` is the directory of an older set of files to examine, or None for the current set.
-        For `swapped`, see `reduce`.
+        This examines the current set of files, or the older set in the directory `name`. `swapped`
+        has the ids of secrets that were just replaced by other secrets. Their files may stay for
+        now.
         """
         earlier, held = (
             removal.load_contents(self.mount, name),
@@ -114,10 +120,11 @@ class Copy(NamedTuple):
 
 
 def _has_other_sources(earlier: ServiceAssignment, service: ServiceAssignment) -> bool:
-    """Return whether a service was recreated or has lost a file since the last copy.
+    """Return whether a volume's manifest is out of date about where its files come from.
 
-    `earlier` describes the service at that time. If the result is True, the volume's manifest must
-    be rewritten, even if the files' contents are unchanged.
+    `earlier` is the service as the manifest describes it, and `service` is its current state. The
+    result is True if the service has since been recreated or has lost a file. The manifest must
+    then be rewritten, even if the files' contents are unchanged.
     """
     return earlier.service_id != service.service_id or detached.loses_files(earlier, service)
 

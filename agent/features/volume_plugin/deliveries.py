@@ -18,10 +18,10 @@ class Deliveries:
         may_serve: Callable[[wire.FileSpec], bool],
         get_connection_failure: Callable[[], str],
     ) -> None:
-        """Set up the comparison of assigned and mounted files.
+        """Set up the comparison of assigned files (`session`) with mounted files (`table`).
 
-        `get_connection_failure` returns why the last attempt to reach a manager failed, or an empty
-        string.
+        `may_serve` returns False for a file whose lease has expired. `get_connection_failure`
+        returns why the last attempt to reach a manager failed, or an empty string.
         """
         self._table = table
         self._session = session
