@@ -51,9 +51,10 @@ class Membership(Protocol):
         ...
 
     async def add_learner(self, principal: Principal, body: LearnerRequest) -> EngineMembers:
-        """Add the calling manager to etcd as a learner (non-voting), and return etcd's members.
+        """Add the calling manager to etcd as a learner, which is a member that cannot vote yet.
 
-        `body.fresh` means that the manager's etcd has no data, even if it is already a member.
+        Returns all members of etcd. `body.fresh` is true if the calling manager has no etcd data on
+        disk. That can also happen to an existing member that has lost its data.
         """
         ...
 
@@ -69,7 +70,7 @@ def routes(
     trust: NodeTrust,
     health: Health,
 ) -> Router:
-    """Return the routes for callers without a certificate."""
+    """Return the routes that need no client certificate, such as joins and health checks."""
     router = Router()
     router.anonymous(api.read_trust_bundle)(enrolment.read_bundle)
 

@@ -17,9 +17,10 @@ from strongroom.cluster.protocol.api import rollouts as rollouts_api
 from strongroom.cluster.protocol.api import services as api
 
 PAUSE_PER_TASK_S: Final = 1e-4
-"""How long a long poll pauses between two checks of a rollout, for each task.
+"""The pause between two progress checks of a rollout, per task in that rollout.
 
-With 1,000 tasks, the pause is 0.1 s. That is about six times as long as the check takes.
+The checks run while a client waits for the rollout. With 1,000 tasks, the pause is 0.1 s, which is
+about six times as long as one check takes.
 """
 
 
@@ -96,7 +97,7 @@ def rollout_routes(edge: Edge, requests: Requests) -> Router:
 def _rest_s(progress: rollouts_api.RolloutProgress) -> float:
     """Return how long a long poll waits before it checks a rollout's progress again.
 
-    The delay lets one check cover many nodes' reports. It is proportional to the number of tasks,
-    as is the cost of a check.
+    Without a pause, every node's report would trigger a check. A check takes longer if the rollout
+    has more tasks, so the pause grows with the number of tasks too.
     """
     return PAUSE_PER_TASK_S * progress["total"]

@@ -20,7 +20,10 @@ from strongroom.cluster.store.records.kinds import Kind
 def load_signing_authority(
     backup: OpenBackup, control: AuthorityRecord, clock: Clock, entropy: Entropy
 ) -> Authority:
-    """Return the backup's control CA, with a renewed certificate if the original has expired.
+    """Return the CA that will sign the first certificate of a restored manager.
+
+    `control` is the backup's record of the control CA. If that CA's certificate has expired, it is
+    renewed with the backup's root CA.
 
     Does blocking I/O. Raises Conflict if the root CA has expired too, and IntegrityError if the
     backup is damaged.

@@ -87,7 +87,10 @@ class _Snapshot:
     records: list[Stored[Record]]
     values: list[tuple[bytes, SealedRow]]
     chains: dict[str, int]
-    """For each audit chain, the number of the last record deleted by trimming, or 0."""
+    """For each audit chain, the sequence number after which its records are still stored.
+
+    Earlier records have been moved to export files. The number is 0 if none were moved.
+    """
     checkpoint: AuditCheckpointRecord | None
     trimmed_in: int
     """The revision at which the audit log was last trimmed, or 0 if it never was."""
@@ -119,14 +122,17 @@ class _Snapshot:
     def find_last_write(self) -> int:
         """Return the revision at which the snapshot's newest record was written.
 
-        Without a quorum, a backup may be made from a temporary copy of the manager's data. That
-        copy adds revisions that the real cluster never had, so its current revision would be too
-        high.
+        A backup that is made without a quorum states this revision in its header. Such a backup may
+        come from a temporary copy of the manager's data. The copy's current revision would be too
+        high, because the copy adds revisions that the real cluster never had.
         """
         return max(stored.mod_revision for stored in self.records)
 
     def recovery_keys(self) -> Iterator[RecoveryKeyRecord]:
-        """Yield the recovery keys that are in force."""
+        """Yield the recovery keys that will be able to decrypt this backup.
+
+        A key is left out if a restore has disabled it and no admin has confirmed it yet.
+        """
         for stored in self.records:
             if isinstance(stored.record, RecoveryKeyRecord) and not stored.record.waiting:
                 yield stored.record
@@ -137,7 +143,10 @@ class _Snapshot:
         return changed + sum(row.mod_revision > revision for _key, row in self.values)
 
     def listed(self) -> Iterator[tuple[bytes, int]]:
-        """Yield each record's key in the storage engine, and its generation (write counter)."""
+        """Yield (storage key, generation) for every record, for an incremental backup to list.
+
+        A record's generation is the number of times that the record has been written.
+        """
         for stored in self.records:
             record = stored.record
             yield self.keyring.engine_key(record.kind.value, record.id), stored.generation
@@ -182,10 +191,12 @@ class Backups:
     ) -> AsyncGenerator[bytes, None]:
         """Return a backup of the store's current state, as a stream of chunks.
 
-        If `base` is given, the backup is incremental. The request is written to the audit log
-        first, so the backup includes that audit entry. Raises Conflict if an increment of `base` is
-        no longer possible, for example after a restore. Also raises PermissionDenied,
-        IntegrityError and the store's errors.
+        `action` is the permission that `principal` needs. The request is written to the audit log
+        first, so the backup includes that audit entry.
+
+        If `base` is given, the backup holds only the changes since that earlier backup. Raises
+        Conflict if a full backup is needed instead, for example after a restore. Also raises
+        PermissionDenied, IntegrityError and the store's errors.
         """
         self.requests.check(principal, action, _STORE)
         if base is not None:
@@ -213,9 +224,9 @@ class Backups:
     async def record_stored(self, principal: Principal, body: StoredBackup) -> BackupsDue:
         """Record that a client has saved a backup.
 
-        After the cluster's keys change, `strongroom status` asks for a new backup. This call ends
-        that warning if the backup has the current keys. `body.keys` is the digest of the backup's
-        keys.
+        After the cluster's keys change, `strongroom status` warns that a new backup is needed.
+        `body.keys` is the key digest from the saved backup's header. If that digest matches the
+        current keys, this call clears the warning.
 
         Return the key types, such as "root key", that still need a backup. Raises PermissionDenied.
         """
@@ -238,7 +249,10 @@ class Backups:
             )
 
     def _has_former_root_key(self, revision: int) -> bool:
-        """Return whether the root key may have been replaced since `revision`."""
+        """Return whether a backup made at `revision` may use an outdated root key.
+
+        That is the case if the root key has been replaced since then, or is being replaced now.
+        """
         cluster = self.requests.store.cluster
         rotation = cluster.root_rotation
         resealing = rotation is not None and rotation.step is RootKeyStep.RESEAL
@@ -294,8 +308,9 @@ class Backups:
     ) -> tuple[list[Export], int]:
         """Choose the exported audit log files to include in a backup.
 
-        The files are numbered consecutively. Return the chosen files, and the number after which
-        the next incremental backup must continue.
+        An incremental backup omits the files that its `base` already covers. The files are numbered
+        consecutively. Returns the chosen files and a number N: the next incremental backup must
+        start with file N + 1.
         """
         if snapshot.keyring.format < FORMAT_3 or not snapshot.trimmed:
             return [], 0
@@ -319,7 +334,12 @@ class Backups:
         *,
         is_confirmed: bool,
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the backup file after its header: records, audit log, audit exports and trailer."""
+        """Yield the bytes of a backup file that follow the header.
+
+        They hold the records, the audit log, the files in `exports` and the trailer. If `base` is
+        given, only newer records are included. `is_confirmed` is false for a backup without a
+        quorum, which reads only this manager's data.
+        """
         store = self.requests.store
         since = 0 if base is None else base.revision.number
         if base is not None:
@@ -352,11 +372,13 @@ class Backups:
 
 
 def require_local_caller(principal: Principal, error: errors.Unavailable) -> None:
-    """Raise Unavailable unless `principal` is a manager, or root on this machine.
+    """Refuse to create a backup for an operator while the store cannot be written.
 
-    Call this function when a backup request could not be written to the audit log; `error` says
-    why. This manager may then be out of date, and unaware that an operator was removed. So all
-    operators are refused. Root is allowed, because root can read the manager's memory anyway.
+    `error` is the reason why the request could not be written to the audit log. This manager may
+    now be out of date, and unaware that the operator was removed. So every operator gets
+    Unavailable.
+
+    Managers and root on this machine are allowed. Root can read the manager's memory anyway.
     """
     if principal.role not in {Role.LOCAL_ROOT, Role.MANAGER}:
         is_full = isinstance(error, errors.StorageFull)
@@ -370,7 +392,10 @@ def require_local_caller(principal: Principal, error: errors.Unavailable) -> Non
 async def _join_parts(
     beginning: bytes, rest: AsyncGenerator[bytes, None]
 ) -> AsyncGenerator[bytes, None]:
-    """Yield a file in chunks, and let other tasks run between them."""
+    """Yield `beginning` and then the bytes from `rest`, in chunks of about `CHUNK_BYTES`.
+
+    Other asyncio tasks get a chance to run after each chunk.
+    """
     waiting, size = [beginning], len(beginning)
     async with aclosing(rest):
         async for part in rest:

@@ -57,7 +57,10 @@ def digest_keys(store: SealedStore) -> str:
 
 
 def is_replacing_root_key(store: SealedStore) -> bool:
-    """Return whether the root key is being replaced, so that a backup should wait."""
+    """Return whether a rotation of the root key is under way.
+
+    No new backup is requested during that time, because the keys are still changing.
+    """
     rotation = store.cluster.root_rotation
     return rotation is not None and rotation.step is not RootKeyStep.SHARE
 
@@ -91,8 +94,9 @@ def findings(store: SealedStore) -> Iterator[Finding]:
 async def record_backup(store: SealedStore, keys: str, audit: tuple[AuditEntry, ...] = ()) -> None:
     """Record in the store that a backup with the cluster's current keys has been saved.
 
-    `keys` is the key digest from the backup's header. Nothing is written if that digest is no
-    longer current. Errors of the store propagate.
+    `keys` is the key digest from the backup's header. If the cluster's keys have changed since the
+    backup, nothing is written. The entries in `audit` are added to the audit log in the same write.
+    Errors of the store propagate.
     """
 
     def decide(view: View) -> Write | None:

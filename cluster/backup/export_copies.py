@@ -80,10 +80,7 @@ class ExportCopies:
     A file is not copied if it is older than the newest file by more than this period.
     """
     complete_through: int = field(default=0, init=False)
-    """The number of the last export file that this manager has caught up with.
-
-    Export files are numbered consecutively. All available files up to this one have been copied.
-    """
+    """The sequence number up to which this manager has copied all available export files."""
     _damaged: set[tuple[str, Export]] = field(default_factory=set, init=False)
     """The (manager address, file) pairs of damaged exports, which are not downloaded again."""
     _fetching: asyncio.Task[None] | None = field(default=None, init=False)
@@ -179,8 +176,9 @@ class ExportCopies:
     def _has_newest(self, own: list[Export]) -> bool:
         """Return whether this manager has the file written by the latest trim of the audit log.
 
-        `own` lists this manager's export files. They are compared by name, not by sequence number,
-        because an interrupted trim can leave another file with the same number.
+        `own` lists this manager's export files. The file is looked up by its full name. Its
+        sequence number would be ambiguous, because an interrupted trim can leave another file with
+        that number.
         """
         checkpoint = checkpoint_of(self.requests.store)
         return checkpoint is not None and checkpoint.export in {export.name for export in own}
@@ -241,10 +239,10 @@ class _Peer:
         return [export for export in listed if is_export_name(export.name)]
 
     def copy_export(self, export: Export, directory: Path, root_keys: list[SecretBytes]) -> None:
-        """Download the audit file `export` into `directory`, and verify it with `root_keys`.
+        """Download an exported audit log file into `directory`, and verify it by decrypting it.
 
-        Raises AuditChainBroken if the file is damaged, and ClusterError or OSError for other
-        failures.
+        `root_keys` holds the store's current root key, followed by its former root keys. Raises
+        AuditChainBroken if the file is damaged, and ClusterError or OSError for other failures.
         """
         directory.mkdir(mode=0o700, exist_ok=True)
         needed = export.size + LEFT_BYTES

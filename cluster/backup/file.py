@@ -107,13 +107,17 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     base: str = ""
     """For an incremental backup, the SHA-256 at the end of its base backup, in hex."""
     listed: int = 0
-    """For an incremental backup, the total number of records in the store, changed or not."""
+    """The number of record keys that an incremental backup lists; 0 for a full backup.
+
+    An incremental backup lists every record in the store, including the unchanged records.
+    """
     keys: str = ""
     """A digest of the cluster's keys and CAs, used to detect later changes (`backup.due`)."""
     due: bool = False
-    """Whether the cluster's keys have changed since the previous backup.
+    """Whether this backup was due because the cluster's keys changed after the last backup.
 
-    If so, the client should tell the manager once it has saved this backup.
+    If so, the client should tell the manager once it has saved this backup. The manager then stops
+    warning that a backup is needed.
     """
     without_quorum: bool = False
     """Whether the manager could not confirm that its data were the newest."""
@@ -178,8 +182,9 @@ class BackupWriter:
     ) -> bytes:
         """Encode the start of the backup file: magic, header, key slots and keyring.
 
-        `head` is the JSON-encoded `Head`. Pass the same bytes that served as associated data when
-        the slots were encrypted.
+        `head` is the JSON-encoded `Head`. The encryption of `slots` authenticates the header, so
+        pass exactly the bytes that were used for that encryption. `wrapped_keyring` is the keyring,
+        encrypted with the root key.
         """
         return (
             self._add(MAGIC + file_format.to_bytes(2))
@@ -307,7 +312,11 @@ def listed_in(part: Part) -> Iterator[tuple[bytes, int]]:
 
 
 def check_end(keyring: Keyring, end: Part, audit_record_count: int) -> None:
-    """Raise IntegrityError unless the END part authenticates exactly the parts before it."""
+    """Verify a backup's END part, which proves that no earlier part was tampered with.
+
+    `audit_record_count` is the number of audit records that were read from the file. Raises
+    IntegrityError if the file's content or that number does not match the END part.
+    """
     try:
         opened = open_record(keyring, kind=END_KIND, engine_key=end.before, sealed=end.content)
     except OpenFailed:
