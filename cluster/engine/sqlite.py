@@ -42,9 +42,10 @@ class SqliteEngine:
         self._closed = False
         self._duties: set[_Duty] = set()
         self._resigned: dict[bytes, int] = {}
-        """The resigned duties whose rows could not be deleted because the disk was full.
+        """The duties that this process gave up while the disk was too full to record that.
 
-        Maps each duty's name to the revision at which it was won.
+        The next campaign for such a duty first deletes the duty's old row. Each key is a duty's
+        name, and the value is the revision at which that duty was won.
         """
 
     @classmethod

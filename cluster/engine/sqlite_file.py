@@ -58,7 +58,10 @@ def is_busy(error: sqlite3.Error) -> bool:
 
 
 def unreadable(error: sqlite3.Error) -> errors.ClusterError:
-    """Return the error to raise for a store that cannot be opened or read."""
+    """Convert an SQLite error from opening or reading the store into a `ClusterError`.
+
+    A locked database gives Unavailable, a full disk StorageFull, and anything else IntegrityError.
+    """
     if is_busy(error):
         return errors.Unavailable(BUSY)
     if error.sqlite_errorcode == sqlite3.SQLITE_IOERR_SHMSIZE:  # no room for the log's index
@@ -393,10 +396,11 @@ class SqliteFile:
                 self.compact(self.revision - RETAINED_REVISIONS)
 
     def empty_log(self) -> None:
-        """Checkpoint and truncate the write-ahead log, unless a reader or an error prevents it.
+        """Move the content of SQLite's write-ahead log into the database, and empty the log.
 
-        Until a checkpoint, both the log and the database file still contain records that were
-        compacted. On an idle store, SQLite's automatic checkpoint could take a long time to come.
+        Until this happens, deleted records remain on disk. SQLite also does it automatically, but
+        rarely while the store is idle. If a concurrent read or an error prevents it, nothing is
+        raised.
         """
         if self._broken:
             return
@@ -456,9 +460,10 @@ class SqliteFile:
         )
 
     def changes(self, prefix: bytes, from_revision: int) -> tuple[list[interface.WatchBatch], int]:
-        """Return the next changes under `prefix`, and the `from_revision` for the next call.
+        """Read the changes to keys that start with `prefix`, beginning at `from_revision`.
 
-        Each returned batch has all such changes of one revision. Raises Compacted.
+        Returns a limited number of batches, one per revision, and the revision at which the next
+        call should continue. Raises Compacted if `from_revision` has been discarded.
         """
         with self._reading() as (db, head, compacted):
             if from_revision < compacted:
@@ -484,7 +489,10 @@ class SqliteFile:
 
     @contextlib.contextmanager
     def _reading(self) -> Iterator[tuple[sqlite3.Connection, int, int]]:
-        """Open a read transaction; yield connection, current revision and compacted revision."""
+        """Run the `with` block in a read transaction.
+
+        Yields (connection, current revision, oldest revision that can still be read).
+        """
         db = self._reader
         try:
             db.execute("BEGIN")

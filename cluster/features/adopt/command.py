@@ -161,7 +161,10 @@ class _Run:
         )
         self._notes = [*renewal.notes, *notes]
         self._updated = merging.merge_secrets(connected, merges)
-        """The record of earlier `compose adopt` runs, with this run's corrections applied."""
+        """What earlier runs of `compose adopt` have moved, as updated by this run.
+
+        The updates include repairs and merged secrets, but no newly found credentials.
+        """
         self._has_updates = bool(self._repair.findings) or self._updated != self._before
         corrected = replace(self._updated, corrections=corrections)
         self._plan = make_plan(
@@ -297,10 +300,12 @@ class _Run:
         return adoption
 
     def _note_additions(self, objects: storing.Objects | None) -> bool:
-        """Add notes to the report about labels and scripts that adopted objects still lack.
+        """Report what `--apply` would add to the secrets and services of earlier runs.
 
-        A secret needs a label that makes `secret rotate` print a warning. A service may need a
-        script for `docker compose exec`. Returns whether `--apply` would add any of these.
+        A secret may lack the label that makes `secret rotate` print a warning. A service may lack
+        the helper script for `docker compose exec`.
+
+        Returns whether there is anything to add. `objects` is None if no cluster is connected.
         """
         if objects is None:
             return False
@@ -343,10 +348,11 @@ class _Run:
         path.chmod(mode)
 
     def _refuse_stray_guards(self) -> None:
-        """Raise InvalidRequest if an already adopted service is missing from the override file.
+        """Raise InvalidRequest if a service has a guard, but is missing from the override file.
 
-        The user's files no longer contain the passwords of such a service. Adopting it again would
-        therefore let it start without them.
+        A guard is a mount that prevents a start without the override file. It shows that an earlier
+        run has removed the service's passwords from the user's files. A new override file, built
+        from those files, would start the service without its passwords.
         """
         if stray := self._resolved.guarded - {move.service for move in self._before.moves}:
             raise InvalidRequest(
@@ -416,7 +422,12 @@ class _Run:
         return saved
 
     def _merge_corrections(self, before: Corrections) -> Corrections:
-        """Combine this run's flags, such as `--exclude`, with the saved flags in `before`."""
+        """Return the user's corrections to the plan, from this run and from earlier runs.
+
+        Corrections are flags such as `--include` and `--exclude`. This run's flags take precedence
+        over the saved flags in `before`. Raises InvalidRequest if a flag names nothing in the
+        project.
+        """
         args, configuration = self._args, self._resolved.configuration
         known = {*self._resolved.inputs, *mapping(configuration, "services")}
         for name, service in services_of(configuration).items():
@@ -541,9 +552,10 @@ class _Run:
         return steps
 
     def _list_lasting_notes(self, on_disk: Sequence[Place]) -> Iterator[str]:
-        """Yield notes about problems that the user has yet to fix. Every run repeats them.
+        """Yield the notes that every run repeats, until the user fixes the problem by hand.
 
-        `on_disk` lists the places that still contain passwords.
+        For example, a file with a password is not edited automatically if a container mounts it.
+        `on_disk` lists the places in the user's files that still contain passwords.
         """
         project, moves = self._project, self._plan.adoption.moves
         for move in moves:
@@ -566,9 +578,9 @@ class _Run:
                 )
 
     def _list_splits(self) -> list[str]:
-        """Return notes about separate secrets that contain the same credential.
+        """Return a note for each *split*: one credential that is stored as several secrets.
 
-        The notes name the command-line flags that merge these secrets.
+        Each note tells the user which command-line flags would merge the secrets.
         """
         adoption = self._plan.adoption
         originals = [original for of_service in self._originals.values() for original in of_service]

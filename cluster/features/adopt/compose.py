@@ -202,9 +202,10 @@ def _down(args: Namespace) -> None:
 
 
 def _explain_foreign(connection: Connection, service: api.Service, given: Mapping[str, str]) -> str:
-    """Return the reason to suspect that `service` belongs to another team, or "".
+    """Return a message if the labels of `service` suggest that another team owns it, or else "".
 
-    The service's labels are compared with `given`, the labels in the compose file.
+    `given` has the labels in the compose file. The service is suspect if its labels contradict
+    these, or if it has an extra label that gives access rights.
     """
     present = {key: value for key, value in service["spec"]["labels"].items() if key != LABEL}
     if conflict := ownership.explain_conflicting_labels(present, given):
@@ -246,10 +247,10 @@ def _get_owner(service: api.Service) -> str | None:
 
 
 def _other_node(service: api.Service, owner: str) -> str:
-    """Return the name of another node on which this compose project created `service`.
+    """If the same compose project created `service` on another node, return that node's name.
 
-    For example, if `owner` is `shop@node1` and `shop@node2` created the service, the result is
-    `node2`. The result is empty if the node is the same or the project differs.
+    `owner` identifies the current project and node, such as `shop@node1`. If `shop@node2` created
+    the service, the result is `node2`. In all other cases, the result is "".
     """
     project, at, node = owner.partition("@")
     found_project, found_at, found_node = str(_get_owner(service)).partition("@")

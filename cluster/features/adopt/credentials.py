@@ -55,7 +55,8 @@ _DISTINCT_LENGTH: Final = 6
 _OWN_WORDS: Final = "/run/secrets strongroom password export"
 """The words that `compose adopt` itself writes into files.
 
-If a password is a substring of these words, an occurrence of it may be a coincidence.
+Suppose that a user's password is `password`. When that word is found in a generated file, it should
+not be mistaken for a copy of the credential.
 """
 _NAMING: Final = re.compile(r"(?i)(user|username|name|db|database|host|hostname|type|engine)$")
 """Matches configuration keys such as `DB_USER` or `host`, whose values are not credentials."""
@@ -95,9 +96,10 @@ class Resolved:
     inputs: Mapping[str, str]
     """The variables that compose substitutes, from `.env` or the shell."""
     refilled: frozenset[tuple[str, str]]
-    """The environment variables that `NAME: null` cannot unset, as (service, name) pairs.
+    """The environment variables that compose would fill in again if they were unset.
 
-    Compose would fill them in from `.env` or the shell instead.
+    The override file normally unsets a variable with `NAME: null`. But if `.env` or the shell
+    defines NAME, compose uses that value instead. Each item is (service name, variable name).
     """
     names: str
     """The project's names of services, images, users and the like, joined by newlines.
@@ -110,10 +112,10 @@ class Resolved:
     """The default values, as in `${NAME:-default}`, that are shared by two or more variables."""
 
     def needle(self, value: str) -> patterns.Needle:
-        """Return a pattern that finds the credential `value` in other text.
+        """Return a search pattern (a *needle*) that finds copies of the credential in `value`.
 
-        A value that is short, or is also a name in the project, matches only where a password is
-        expected.
+        Some values can occur by chance: short values, and names that the project uses, such as
+        `postgres`. These match only where a password is expected, for example after `--password`.
         """
         return patterns.Needle(value, len(value) < _DISTINCT_LENGTH or value in self.names)
 
@@ -123,9 +125,9 @@ class Resolved:
         return is_default or bool(_STAND_IN.fullmatch(value))
 
     def narrow_needle(self, value: str) -> patterns.Needle:
-        """Return a pattern that finds the credential `value`, with few accidental matches.
+        """Return a search pattern for a credential, like `needle` but with fewer false matches.
 
-        A short value, an ordinary name or a placeholder such as `changeme` matches only where a
+        The difference concerns common placeholders such as `changeme`. Here they match only where a
         password is expected, for example after `--password`.
         """
         return patterns.Needle(value, self.needle(value).is_word or self.is_stand_in(value))
@@ -196,7 +198,10 @@ class Credential:
     "healthcheck".
     """
     stem: str
-    """The text from which the secret's name is derived."""
+    """The basis for the name of the secret that will store this credential.
+
+    This is usually the name of a variable, such as `DB_PASSWORD`.
+    """
     value: str
     url: bool = False
     """Whether this occurrence of the credential is percent-encoded, as in a URL."""
@@ -211,8 +216,10 @@ class Credential:
     recorded: str | None = None
     """The name of the secret in which an earlier run of `compose adopt` stored this credential.
 
-    This is None if the variable or command with the credential has not been adopted yet. It is
-    empty if an earlier run adopted that text but overlooked this credential.
+    Two special values mean that there is no such secret:
+
+    - None: no earlier run has handled the variable or command that contains the credential.
+    - "": an earlier run handled that variable or command, but overlooked this credential.
     """
     secret: str = ""
     """The name of the secret in which this credential is stored; set by the module `naming`."""
@@ -228,7 +235,11 @@ class Findings:
     variables: dict[str, Pieces] = field(default_factory=dict)
     """The variables that are or contain a credential, by name."""
     sources: dict[str, str] = field(default_factory=dict)
-    """For each credential variable, the `.env` variable that supplies its value, or ""."""
+    """Maps each variable that holds a credential to the variable that supplies the value.
+
+    For example, `PASSWORD: ${DB_PASS}` maps `PASSWORD` to `DB_PASS`. The source is "" if the value
+    is not simply copied from one variable.
+    """
     words: dict[str, list[Pieces]] = field(default_factory=dict)
     """The arguments of the service's entrypoint, command and healthcheck, by field name.
 
@@ -239,7 +250,7 @@ class Findings:
     unmovable: dict[str, str] = field(default_factory=dict)
     """The entries of `secrets:` that cannot be moved, each with the reason."""
     added: list[Credential] = field(default_factory=list)
-    """New credentials in variables and commands that are already adopted."""
+    """The newly found credentials inside variables or commands that an earlier run has moved."""
 
     def credentials(self) -> list[Credential]:
         """Return every occurrence of a credential in the service."""
@@ -301,7 +312,11 @@ def _cut(text: str, spans: Iterable[tuple[int, int, Credential]]) -> Pieces:
 
 
 def selects(selectors: Sequence[str], service: str, *names: str) -> bool:
-    """Return whether `selectors` contains any of `names`, as `NAME` or `SERVICE.NAME`."""
+    """Return whether the user's flags select any of `names` in the given service.
+
+    `selectors` has the values of a flag such as `--exclude`. The value `NAME` applies to all
+    services, and `SERVICE.NAME` to one service.
+    """
     return any(name in selectors or f"{service}.{name}" in selectors for name in names)
 
 
@@ -355,10 +370,11 @@ def read_compose_secret(resolved: Resolved, key: str) -> str:
 
 
 class _Search:
-    """One pass of the credential search over one service.
+    """Searches the configuration of one compose service for credentials.
 
-    `known` maps each value from the first pass to the names under which it was found, and is empty
-    in the first pass. `needles` searches for those values.
+    The search runs twice. In the second pass, `known` maps each credential value from the first
+    pass to its names, such as `DB_PASSWORD`. `needles` has the search patterns for those values. In
+    the first pass, `known` is empty.
     """
 
     def __init__(
@@ -399,7 +415,11 @@ class _Search:
         return selects(self._corrections.exclude, self._name, *names)
 
     def _search_variable(self, name: str, value: str, written: str | None) -> None:
-        """Record the credentials in an environment variable: its whole value, or parts of it."""
+        """Record the credentials in an environment variable: its whole value, or parts of it.
+
+        `written` is the value before compose substituted variables, such as `${DB_PASS}`. It is
+        None if the compose file gives no value.
+        """
         reference = _WHOLE_REFERENCE.fullmatch(written or "")
         source = name if written is None else (reference[1] or reference[2]) if reference else ""
         if self._is_excluded(name, source):
@@ -420,8 +440,8 @@ class _Search:
     ) -> Iterator[tuple[int, int, Credential]]:
         """Yield (start, end, credential) for each credential in `text`. Spans may overlap.
 
-        If `text` is an argument of a command, `before` is the preceding argument, such as
-        `--password`.
+        `key` names the variable or field that contains `text`. If `text` is an argument of a
+        command, `before` is the preceding argument, such as `--password`.
         """
         names = self._resolved.inserted_names(self._name, key)
         inserted = {self._resolved.inputs.get(name): name for name in names}
@@ -449,7 +469,11 @@ class _Search:
     def _find_repetitions(
         self, key: str, text: str, before: str, needle: patterns.Needle
     ) -> Iterator[tuple[int, int, Credential]]:
-        """Yield the places in a text where a known value occurs, plain or percent-encoded."""
+        """Yield (start, end, credential) for each copy of an already known credential in `text`.
+
+        `needle` is the search pattern for that credential. Percent-encoded copies are found too.
+        `key` and `before` are the same as for `_find_spans`.
+        """
         value, stems = needle.value, self._known[needle.value]
         credential = Credential(self._name, key, stems[-1], value, is_repetition=True)
         if not needle.is_word and needle.is_in(text) and self._resolved.is_stand_in(value):
