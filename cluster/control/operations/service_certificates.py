@@ -33,10 +33,10 @@ from strongroom.cluster.store.steps import Replace, Require, Step, Write
 from strongroom.cluster.store.view import Stored, View
 
 PER_LIFE: Final = 20
-"""How many certificates a manager may issue for a task within one certificate lifetime.
+"""The rate limit for a task's certificates: this many per certificate lifetime.
 
-In that time, a task normally needs two certificates, plus one whenever its agent starts. The limit
-exists because each certificate adds an entry to the audit log.
+A task normally needs two per lifetime, and another whenever its agent starts. The limit protects
+the audit log, which gets an entry for each certificate.
 """
 
 
@@ -49,17 +49,22 @@ class ServiceCertificates:
         self._issued_at_s: dict[TaskId, tuple[float, ...]] = {}
         """For each task, the times at which its last `PER_LIFE` certificates were issued."""
         self._counted_ttl_s = 0.0
-        """The last seen certificate lifetime. If that setting changes, the rate limit is reset."""
+        """The lifetime of service certificates when the rate limit was last checked.
+
+        If the cluster's setting no longer matches, the counts start again from zero.
+        """
 
     async def issue(
         self, node_id: NodeId, service_id: ServiceId, csr: bytes, agent: AgentFacts | None = None
     ) -> ServiceCertificate:
-        """Issue a service certificate for the public key in `csr` (DER), and audit the issuance.
+        """Issue a certificate for a service on a node, and record that in the audit log.
 
-        The service must exist, be configured to get a certificate, have a task on the node, and be
-        allowed there. Otherwise this raises PermissionDenied, always with the same message.
+        `csr` is the signing request, in DER. `agent` describes the node's agent, for example
+        whether it can verify image signatures.
 
-        Raises Unavailable if the audit entry cannot be written. Also raises InvalidRequest and
+        Raises PermissionDenied unless the service is configured to get a certificate, runs on the
+        node, and is allowed to run there. The message does not reveal which check failed. Raises
+        Unavailable if the audit entry cannot be written. Also raises InvalidRequest and
         TooManyRequests.
         """
         request, agent = issuing.Request.of(csr), agent or AgentFacts(checks_images=False)
@@ -86,10 +91,11 @@ class ServiceCertificates:
         return ServiceCertificate(service.id, issued.chain, anchors, life_s)
 
     def would_fit(self, node_time_s: float, share: float) -> bool:
-        """Return whether a certificate issued now would be usable despite a node's clock skew.
+        """Return whether a node with a wrong clock could use a certificate issued now.
 
-        `node_time_s` is the time on the node's clock. By that clock, the certificate must be valid
-        and not too old. With a `share` of 0.5, at most half of its lifetime may have passed.
+        `node_time_s` is the time on the node's clock. If that clock is behind, the certificate must
+        already appear valid. If it is ahead, no more than the fraction `share` of the certificate's
+        lifetime may appear to have passed.
         """
         age_s = node_time_s - self._requests.clock.now_s()
         life_s = issuing.get_cluster(self._requests.store.view).service_ttl_s
@@ -159,10 +165,10 @@ class ServiceCertificates:
 def _require_placement(
     view: View, node_id: NodeId, service_id: ServiceId, agent: AgentFacts
 ) -> tuple[ServiceRecord, Iterable[Step]]:
-    """Raise PermissionDenied unless the node may get a certificate for the service.
+    """Check that a service runs on a node and may get a certificate there.
 
-    Returns the service's record, and steps that make the transaction fail if the service, the node
-    or the task has changed.
+    Raises PermissionDenied otherwise. Returns the service's record and a set of write steps. Those
+    steps abort the transaction if the service, node or task changes after this check.
     """
     node = view.nodes.get(node_id)
     task = view.tasks.get(task_id(service_id, node_id))
@@ -177,10 +183,10 @@ def _require_placement(
 
 
 def _renewal_step(view: View, task: Stored[TaskRecord]) -> Step:
-    """Return a step that makes the transaction fail if `task` has changed.
+    """Return the write step for `task` in the transaction that issues its certificate.
 
-    During a rotation of the workload authority, the step also records that the task has renewed its
-    certificate.
+    The step aborts the transaction if the task has changed meanwhile. While the services' CA is
+    being rotated, the step also marks the task's certificate as renewed.
     """
     mark = authorities.step_mark(view, authorities.WORKLOAD)
     if not mark or task.record.renewed_in == mark:

@@ -50,18 +50,19 @@ MAX_NAMES: Final = 5_000
 """The maximum number of service names per operator, including names reserved after a removal."""
 _CLUSTER = Resource("cluster")
 TASKS_PER_WRITE: Final = 80
-"""The maximum number of tasks that are removed in the same transaction as their service.
+"""The maximum number of tasks to delete in the transaction that removes a service.
 
-The placement duty removes the service's other tasks later. Those tasks receive no secrets
+Any further tasks of the service are deleted later, in the background. They receive no secrets
 meanwhile.
 """
 
 
 def check_name_free(view: View, principal: Principal, name: str) -> None:
-    """Raise AlreadyExists if a service name is in use, or reserved for other operators.
+    """Check that `principal` may create a service called `name`.
 
-    Both cases get the same message. Raises Conflict if `principal` already has `MAX_NAMES` service
-    names.
+    Raises AlreadyExists if a service has the name, or if the name is still reserved for the owners
+    of a removed service. The message is the same in both cases. Raises Conflict if `principal` has
+    already taken `MAX_NAMES` service names.
     """
     name_entry = view.names.get(name_id(Kind.SERVICE, name))
     reserved = name_entry.record.kept if name_entry is not None else None
@@ -91,10 +92,10 @@ def take_name(view: View, principal: Principal, name: str, service_id: ServiceId
 def reserve_name(
     view: View, principal: Principal, service: ServiceRecord, removed_at: float | None
 ) -> list[Step]:
-    """Return the write steps that reserve the name of a removed service.
+    """Return write steps to reserve a removed service's name for its former owners.
 
-    Only operators with access to the service's labels can then reuse the name. `removed_at` is the
-    time of the removal. If it is None, the name is freed instead.
+    The owners are the operators who control the service's labels. `removed_at` is the time of the
+    removal; pass None to free the name for everyone instead.
     """
     name_entry = view.names.get(name_id(Kind.SERVICE, service.name))
     if name_entry is None:
@@ -275,11 +276,13 @@ class Services:
         *,
         skip_same: bool = False,
     ) -> Result[api.ServiceChanged]:
-        """Replace a service's spec and start a rollout. The old spec is saved for a rollback.
+        """Replace a service's settings (its spec), and roll out the change.
 
-        If `skip_same` is true and the spec is identical, nothing is written and the response has
-        `unchanged` set. Raises StaleVersion if `expected_spec_number` is given and differs from the
-        number of the service's current spec.
+        The old settings are saved for a rollback. With `skip_same`, identical settings are not
+        stored again, and the response has `unchanged` set.
+
+        `expected_spec_number` guards against concurrent updates. If it is given and the service's
+        `spec_number` differs, StaleVersion is raised.
         """
         if body.name not in {"", name}:
             raise errors.InvalidRequest("a service keeps its name; create another one instead")
@@ -494,10 +497,10 @@ def service_resource(view: View, name: str) -> Resource:
 
 
 def _owner_labels(view: View, service: ServiceRecord) -> list[str]:
-    """Return the keys of the labels that determine who has access to the service.
+    """Return the keys of those labels of `service` that give someone access to it.
 
-    If a team, operator or project record is damaged, these labels cannot be determined, and all
-    label keys are returned.
+    The records of teams, operators and projects determine which labels give access. If any such
+    record is damaged, all of the service's label keys are returned.
     """
     is_unknown = any(table.has_damage for table in (view.teams, view.operators, view.projects))
     return [
@@ -530,7 +533,10 @@ def _usable(view: View, principal: Principal, named: ReferenceDraft) -> Versione
 def check_reach(
     view: View, principal: Principal, spec: ServiceSpec, *, is_previous: bool = False
 ) -> None:
-    """Raise PermissionDenied unless `principal` may use every secret and config in `spec`."""
+    """Raise PermissionDenied unless `principal` may use every secret and config in `spec`.
+
+    Pass `is_previous` if `spec` is the target of a rollback. It changes only the error message.
+    """
     for reference in spec.references:
         stored = view.source(reference.secret_id)
         if stored is not None and not in_reach(principal, stored.record.labels, Level.USE):
@@ -549,11 +555,13 @@ def check_reach(
 def _reserve_references(
     view: View, before: ServiceSpec | None, after: ServiceSpec
 ) -> Iterable[Step]:
-    """Yield a no-op write for each secret or config that a service starts to use.
+    """Yield write steps to guard a service's new secrets and configs against races.
 
-    `before` and `after` are the service's old and new settings. A switch to another version counts
-    as a new use. If someone removes or rotates the secret at the same time, the write makes the two
-    transactions conflict.
+    Someone might remove or rotate a secret just as a service starts to use it. Each step rewrites
+    the secret's record unchanged, so that the two transactions conflict.
+
+    `before` and `after` are the service's old and new settings. A switch to another version of a
+    secret is guarded too.
     """
     before_versions = (
         {(r.secret_id, r.version) for r in before.references} if before is not None else set()

@@ -125,9 +125,9 @@ def check_room_for_signing_key(view: View, operator: str) -> None:
 def keys_of(
     view: View, operator: str, *, with_waiting: bool = False
 ) -> list[Stored[SigningKeyRecord]]:
-    """Return an operator's registered signing keys, skipping damaged records.
+    """Return an operator's signing keys, skipping damaged records.
 
-    With `with_waiting`, keys that await admission after a restore are included.
+    A restore disables keys until an admin approves them. Pass `with_waiting` to include such keys.
     """
     return [
         stored
@@ -148,9 +148,10 @@ def key_removal(view: View, stored: Stored[SigningKeyRecord], now_s: float) -> S
 
 
 def _unused_keys(view: View, operator: str, except_id: str) -> list[Remove]:
-    """Return write steps that purge an operator's removed signing keys, at most `MAX_KEYS`.
+    """Return write steps to delete an operator's obsolete signing keys from the store.
 
-    A key is purged only if no stored signature refers to it.
+    A key is obsolete if it is marked as removed and no stored signature refers to it. The key with
+    the id `except_id` is spared. At most `MAX_KEYS` keys are deleted.
     """
     removed = (
         stored

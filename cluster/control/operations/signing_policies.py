@@ -81,7 +81,10 @@ class SigningPolicies:
 
 
 def _resource(kind: str, name: str) -> Resource:
-    """Return the `Resource` that identifies a service or secret in the audit log."""
+    """Return the `Resource` under which a change to a signing policy is audited.
+
+    `kind` and `name` identify the service or secret to which the policy applies.
+    """
     return Resource(kind[:16], name[:64])
 
 

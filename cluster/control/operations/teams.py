@@ -39,12 +39,15 @@ Levels = Mapping[str, Level]
 
 @dataclass(frozen=True, slots=True)
 class TeamChange:
-    """The access levels to set in a team. `Level.NONE` removes a member, group or grant."""
+    """A change to a team: new access levels for some of its members, groups and grants.
+
+    Setting a level to `Level.NONE` removes that member, group or grant.
+    """
 
     members: Levels = field(default_factory=dict)
     groups: Levels = field(default_factory=dict)
     grants: Levels = field(default_factory=dict)
-    """The level to grant for each label, which is written as `KEY=VALUE`."""
+    """The team's new access level for objects with each label, keyed by `KEY=VALUE`."""
 
 
 class Teams:
@@ -74,11 +77,10 @@ class Teams:
     async def update(
         self, context: RequestContext, name: str, body: api.TeamUpdate
     ) -> Result[api.UpdatedTeam]:
-        """Change a team's members, groups and grants.
+        """Change a team's members, groups and grants. Raises NotFound, InvalidRequest.
 
-        The change could leave a service with a secret that none of the service's operators is
-        allowed to use. That raises Conflict, unless `body.keep_services` is true. Also raises
-        NotFound and InvalidRequest.
+        The operators of a service may lose the right to use one of its secrets, while the service
+        would go on receiving it. Such a change raises Conflict, unless `body.keep_services` is set.
         """
         change = _checked_change(body)
 
@@ -102,8 +104,8 @@ class Teams:
     ) -> Result[api.RemovedTeam]:
         """Remove a team. Raises NotFound.
 
-        The removal could leave a service with a secret that none of the service's operators is
-        allowed to use. That raises Conflict, unless `keep_services` is true.
+        The operators of a service may lose the right to use one of its secrets, while the service
+        would go on receiving it. Such a removal raises Conflict, unless `keep_services` is set.
         """
 
         def decide(view: View) -> Decision[api.RemovedTeam]:
@@ -196,8 +198,8 @@ def _levels(names: Mapping[str, api.LevelName]) -> Levels:
 def changed_team(view: View, team: TeamRecord, change: TeamChange) -> TeamRecord:
     """Return a copy of `team` with `change` applied.
 
-    After a restore, memberships can be waiting for an admin's approval. A member or group that
-    `change` names is taken off that waiting list.
+    After a restore, a team's members and groups wait for an admin's approval. If `change` sets a
+    level for one of them, the new level replaces the waiting membership.
     """
     for name, level in change.members.items():
         if level:

@@ -20,36 +20,45 @@ from strongroom.cluster.store.records.cluster import ManagerState
 from strongroom.cluster.store.view import View
 
 ALIVE_PREFIX: Final = "manager/"
-"""The start of a liveness record's name. The rest of the name is a manager's id.
+"""The prefix of liveness records, which are named `manager/<manager id>`.
 
-A liveness record is a key in the storage engine that a manager holds for as long as it runs.
+A liveness record is a key in the storage engine that exists for as long as its manager runs.
 """
 _STORE = Resource("store")
 
 
 def liveness_value(manager_id: ManagerId) -> str:
-    """Return the text that a running manager publishes: its id and newest store format.
+    """Return the text that a manager publishes in the storage engine to show it is alive.
 
-    Managers of release 0.1.0 publish only their id.
+    The text is the manager's id, followed by the newest store format that it supports. Managers of
+    release 0.1.0 publish only their id.
     """
     return f"{manager_id} {NEWEST_FORMAT}"
 
 
 def campaigning_managers(holders: Mapping[str, str], prefix: str) -> frozenset[ManagerId]:
-    """Return the manager id from each key in `holders` that looks like `<prefix><id>`."""
+    """Return the ids of the managers that hold an election key named `<prefix><id>`.
+
+    A manager announces a state, such as being alive, by campaigning for such a key in the storage
+    engine. `holders` contains the current keys, as returned by `Engine.holders`.
+    """
     names = (name for name in holders if name.startswith(prefix))
     return frozenset(ManagerId(name.removeprefix(prefix)) for name in names)
 
 
 def live_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
-    """Return the ids of the running managers: those with a liveness record in `holders`."""
+    """Return the ids of the running managers.
+
+    `holders` is the result of `Engine.holders`, in which each running manager has an entry.
+    """
     return campaigning_managers(holders, ALIVE_PREFIX)
 
 
 def outdated_managers(view: View, holders: Mapping[str, str]) -> list[str]:
     """Return the names of the managers that might not support the newest store format.
 
-    Managers that are down or locked are included, because their release is unknown.
+    Running managers announce their formats in `holders`, the result of `Engine.holders`. A manager
+    that is down or locked announces nothing, so it counts as outdated.
     """
     records = (stored.record for stored in view.managers.values())
     return sorted(
