@@ -28,9 +28,9 @@ async def fetch_by_login_name(reader: Reader, typed: str) -> tuple[str, list[Acc
 
 
 async def _remove_domain(reader: Reader, typed: str) -> str:
-    r"""Strip the domain from a login name such as `bob@example.org` or `EXAMPLE\bob`.
+    r"""Return `bob` for a login name typed as `bob@example.org` or `EXAMPLE\bob`.
 
-    Returns "" if the domain differs from the domain of the LDAP search base.
+    Returns "" if the name belongs to another domain than the one that the cluster searches.
     """
     if "\\" in typed:
         domain, _, name = typed.partition("\\")

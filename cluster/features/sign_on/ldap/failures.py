@@ -41,9 +41,9 @@ def entry_key(subject: str) -> str:
 def unknown_name_key(name: str) -> str:
     """Return the id of the record that counts failed logins for an unknown user name.
 
-    Unknown names are rate-limited like real accounts. People sometimes type their password as the
-    name. The id therefore contains only a few digits of the name's hash, so that it cannot be used
-    to verify a guessed password.
+    Unknown names are rate-limited like real accounts. But an unknown name may be a password that
+    was typed in the wrong place, and its full hash could be cracked. The id therefore contains only
+    a few digits of the hash.
     """
     return f"name/{hashlib.sha256(name.strip().lower().encode()).hexdigest()[:_NAME_DIGITS]}"
 
@@ -78,11 +78,13 @@ def count_attempt(view: View, limits: Mapping[str, int], now_s: float) -> Write:
 
 
 def count_success(view: View, address: str, entry: str, counted_at_s: float) -> Write | None:
-    """Return the write that updates the failure counters after a successful login.
+    """Return the write that updates two failure counters after a successful login.
 
-    The account's counter (`entry`) is reset. The IP address's counter (`address`) only loses the
-    current attempt, which was counted in advance. If that counter were reset too, anybody with a
-    valid account could guess other people's passwords without limit.
+    `entry` is the id of the account's counter, which is reset.
+
+    `address` is the id of the IP address's counter. This login was added to it in advance, at the
+    time `counted_at_s`, and only this login is removed. A full reset would let attackers clear
+    their failed guesses by logging in to their own account.
     """
     steps: list[Step] = []
     if (stored := view.failed_logins.get(entry)) is not None:
@@ -96,7 +98,10 @@ def count_success(view: View, address: str, entry: str, counted_at_s: float) -> 
 
 
 def list_expired(view: View, now_s: float) -> list[Step]:
-    """Return the steps that delete expired failed-login counters, up to one batch."""
+    """Return write steps that delete the counters with no recent failed login.
+
+    There are at most `_SWEPT_PER_WRITE` steps.
+    """
     expired = (s for s in view.failed_logins.intact() if not _get_recent(view, s.record.id, now_s))
     return [Remove(stored) for stored in islice(expired, _SWEPT_PER_WRITE)]
 

@@ -17,10 +17,11 @@ from strongroom.cluster.store.records.cluster import SIGN_ON_ID
 from strongroom.cluster.store.view import View
 
 UNREAD: Final = "people whom the settings miss: "
-"""The prefix that marks a stored warning as being about the LDAP settings.
+"""The prefix of a stored warning that says the LDAP settings overlook some people.
 
-The list `Directory.doubts` stores both these warnings and warnings about individual operators. With
-a prefix, no new field is needed, so the warnings also work in a partly upgraded cluster.
+These warnings share the list `Directory.doubts` with warnings about individual operators, and the
+prefix tells the two apart. A separate field would not work while some managers still run an older
+release.
 """
 _MAX_NAMED: Final = 10
 
@@ -63,10 +64,10 @@ def directory_findings(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _report_leavers(view: View) -> Iterator[Finding]:
-    """Yield a status warning that names the operators who lost access in an LDAP check.
+    """Yield a warning that names the operators whose access was ended by an LDAP check.
 
-    The warning remains after LDAP sign-on is turned off, because objects that these operators
-    created, such as join tokens, may still give access.
+    These people have probably left the organisation. Things that they created, such as join tokens,
+    may still give access. The warning therefore remains even if LDAP sign-on is turned off.
     """
     operators = (
         stored.record for stored in view.operators.intact() if stored.record.removed_at is None

@@ -20,5 +20,9 @@ def collect_spellings(view: View) -> dict[str, str | None]:
 
 
 def add_spellings(groups: Collection[str], spellings: Mapping[str, str | None]) -> tuple[str, ...]:
-    """Return the normalised DNs in `groups`, plus each spelling of those DNs used in a team."""
+    """Return the normalised DNs in `groups`, plus the ways in which teams spell them.
+
+    `spellings` is the result of `collect_spellings`. For example, if `groups` has `cn=web,dc=org`
+    and a team wrote `CN=Web, DC=org`, both are returned.
+    """
     return tuple(sorted({*groups, *(name for name, dn in spellings.items() if dn in groups)}))

@@ -21,7 +21,10 @@ MAX_DEPTH: Final = 10
 MAX_GROUPS: Final = 1_000
 POSIX_GROUP: Final = Match("objectClass", b"posixGroup")
 RID_BYTES: Final = 4
-"""The size of the little-endian relative id (RID) that ends a security identifier."""
+"""The size of a relative id (RID), which numbers a user or group in Active Directory.
+
+The RID is the last part of a binary security identifier (SID), in little-endian order.
+"""
 _MEMBERS_PER_SEARCH: Final = 50
 
 _Search = tuple[Condition, ...]
@@ -48,10 +51,10 @@ class Memberships:
     async def fetch_above(
         self, known: Iterable[str], first: Sequence[_Search] = ()
     ) -> frozenset[str]:
-        """Follow nested LDAP groups upwards, and return the DNs of all groups reached.
+        """Return the DNs in `known`, plus the DNs of all groups that contain those groups.
 
-        The walk starts at the groups in `known`, and at the groups that the searches in `first`
-        find. The result includes these starting groups.
+        Nested groups are followed for up to `MAX_DEPTH` levels. `first` holds extra LDAP searches
+        to run at the start. Any groups that they find are treated like those in `known`.
         """
         is_full, groups = self._settings.full_schema, set(known)
         searches = [*first, *self._plan_by_dn(groups)]
@@ -86,9 +89,10 @@ class Memberships:
         return [(matches[start : start + size],) for start in range(0, len(matches), size)]
 
     async def _plan_by_uid(self, entry: Entry) -> list[_Search]:
-        """Return the LDAP searches for the groups whose `memberUid` is a `uid` of `entry`.
+        """Return the searches that would find the POSIX groups of the person in `entry`.
 
-        A `uid` that two people share is skipped, because the membership would be ambiguous.
+        A POSIX group lists its members by `uid` (user name), so there is one search for each `uid`
+        of the person. A `uid` is skipped if two people share it.
         """
         searches: list[_Search] = []
         for uid in entry.get_values("uid"):

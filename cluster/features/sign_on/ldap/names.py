@@ -59,7 +59,10 @@ def normalise_dn(text: str) -> str | None:
 
 
 def parent_of(dn: str) -> str:
-    """Return the DN of the entry above a normalised DN; empty for a topmost entry."""
+    """Return the parent of a normalised DN, or "" if it has none.
+
+    For example, the parent of `uid=bob,ou=staff,dc=org` is `ou=staff,dc=org`.
+    """
     return next((dn[pair.end() :] for pair in _PAIR.finditer(dn) if pair[3] == ","), "")
 
 

@@ -177,9 +177,10 @@ class DirectorySignOn:
     def _predict_login(
         self, sign_on: SignOnRecord, servers: Servers, account: Account, who: SignedOn
     ) -> tuple[str | None, str]:
-        """Return the operator name that `who` would get, and any reason to refuse the login.
+        """Predict what would happen if `who` logged in, and return `(operator name, refusal)`.
 
-        The reason is "" if the cluster would allow the login.
+        The refusal is an error message, or "" if the cluster would allow the login. The name is
+        None if the login would fail before a name is chosen.
         """
         view, operator = self._requests.store.view, None
         limit = {failures.entry_key(account.subject): servers.settings.max_failures}

@@ -17,10 +17,10 @@ class Preset(NamedTuple):
     has_binary_id: bool
     member_attributes: tuple[str, ...]
     person_keys: tuple[str, ...]
-    """The attributes that can make a person a group member, apart from the person's DN.
+    """The attributes of a person that are needed to find their POSIX and primary groups.
 
-    For example, a person is a member if their `uid` appears in the group's `memberUid`.
-    `group_keys` lists the corresponding attributes of groups.
+    Such groups do not list their members by DN. Instead, these attributes are matched against the
+    group attributes in `group_keys`, such as `uid` against `memberUid`.
     """
     group_keys: tuple[str, ...]
 

@@ -77,17 +77,18 @@ class Reader:
 
     @cached_property
     def full(self) -> "Reader":
-        """A reader on the same connection that behaves as if `--full-schema` were set.
+        """A copy of this reader with the setting `--full-schema` turned on.
 
-        For example, it also finds POSIX groups and primary groups.
+        That setting recognises more kinds of entries, such as POSIX groups and primary groups. The
+        copy shares this reader's connection.
         """
         return self.vary(full_schema=True)
 
     async def fetch_by_name(self, name: str) -> list[Account]:
-        """Return the LDAP accounts with the login name `name`.
+        """Return the LDAP accounts whose login name is `name`.
 
-        If one account matches but a second account has the same id, both are returned, so that the
-        login is treated as ambiguous.
+        More than one result means that the login is ambiguous. An account is also ambiguous if
+        another account has the same id, so in that case both are returned.
         """
         found = await self.fetch_accounts(
             [searches.Match(self.settings.name_attribute, name.encode())]
@@ -105,13 +106,13 @@ class Reader:
         return found[0] if len(found) == 1 else None
 
     async def _add_twins(self, found: list[Account]) -> list[Account]:
-        """Check whether another LDAP account has the same id as the one that was found.
+        """Return the account in `found` together with its twin: another account with the same id.
 
-        That can happen with a custom `--id-attribute`. If `found` holds exactly one account, up to
-        two accounts with that id are returned. Otherwise `found` is returned unchanged.
+        Twins are possible only with a custom `--id-attribute`. Without that setting, or unless
+        `found` has exactly one account, `found` is returned unchanged.
 
-        The search ignores `--person-filter`, because an excluded entry may still belong to an
-        existing operator.
+        The search ignores `--person-filter`, because a twin that the filter excludes may still be
+        an operator.
         """
         if not self.settings.id_attribute or len(found) != 1:
             return found
@@ -188,9 +189,9 @@ class Reader:
         )
 
     async def sees_people(self, base: str, *conditions: searches.Condition) -> bool:
-        """Return whether any person below the DN `base` is visible and meets `conditions`.
+        """Return whether a search under `base` finds at least one person who meets `conditions`.
 
-        Only people whose name and id attributes are searchable are considered.
+        A person counts only if the reader has permission to search their name and id attributes.
         """
         return await self._sees_any(base, *self._people, *self._keys, *conditions)
 
@@ -201,10 +202,11 @@ class Reader:
     # still sees others of the same kind, or sees that the unit is empty.
 
     async def proves_person_gone(self, dn: str, groups: Collection[str]) -> bool:
-        """Return whether a person who was not found in LDAP is really gone.
+        """Return whether there is proof that a missing person was removed, and not just hidden.
 
-        The result is False if access controls may merely be hiding the entry. `dn` and `groups` are
-        the person's last known DN and groups.
+        An LDAP search finds nothing both for a deleted entry and for one that the reader has no
+        permission to see. To tell which, this method examines the person's last known location
+        (`dn`) and `groups`.
         """
         unit = names.parent_of(dn)
         if not names.is_within(dn, self.settings.base):
@@ -225,10 +227,11 @@ class Reader:
         return all([await self.proves_group_left(group) for group in groups])
 
     async def _has_listing_group(self, groups: Collection[str]) -> bool:
-        """Return whether at least one of a person's `groups` is sure to list their DN.
+        """Return whether at least one of a person's `groups` must have listed them by DN.
 
-        Most groups list their members by DN, but POSIX groups and primary groups do not. The result
-        is False if all of the person's memberships could come from such groups.
+        If no group lists a missing person's DN any more, that suggests that they were deleted. But
+        POSIX groups and primary groups never list DNs. If the person may have been only in such
+        groups, the absence proves nothing, and the result is False.
         """
         posix = [group for group in groups if await self.sees(group, [POSIX_GROUP])]
         # In Active Directory, any one group may have been the primary group.
@@ -239,9 +242,9 @@ class Reader:
         return True
 
     async def proves_group_left(self, group: str) -> bool:
-        """Return whether a person who is no longer found in the LDAP `group` has really left.
+        """Return whether a person's absence from `group` proves that they have left it.
 
-        The result is False if access controls may merely be hiding the group's members.
+        It proves nothing if the reader might lack permission to see the group's members.
         """
         base = self.settings.group_base
         any_group = [*self._with_members, POSIX_GROUP]
@@ -258,9 +261,10 @@ class Reader:
         return await self._sees_any(unit, any_group) or await self._is_empty(unit)
 
     async def _may_search(self, dn: str, attribute: str) -> bool:
-        """Return whether the LDAP service account may search `attribute` of the entry `dn`.
+        """Return whether the reader has permission to search by `attribute` in the entry at `dn`.
 
-        Without that right, neither a filter nor its negation matches (RFC 4511 §4.5.1.7).
+        The test searches for "the attribute is present OR absent". That always matches, unless the
+        permission is missing (RFC 4511 §4.5.1.7).
         """
         return await self.sees(dn, f"(|({attribute}=*)(!({attribute}=*)))")
 
@@ -283,9 +287,10 @@ class Servers:
 
     @classmethod
     def of(cls, directory: Directory, authorities: str, cached: "Servers | None") -> "Servers":
-        """Return the servers for these settings, reusing `cached` if the settings are equal.
+        """Return a `Servers` object for the given LDAP settings and CA certificates.
 
-        The cached object remembers which server worked last.
+        `cached` is the result of an earlier call. It is returned again if nothing has changed,
+        because it remembers which server worked last.
         """
         if cached and (cached.settings, cached.authorities) == (directory.settings, authorities):
             return cached

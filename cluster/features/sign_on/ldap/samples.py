@@ -49,10 +49,13 @@ async def fetch_sample(reader: Reader, group: str) -> Sample:
 
 
 async def _add_members(reader: Reader, group: Entry, sample: Sample) -> list[str]:
-    """Add some members of `group` to `sample`, and return the DNs of further members.
+    """Add some members of `group` to `sample`, and return the DNs of others to look up.
 
-    A person is added if the group lists their `uid`, or is their primary group. Members that the
-    group lists by DN are left for the caller to look up. At most `SAMPLE_SIZE` DNs are returned.
+    A group can have two kinds of members:
+
+    - People who are listed by `uid`, or have it as their primary group. They are fetched and added
+      to `sample`.
+    - People and groups that are listed by DN. Up to `SAMPLE_SIZE` of these DNs are returned.
     """
     matches = [Match("gidNumber", number) for number in group.get_values("gidNumber")]
     rids = (int.from_bytes(sid[-RID_BYTES:], "little") for sid in group.get_values("objectSid"))

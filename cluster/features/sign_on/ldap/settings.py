@@ -33,9 +33,9 @@ _ATTRIBUTE: Final = re.compile(r"[A-Za-z][A-Za-z0-9-]{0,63}")
 
 
 def make_record(draft: DirectoryDraft) -> tuple[SignOnRecord, Directory]:
-    """Validate requested LDAP settings, and return the sign-on record and its LDAP part.
+    """Validate the LDAP settings from an API request, and build the record to store.
 
-    Raises InvalidRequest if a setting is invalid.
+    Returns `(record, record.directory)`. Raises InvalidRequest if a setting is invalid.
     """
     check_ttl(draft.ttl_s)
     urls = tuple(dict.fromkeys(draft.urls))

@@ -45,7 +45,11 @@ class ActiveDirectory:
         self._now_s = now_s
 
     async def fetch_why_ended(self, entry: Entry) -> str:
-        """Return "", because no Active Directory policy deactivates an account."""
+        """Return "", which means that no server policy has deactivated the account.
+
+        Unlike other LDAP servers, Active Directory has no such policies. Raises SearchFailed if the
+        account's expiry date is not readable.
+        """
         _require(entry, "accountExpires")
         return ""
 
