@@ -13,9 +13,9 @@ from strongroom.cluster.manager.duties import DUTY as DUTY_NAME
 from tests.search.faults.entitlements import KINDS, Event
 
 DUTY: Final = "duty"
-"""The event type for a change of the manager that is elected to run the duties.
+"""The type of the event that is recorded when the duties pass to another manager.
 
-The event's body names that manager, or is None if no manager is elected.
+The event's body names the newly elected manager. The body is None when no manager is elected.
 """
 AUDIT_RECORD: Final = "link"
 """The event type for an audit record that contains any of the `DUTY_ACTIONS`."""
@@ -36,7 +36,7 @@ DUTY_ACTIONS: Final = frozenset(
 
 
 def of_records(events: Iterable[Event]) -> list[Event]:
-    """Return `events` without the entries for duty elections and audit records."""
+    """Filter `events` down to changes of ordinary records, dropping elections and audit data."""
     return [
         (revision, moment, [change for change in changes if change[0] in KINDS])
         for revision, moment, changes in events
@@ -65,7 +65,7 @@ def duty_faults(events: Iterable[Event], names: Mapping[str, str]) -> Iterator[s
 
 
 def terms(events: Iterable[Event]) -> int:
-    """Return how many times any manager won the election for the duties."""
+    """Count the terms of office: how often a manager was elected to run the duties."""
     return sum(
         kind == DUTY and body is not None for _, _, changes in events for kind, _, body in changes
     )

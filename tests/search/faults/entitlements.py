@@ -94,15 +94,18 @@ class Records:
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    """An unfinished rollout, with its per-task progress indexed by (service id, node id)."""
+    """An unfinished rollout, which holds some tasks back at an earlier version or spec.
+
+    `targets` gives the rollout's progress for each task.
+    """
 
     rollout: Body
     targets: Mapping[Place, Body]
 
     def number(self, place: Place) -> int | None:
-        """Return the old version or spec number that the task at `place` must still use.
+        """Return the version or spec number at which this rollout holds a task back.
 
-        Return None if the rollout has already reached the task.
+        `place` identifies the task. Return None if the task should already have the change.
         """
         good: int | None = self.rollout["before_version"] or self.rollout["before_spec_number"]
         target = self.targets.get(place)
@@ -134,8 +137,8 @@ def primary_of(secret: Body) -> int | None:
 def _find_previous_version(secret: Body, version: Body) -> Body | None:
     """Return the version of `secret` that was primary before `version`, or None.
 
-    Versions with a higher number than `version` are ignored, because they were undone by a
-    rollback.
+    Only lower version numbers count. After a rollback from version 3 to 2, for example, the
+    previous version of 2 is still 1.
     """
     turn = version["left_turn"] or float("inf")
     earlier = [
@@ -156,7 +159,10 @@ class Timeline:
     If `files` is empty, the task must have no secret files from that revision on.
     """
     first: dict[tuple[str, str, str, int], int] = field(default_factory=dict)
-    """Maps (service, node, secret, version) to the first revision that assigned this file."""
+    """The revision at which each task was first supposed to have each secret version.
+
+    The key is (service id, node id, secret id, version).
+    """
     receipts: dict[tuple[str, str, str, int], list[tuple[int, str, bool]]] = field(
         default_factory=dict
     )

@@ -41,9 +41,9 @@ class Operation:
     manager: str = ""
     sends: int = 1
     least: int = 1
-    """The lowest version number that this write can create.
+    """The lowest version number that the cluster may give to this write.
 
-    It is greater than 1 after a restore, because a restored cluster skips version numbers.
+    This matters after a restore, because a restored cluster leaves a gap in the version numbers.
     """
 
     def __str__(self) -> str:

@@ -129,11 +129,10 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
 
 
 def _create_own_service(nemesis: "Nemesis", node: str) -> str:
-    """Create a secret and a service that exist only for `node`; return their shared name.
+    """Create a secret, and a service that uses it only on `node`; return the name of both.
 
-    The test evicts the node, and at the end checks that this secret is marked as exposed. The other
-    secrets are unsuitable for this check: the test keeps rotating them, which retires the exposed
-    versions.
+    After evicting the node, the test checks that this secret is marked as exposed. It cannot use
+    the other secrets for that, because their constant rotation soon retires any exposed version.
     """
     name = f"only-{node}"
     draft = {"name": name, "constraints": [f"node.name=={node}"], "references": [{"source": name}]}

@@ -55,7 +55,7 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """The test clients and monitors whose recorded data is checked after a fault-injection test."""
+    """The clients and observers of a test run, which hold everything that the run has seen."""
 
     workload: Workload
     rotations: Rotations
@@ -135,12 +135,20 @@ def judge_the_rest(seen: Seen, verdict: Verdict) -> None:
 def _wanted(
     timeline: Timeline, *, whole: bool
 ) -> Callable[[str, str, str], Sequence[tuple[str, int]]] | None:
-    """Return a function that lists a file's expected versions; None if the timeline has gaps."""
+    """Return the `wanted` argument for `file_faults`, which lists a file's expected versions.
+
+    `whole` says whether `timeline` covers every revision. If it does not, return None, which turns
+    off the check of the versions' order.
+    """
     return timeline.versions if whole else None
 
 
 def judge_stores(workload: Workload, report: dict[str, Any], verdict: Verdict) -> None:
-    """Check that every manager's store is intact, and that all etcd members hold the same data."""
+    """Check that every manager's store is intact, and that all etcd members hold the same data.
+
+    `report` is a dump of the first manager's store. The other stores are read at the same revision.
+    Violations are added to `verdict`.
+    """
     cluster = workload.cluster
     stores = {cluster.managers[0].name: report}
     for manager in cluster.fault_managers()[1:]:
@@ -175,7 +183,10 @@ def _judge_records(
 
 
 def _list_hooked_versions(events: Sequence[Event]) -> Iterator[tuple[int, float]]:
-    """Yield (version, time first seen) for each new primary version of the secret `HOOKED`."""
+    """Yield (version, time) whenever a new version of the secret `HOOKED` became primary.
+
+    `HOOKED` is the test's secret that is rotated through a hook.
+    """
     known = {1}
     for _, moment, changes in events:
         for kind, _, body in changes:
@@ -187,7 +198,10 @@ def _list_hooked_versions(events: Sequence[Event]) -> Iterator[tuple[int, float]
 
 
 def _where_faults(workload: Workload, sights: Sequence[Sight]) -> Iterator[str]:
-    """Yield a message if an agent had a version that `strongroom secret where` does not list."""
+    """Check that `secret where` lists every secret version that was seen on an agent.
+
+    `sights` holds the observed files. Yield a message for each omission.
+    """
     rows: dict[str, set[tuple[int, str, str]] | None] = {}
     for sight in sights:
         secret, version = workload.values.get(sight.mark, ("", None))
@@ -211,10 +225,13 @@ def _fetch_where_rows(workload: Workload, secret: str) -> set[tuple[int, str, st
 
 
 def certificates_at_rest(cluster: FaultCluster, report: dict[str, Any]) -> Iterator[str]:
-    """Check that the test service's certificates are valid, and trusted on all of its nodes.
+    """Check the certificates of `HOOKED_SERVICE` once all injected faults have ended.
 
-    Yield a message for each failure. This function first waits for renewals, because a certificate
-    may have been issued while a manager's clock was wrong.
+    Each of the service's nodes must have a valid certificate that the other nodes trust. Yield a
+    message for each failure. The nodes are taken from `report`, a dump of the store.
+
+    A manager with a wrong clock may have issued an invalid certificate, so renewal is awaited
+    first.
     """
     places = {node for service, node, *_ in report["files"] if service == HOOKED_SERVICE}
     until = time.monotonic() + CONVERGENCE_S

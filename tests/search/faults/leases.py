@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 
 CONTROL_S: Final = 30.0
 BEYOND_S: Final = (1.2 * DUTY_TTL_S, 2.5 * DUTY_TTL_S)
-"""The range of durations for pausing or isolating the manager that runs the duties.
+"""The (minimum, maximum) duration of a fault that must last beyond a manager's etcd lease.
 
-Even the minimum is long enough for that manager's etcd lease to expire.
+The manager that runs the duties is paused or isolated for this long, so that it loses them.
 """
 BETWEEN_S: Final = (0.3, 4.0)
 RELEASE_S: Final = 20.0
@@ -156,9 +156,10 @@ def node_lease_lost(nemesis: "Nemesis") -> Iterator[str]:
 def _fetch_released_tasks(
     nemesis: "Nemesis", asked: list[FaultManager]
 ) -> set[tuple[str, str, str]] | None:
-    """Return (rollout, service, node) for each task that an unfinished rollout has released.
+    """Return the tasks that the unfinished rollouts have reached so far.
 
-    Returns None if no manager responds.
+    Each task is (rollout id, service, node). The requests go to the managers in `asked`. Returns
+    None if none of them responds.
     """
     with contextlib.suppress(ClusterError, OSError, ValueError, KeyError):
         listed = nemesis.cluster.call("GET", "/v1/rollouts", managers=asked).body["rollouts"]
@@ -174,10 +175,10 @@ def _fetch_released_tasks(
 
 
 def _find_holder(nemesis: "Nemesis", what: str = "holder") -> FaultManager | None:
-    """Ask etcd which manager runs the duties, and return that manager, or None if unknown.
+    """Return the manager that holds the duties according to etcd, or None if it is unknown.
 
-    The first etcd member that responds decides. If `what` is "revoke", the manager's lease is also
-    revoked.
+    `what` is the action for `engine_control`. "holder" only looks the manager up; "revoke" also
+    revokes its etcd lease.
     """
     for asked in nemesis.managers(len(nemesis.cluster.managers)):
         output = _run_engine_control(asked, what)

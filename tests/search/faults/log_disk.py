@@ -33,10 +33,7 @@ ENDS_S: Final = 15.0
 """How long to wait for etcd to notice, at its next write, that its write-ahead log is broken."""
 POLL_S: Final = 0.05
 RUNNING: Final = 0.75
-"""The probability that the test waits for etcd to be ready before breaking its log.
-
-Otherwise, the write-ahead log breaks while etcd is still starting.
-"""
+"""The probability that `log_eio` breaks the log of a running etcd, not a starting one."""
 
 
 @dataclass(slots=True)
@@ -94,10 +91,10 @@ def log_of(manager: FaultManager) -> Path:
 
 @contextlib.contextmanager
 def log_eio(nemesis: "Nemesis") -> Iterator[str]:
-    """Make every write and fsync fail on the write-ahead log of one etcd member.
+    """Make every write and fsync on one etcd member's write-ahead log fail with EIO.
 
-    The member's other files keep working. When the fault ends, the member gets back the part of the
-    log that had reached the disk.
+    The member's other files keep working. When the fault ends, the log works again, but its
+    unsynced data is lost.
     """
     struck = nemesis.managers(1)[0]
     log = LogDisk(log_of(struck), struck.base / "log.img")

@@ -82,7 +82,10 @@ class Maintenance:
             finish(thread, self.failures)
 
     def has_done_each(self) -> bool:
-        """Return whether each admin task in `kinds` has succeeded since the faults began."""
+        """Return whether every kind of backup or rotation in `self.kinds` has succeeded once.
+
+        The initial backup, which `prepare` makes before any fault, does not count.
+        """
         counts = {**self.done, BACKUP: len(self.backups) - 1}
         return all(counts.get(kind, 0) > 0 for kind in self.kinds)
 
@@ -126,10 +129,10 @@ class Maintenance:
                 left.pop()
 
     def _try_rotation(self, kind: str) -> bool:
-        """Run the command that rotates a key or a CA; return whether it succeeded.
+        """Run the command that rotates the key or CA selected by `kind`; return its success.
 
-        `kind` selects the rotation. Successes are counted in `self.done`, but a rotation that was
-        already in progress is not counted again.
+        `self.done` counts the rotations. The command also succeeds if a rotation is already in
+        progress, but that rotation is counted only once.
         """
         if kind == UNLOCK_KEY:
             return self._count(kind, self._write_unlock_key("rotate"))
@@ -155,10 +158,10 @@ class Maintenance:
         return await_rotations(self.admin, rest) or _await_none(self._find_wrong_keys, rest)
 
     def _find_wrong_keys(self) -> Iterator[str]:
-        """Yield a message if rotating the unlock key left the managers with the wrong key.
+        """Check the result of all rotations of the unlock key; yield a message if it is wrong.
 
-        Each rotation produced a new key. Exactly one of these keys must still work, and it must be
-        the same on all managers. It must not be older than the last rotation that reported success.
+        The rotations produced a series of keys. All managers must accept the same single key of
+        that series. It must come from the last rotation that reported success, or from a later one.
         """
         if not self._keys:
             return
@@ -174,9 +177,10 @@ class Maintenance:
 
 
 def await_rotations(admin: AdminShell, rest: Callable[[float], None]) -> list[str]:
-    """Wait until all CA rotations and any rotation of the root key have finished.
+    """Wait until no CA and no root key is being rotated any more.
 
-    Returns a message for each rotation that is still in progress after a timeout.
+    `rest(seconds)` is called to sleep between polls. On timeout, returns a message for each
+    unfinished rotation.
     """
     return _await_none(lambda: _find_open_rotations(admin), rest)
 
