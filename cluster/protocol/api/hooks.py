@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.api.lockouts import LockoutWarnings
 
 
 class Hook(TypedDict):
-    """A hook of one manager."""
+    """A hook that is installed on a manager. `problem` says what is wrong with it, if anything."""
 
     name: str
     kind: str
@@ -35,7 +35,7 @@ class HookTested(HookTarget, LockoutWarnings):
     not_checked: NotRequired[str]
     """Why the hook's test did not attempt to log in to the third party."""
     warning: NotRequired[str]
-    """A warning that a rotation could do harm with the hook's current settings, or empty."""
+    """How the hook's current settings could cause harm in a rotation; normally empty."""
 
 
 @operation("GET", "/v1/hooks")

@@ -16,7 +16,8 @@ MARK_BYTES: Final = 32
 CREATED_AT_ONCE: Final = 32
 """The maximum number of secrets that one request creates.
 
-Each secret takes three of the 128 operations that a transaction may have.
+The request runs as one store transaction, which is limited to 128 operations. Creating a secret
+takes three operations.
 """
 ROTATED_AT_ONCE: Final = 16
 COMPARED_AT_ONCE: Final = 50
@@ -28,8 +29,9 @@ class WithNonce(Body):
     nonce: bytes = b""
     """Random bytes that make the request's body impossible to guess.
 
-    A manager accepts a repeated request id only with the same body. Without a nonce, an attacker
-    with the sender's private key could use this to test guesses of a secret value.
+    An attacker with the sender's private key could repeat the request, with the same request id and
+    a guessed secret value. A manager accepts a repetition only if the body is identical, so success
+    would confirm the guess. With a nonce, the attacker cannot reproduce the body.
     """
 
 
@@ -69,7 +71,10 @@ class MarkedValues(WithNonce):
 
 
 class MarkedNames(WithNonce):
-    """A request to compare keyed digests (marks) of the values of up to 50 distinct secrets."""
+    """A request to check whether up to 50 distinct secrets have the expected values.
+
+    Each entry has a secret's name, and a keyed digest (mark) of the expected value.
+    """
 
     secrets: Sequence[MarkedName]
 
@@ -92,9 +97,10 @@ class MarksCompared(Written):
     same: list[str]
     """The secrets whose primary version matches the value digest (mark) in the request."""
     request_ids: dict[str, str]
-    """The id of the request that stored each secret's primary version, by secret name.
+    """Request ids for the secrets that could not be compared, because they have no stored mark.
 
-    Only secrets whose primary version has no value digest (mark) are included.
+    Each key is a secret's name. The value is the id of the request that stored the secret's primary
+    version. An older import may have embedded a mark in that id, which the client can check.
     """
 
 

@@ -30,7 +30,7 @@ class Resealing(Written):
 
 
 class OpeningKey(TypedDict):
-    """An unlock key or recovery key that can decrypt the root key.
+    """A key that opens (decrypts) the root key: either an unlock key or a recovery key.
 
     Only unlock keys have a `name`.
     """
@@ -60,7 +60,8 @@ class RootKeyState(Written, total=False):
 class RootKeyRotation(RootKeyState):
     """The response to a request to rotate the root key.
 
-    If `started` is false, the other fields describe the current state of the root key.
+    `started` is false if no new rotation began, because a rotation is running or has just finished.
+    The other fields give the root key's status in either case.
     """
 
     started: bool
@@ -97,13 +98,17 @@ def inspect_root_key() -> RootKeyState:
 def rotate_root_key(*, again: bool = False) -> RootKeyRotation:
     """Start a rotation of the root key.
 
-    Within an hour of the previous rotation, a rotation starts only if `again` is true, or if a key,
-    operator or manager has been removed in the meantime.
+    A request within an hour of the previous rotation counts as a repetition, and does nothing. Set
+    `again` to rotate anyway. `again` is not needed if a key, operator or manager has been removed
+    since that rotation.
     """
 
 
 class UnlockKeyDraft(Body):
-    """A public key and a hash that are derived from an unlock key, and sent in its place."""
+    """Identifies an unlock key without revealing it.
+
+    The client derives both fields from the unlock key. `verifier` is a one-way hash.
+    """
 
     public_key: bytes
     verifier: bytes
@@ -146,7 +151,7 @@ class UnlockKeyList(TypedDict):
 
 
 class UnlockKeyVerdict(TypedDict):
-    """The result of checking an unlock key: its name, validity and the managers it unlocks."""
+    """The result of checking an unlock key. `opens` lists the managers that the key unlocks."""
 
     id: str
     name: str
@@ -172,7 +177,10 @@ def list_unlock_keys(*, wait: Annotated[float, Bounds(ge=0, le=30.0)] = 0.0) -> 
 
 @operation("POST", "/v1/unlock-keys/verify")
 def verify_unlock_key(*, body: UnlockKeyDraft) -> UnlockKeyVerdict:
-    """Identify the unlock key that the body describes, and show if it is valid."""
+    """Check whether an unlock key is valid, and show which managers it unlocks.
+
+    The body contains only data derived from the key.
+    """
 
 
 @operation("PUT", "/v1/unlock-keys/{name}", status=201)

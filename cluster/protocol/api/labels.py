@@ -12,10 +12,11 @@ class LabelChange(Body):
     add: Mapping[str, str] = {}
     remove: Sequence[str] = ()
     keep_services: bool = False
-    """Whether services may keep this object even if their operators lose access to it.
+    """Whether to allow a change that leaves a service with more access than its operators.
 
-    A label change can take a secret or config away from a team or deployer. By default, the change
-    is refused if one of their services still uses the object.
+    A team or deployer can lose access to a secret or config when its labels change. By default, the
+    change is refused if their services still use that secret or config. If this field is true, the
+    change is made and the services keep their files.
     """
 
 
@@ -29,18 +30,19 @@ class LabelsChanged(Written):
 
 
 class ReadOnceWarning(TypedDict):
-    """Response fields that warn that a rotated secret has the label `read-once`.
+    """Response fields with a warning: a program will not notice this rotation.
 
-    The label means that a program reads the secret only once, and so misses the new value. There is
-    no warning for a password that has a hook, because the hook sets the new password.
+    The warning appears if the secret has the label `read-once`, which says that a program reads the
+    value only once. A password with a hook gets no warning, because the hook gives the program the
+    new password.
     """
 
     read_once: NotRequired[str]
     """The value of the `read-once` label: `password` or `key`."""
     revokes_old_value: NotRequired[bool]
-    """Whether a hook revokes the old value, which makes the rotation impossible to undo.
+    """Whether a hook revokes the old value. If so, the rotation cannot be undone.
 
-    Present only together with `read_once`, and only if the rotation calls a hook.
+    The field is present only if `read_once` is present and the rotation calls a hook.
     """
 
 

@@ -21,8 +21,9 @@ class Lockout(TypedDict):
     certain: bool
     """Whether the program's logins are certain to fail.
 
-    A restart after the rotation would prevent the failure. This field is false if the node has not
-    reported whether it restarts the program. That happens only if `kind` is `wrapper`.
+    A program that is restarted after the rotation gets the new password, and can still log in. If
+    `kind` is `wrapper`, the manager might not know whether the node will restart the program. Only
+    then is this field false.
     """
 
 

@@ -7,7 +7,7 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class HeldVersion(TypedDict):
-    """A version that a node reports having, but that the restored backup lacks."""
+    """A lost version on one node: the node holds it, but the restored backup does not."""
 
     node: str
     version: int
@@ -29,11 +29,13 @@ class LostSecret(TypedDict):
 
 
 class NewDelivery(TypedDict):
-    """The new files that a node would get for one service if admitted after a restore.
+    """A preview of the files that a node will get when it is admitted after a restore.
 
-    `secrets` has entries of the form NAME:VERSION. If `placed` is false, the service has no task on
-    the node yet, but might get a task there later. If `reported` is false, the manager does not
-    know which files the node has, and lists all of the service's files as new.
+    The preview covers one service, and lists only files that the node does not have yet. If
+    `reported` is false, the manager does not know which files the node has, and lists them all.
+    Each entry of `secrets` has the form NAME:VERSION.
+
+    If `placed` is false, the service does not run on the node now, but might be placed there later.
     """
 
     node: str
@@ -46,18 +48,20 @@ class NewDelivery(TypedDict):
 
 
 class LostList(TypedDict):
-    """A report on the versions that nodes have, but that the restored backup lacks.
+    """A report on lost versions: versions that nodes have, but that the restored backup lacks.
 
-    `not_reported` lists the nodes that have not reported their versions. `incomplete` lists the
-    nodes that reported more versions than `lost` shows. `restored` says whether the store was ever
-    restored, recovered or migrated. `paused` says whether rotations are paused.
+    `lost` is based on reports from the nodes. The nodes in `not_reported` have sent no report. The
+    nodes in `incomplete` have more versions than `lost` shows.
 
-    `waiting` lists the nodes that an admin has yet to admit. `ahead` lists the waiting nodes that
-    report having seen newer data than the store has. `new` lists the new files that the waiting
-    nodes would get if admitted.
+    After a restore, each node waits until an admin admits it. `waiting` lists these nodes, and
+    `new` lists the files that they will then get. A waiting node is also in `ahead` if it has seen
+    newer data than the store has.
 
-    `old_passwords` lists the secrets that are not in `lost`, but whose password a hook may have
-    changed after the backup was made.
+    `old_passwords` lists further secrets, not in `lost`, whose stored password may be out of date:
+    a hook may have changed the password after the backup.
+
+    `restored` says whether the store was ever restored, recovered or migrated. `paused` says
+    whether rotations are paused.
     """
 
     lost: list[LostSecret]
@@ -97,9 +101,10 @@ class Resumed(Written):
 
 
 class LostCredential(TypedDict):
-    """A PostgreSQL role that can log in, but belongs to no stored version of a secret.
+    """A PostgreSQL role that can still log in, but that no stored secret version refers to.
 
-    `credential` is the role's name, or empty if the PostgreSQL server could not be queried.
+    For example, a hook created the role after the backup was made. `credential` is the role's name,
+    or empty if the PostgreSQL server could not be queried.
     """
 
     secret: str
@@ -125,18 +130,18 @@ class Revocation(Body):
 def list_lost_versions() -> LostList:
     """List the versions that nodes have, but that the restored store lacks.
 
-    The list covers secrets and configs. A version is also listed if the store has it, but does not
-    assign it to that node. The data comes from the nodes' reports, even if a node is not admitted
-    yet.
+    Each node reports its versions of secrets and configs, even before an admin has admitted the
+    node. A reported version also counts as lost if it exists in the store, but is not assigned to
+    the reporting node.
     """
 
 
 @operation("POST", "/v1/lost-versions/rotate")
 def rotate_lost_versions() -> LostList:
-    """Rotate the secrets that have lost versions and a rotation schedule.
+    """Rotate each secret that has both a lost version and a rotation schedule.
 
-    A lost version counts only if its node has been admitted. The response is the same as for `GET
-    /v1/lost-versions`.
+    Lost versions on nodes that are not admitted yet are ignored. The response is the same as for
+    `GET /v1/lost-versions`.
     """
 
 

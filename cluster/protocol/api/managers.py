@@ -8,17 +8,19 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 class LearnerRequest(Body):
     """A joining manager's request to be added to etcd as a learner (non-voting member).
 
-    `fresh` is true if the manager has no etcd data, even if etcd already lists it as a member.
+    `fresh` is true if the manager has no etcd data on its disk. The manager then cannot continue as
+    the member that an earlier attempt to join may have added.
     """
 
     fresh: bool
 
 
 class Unlocking(TypedDict):
-    """Where a manager gets its unlock key, and which attackers could read its data.
+    """How a manager is unlocked, and how well that protects the manager's data.
 
-    `by` is the source of the key. The other fields say whether the data is protected against a
-    thief of the disk, a thief of the whole machine, and the machine's root user.
+    `by` says where the unlock key comes from. Each other field gives the protection against one
+    attacker: `stolen_disk` against a thief of the disk, `stolen_machine` against a thief of the
+    whole machine, and `root` against the machine's root user.
     """
 
     by: str
