@@ -79,7 +79,8 @@ class RecoveryKey:
     def open(self, slot: KeySlot, bound: bytes) -> SecretBytes:
         """Decrypt the store's root key from a backup's `slot`, or raise OpenFailed.
 
-        `bound` is the associated data, which is the backup's encoded header.
+        `bound` is the backup's encoded header. The slot is cryptographically bound to that header,
+        so decryption fails if the header was changed.
         """
         return offline_key.open_sealed(
             self._private_key, self.proof_key, _PURPOSE, _SLOT_INFO, slot.sealed, bound
@@ -105,7 +106,10 @@ __all__ = [
 
 
 def opening_key(text: SecretBytes) -> RecoveryKey | None:
-    """Return the recovery key in `text`, or None if it is empty. Raises InvalidRequest."""
+    """Parse the optional recovery key that a user has supplied for opening a backup.
+
+    Returns None if `text` is empty. Raises InvalidRequest if it is not a recovery key.
+    """
     return RecoveryKey.parse(text) if text else None
 
 

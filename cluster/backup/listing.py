@@ -60,9 +60,11 @@ def _is_backup(path: Path) -> bool:
 
 
 def _find_break(increment: ListedBackup, files: int) -> str:
-    """Return an error message if any backup that `increment` builds on is missing, or "".
+    """Look for a gap in the chain of backups on which an incremental backup builds.
 
-    `files` is the number of backups in the directory, which limits the length of the search.
+    Returns an error message if a backup in the chain is missing, or else "". `files` is the number
+    of backups in the directory. The search takes no more steps than that, because forged files
+    could form a cycle.
     """
     first = increment
     for _ in range(files):  # forged files could form a circle

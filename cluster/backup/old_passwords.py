@@ -69,8 +69,9 @@ def findings(view: View, principal: Principal, reports: LostReports) -> Iterator
 def _find_survivors(view: View) -> set[str]:
     """Return the ids of the nodes that probably still have their files from before the restore.
 
-    A node that has used a trust token to get a new key is left out, because it may now be a
-    different machine. This can be detected only while the store still has the token's record.
+    These are the nodes that joined before the restore. A node is left out if it got a new key with
+    a trust token, because its machine may have been replaced. Once the token's record is deleted,
+    the replacement goes unnoticed.
     """
     tokens = (stored.record for stored in view.join_tokens.intact())
     replaced = {trusted_node_id(token) for token in tokens if not token.uses_left}

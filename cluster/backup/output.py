@@ -22,9 +22,11 @@ class BackupOutput:
     def __init__(self, path: Path, data_dir: Path | None = None, left_bytes: int = 0) -> None:
         """Create the temporary file for a backup at `path`.
 
-        If the manager's `data_dir` is on the same disk, the backup must leave `left_bytes` of free
-        space. Raises FileExistsError if the same backup is already being written, and OSError for
-        other failures.
+        A backup must not fill the disk that holds the store. So if `path` is on the same disk as
+        the manager's `data_dir`, at least `left_bytes` must remain free.
+
+        Raises FileExistsError if the same backup is already being written, and OSError for other
+        failures.
         """
         self.part = path.with_name(path.name + PART)
         self._size = 0

@@ -57,7 +57,10 @@ PROGRESS_EVERY: Final = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Cover:
-    """The parts of a backup that come before its records; they can be read without a key."""
+    """The start of a backup file: its header and its encrypted keys.
+
+    Like the cover of a book, it can be read without opening the backup, so no key is needed.
+    """
 
     head: Head
     encoded_head: bytes
@@ -144,9 +147,10 @@ def check_files(paths: Sequence[Path]) -> None:
 
 @contextmanager
 def _name_file(path: Path, paths: Sequence[Path]) -> Iterator[None]:
-    """If the block raises an error, add the name of `path` to the message.
+    """Prefix the message of an error in the `with` block with the file name of `path`.
 
-    The name is added only if the backup has several files, which `paths` lists.
+    This tells the user which file is bad. `paths` lists all files of the backup. If there is only
+    one file, the error is left unchanged.
     """
     try:
         yield
@@ -218,9 +222,10 @@ class OpenBackup:
         return audit_records + (self.cover.head.listed or self.cover.head.records)
 
     def founding_records(self) -> tuple[ClusterRecord, AuthorityRecord]:
-        """Return the backup's cluster record and the record of its active control authority.
+        """Return the two records that identify the cluster in the backup.
 
-        Both are near the start of the backup. Raises IntegrityError if either is missing.
+        They are the `ClusterRecord` and the record of the active control CA. Both are near the
+        start of the backup. Raises IntegrityError if either is missing.
         """
         cluster: ClusterRecord | None = None
         control: AuthorityRecord | None = None
@@ -315,7 +320,7 @@ class OpenBackup:
         If several of the backup's files contain the record, the newest copy is used.
         """
         wanted: dict[bytes, int] = {}
-        """The records not found yet: maps each record's storage key to its expected generation."""
+        """The records still to be found: maps each storage key to the expected write count."""
         last = len(self.paths) - 1
         for number in range(last, -1, -1):
             for part in self._read_parts_of(number):
@@ -347,9 +352,10 @@ class OpenBackup:
         return Sealed(kind, key, sealed)
 
     def _read_parts_of(self, number: int) -> Iterator[Part]:
-        """Yield the parts that follow the header and keys in the backup file at index `number`.
+        """Yield the parts of one file of the backup, skipping the header and the keys.
 
-        The file's final END part is verified, but not yielded.
+        `number` selects the file: 0 is the full backup, 1 is the first increment, and so on. The
+        file's final END part is verified, but not yielded.
         """
         count: Counter[PartType] = Counter()
         cover = self.covers[number]
@@ -467,7 +473,10 @@ class Verification:
         return {head.stream: trimmed_head(head) for head in trimmed}
 
     def _check_chains(self) -> None:
-        """Compare the records with the audit chains, as a manager does when it starts."""
+        """Check that the backup has exactly the records that its audit log says were written.
+
+        A manager makes the same check when it starts. Raises IntegrityError or AuditChainBroken.
+        """
         heads = self._chains.heads or self._trimmed_heads()
         if self._registered - heads.keys():
             raise errors.AuditChainBroken("an audit chain in the backup has no links")

@@ -25,10 +25,10 @@ RETRY_S: Final = 30.0
 async def record_status(
     requests: Requests, own: Principal, manager_id: ManagerId, status: BackupStatus | None
 ) -> bool:
-    """Store the result of a scheduled backup in the manager's record.
+    """Store the result of a manager's scheduled backup, for `strongroom status` to show.
 
-    `own` is the manager's own identity, which authorises the write. Returns False if the write
-    fails.
+    A `status` of None clears the result. `own` is the principal of the manager itself, and
+    authorises the write. Returns False if the write fails.
     """
 
     def decide(view: View) -> InternalDecision:

@@ -74,7 +74,11 @@ def create_backup(args: Namespace) -> CreatedBackup:
 
 
 def _waits_for_quorum(args: Namespace) -> bool:
-    """Return whether the local manager is unlocked, but has not opened its store."""
+    """Return whether the manager behind --admin-socket is still in the state "starting".
+
+    Such a manager is unlocked, but cannot open its store until a majority of managers is running.
+    Returns False if the flag was not given.
+    """
     if args.admin_socket is None:
         return False
     status = admin_socket.send(args.admin_socket, read_local_status())
@@ -113,7 +117,11 @@ def _receive(chunks: Iterator[bytes], write: Write) -> tuple[Head, int]:
 
 
 def _explain_damage(parts: Iterator[Part]) -> Iterator[Part]:
-    """Yield a backup's parts, and report damage as an incomplete download."""
+    """Yield the parts of a backup as it downloads, and reword any error about damage.
+
+    Damage at this point means that the download was cut short. So the error becomes Unavailable,
+    with the advice to try again.
+    """
     try:
         yield from parts
     except (errors.IntegrityError, errors.InvalidRequest):
@@ -221,8 +229,11 @@ class _StandardOutput:
 def _new_file(name: str, base: str | None) -> Iterator[tuple[Write, str]]:
     """Create a backup file with mode 0600, and yield its write function and its name.
 
-    The name `-` means standard output. The file has a temporary name until the `with` block ends,
-    and is deleted if the block raises.
+    `name` is a file, a directory, or `-` for standard output. The file has a temporary name until
+    the `with` block ends, and is deleted if the block raises.
+
+    For an incremental backup, `base` is the path of the earlier backup. If both are in one
+    directory, the new file gets the same owner where possible.
     """
     if name == "-":
         if sys.stdout.isatty():
