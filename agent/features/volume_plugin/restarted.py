@@ -84,7 +84,9 @@ class RestartedContainers:
     ) -> None:
         """Start watching a restarted container for crashes.
 
-        `is_down` means that Docker stopped the container, but failed to start it again.
+        `is_sidecar` means that the container shares another container's pid namespace, and is
+        killed when that container stops. `is_down` means that the restart failed: Docker stopped
+        the container, but could not start it again.
         """
         self._watched[volume.service, container_id] = _Probation(
             volume.name,
@@ -97,9 +99,11 @@ class RestartedContainers:
             self._task = self._group.create_task(self._poll(engine))
 
     def follow(self, files: Mapping[str, object]) -> None:
-        """Clear the recorded restart failures of each service whose files have changed again.
+        """Give failed containers another chance if their service's files have changed again.
 
-        `files` maps each service's name to a value that changes when the service's files change.
+        The new files may fix the problem, so these containers are no longer reported as failed.
+        `files` maps each service's name to its current list of files, which is compared with the
+        list from the previous call.
         """
         for (service, container_id), probation in list(self._watched.items()):
             if service not in files:

@@ -153,11 +153,12 @@ class Restarts:
         self._on_change()
 
     async def _reach_engine(self, run: Run) -> Engine:
-        """Confirm with Docker that the container is running, and return the Docker client.
+        """Check that Docker responds and that container `run` is running; return the client.
 
-        Raises ClusterError if the container is not running, or Docker does not respond. Call this
-        before a restart. A hung Docker daemon would carry out the restart much later, even if a
-        user had stopped the container by then.
+        Raises ClusterError if either check fails.
+
+        Call this before each restart. If a hung Docker daemon received the restart request, it
+        would act on it much later, even if a user had stopped the container by then.
         """
         if self._engine is None:
             raise Unavailable(_NO_ENGINE_SOCKET)
@@ -167,7 +168,11 @@ class Restarts:
         return self._engine
 
     async def _restart(self, engine: Engine, name: str, run: Run, sidecars: list[str]) -> None:
-        """Restart a container if it still runs. Raises ClusterError if a retry is needed."""
+        """Restart the container `run`, which uses volume `name`, unless it has stopped.
+
+        `sidecars` has the ids of the containers that share its pid namespace. The restart kills
+        them, so they are restarted afterwards. Raises ClusterError if the restart must be retried.
+        """
         if run not in self._find_runs(name):
             return
         volume = self._volumes.find(name)

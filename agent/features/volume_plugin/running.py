@@ -20,11 +20,14 @@ from strongroom.cluster.host.system_calls import open_pidfd
 _CONTAINER_ID: Final = re.compile(rb"[0-9a-f]{64}")
 """Matches a container's id in the name of its cgroup."""
 _ENGINE_PLACE: Final = re.compile(r"/safe-mount[0-9]+$|/[0-9a-f]{64}/merged/")
-"""Matches the host paths where Docker temporarily mounts a volume for `subpath` or `docker cp`."""
-_RUNTIME: Final = ["runc:[2:INIT]"]
-"""The name of a container's main process while runc has not yet executed the program.
+"""Matches the host paths of Docker's own temporary mounts of a volume.
 
-At that stage the process has signal handlers, but a signal still makes it exit.
+Docker creates such mounts for `docker cp`, and for the mount option `subpath`.
+"""
+_RUNTIME: Final = ["runc:[2:INIT]"]
+"""The process name of runc, the container runtime, before it executes a container's program.
+
+This process must not be signalled. Although it has signal handlers, a signal makes it exit.
 """
 
 Run = tuple[str, str]
@@ -32,9 +35,11 @@ Run = tuple[str, str]
 
 
 class Container(NamedTuple):
-    """A running container, as found in /proc by the generator `containers_with`.
+    """A running container that was found in /proc.
 
-    `pidfd` refers to the container's main process, and is closed when the generator is resumed.
+    `pidfd` is a file descriptor for the container's main process. It stays open only until
+    `containers_with` moves on to the next container. `handled` is a bit mask of the signals that
+    the process handles.
     """
 
     pidfd: int
@@ -106,10 +111,11 @@ def find_sidecars(container_id: str) -> list[str]:
 
 
 def _is_inherited(mount: linux.MountEntry, volume: Path) -> bool:
-    """Return whether a container has `mount` only because it bind-mounts a parent directory.
+    """Return whether a container sees a volume only by accident, through a parent directory.
 
-    For example, `-v /:/hostfs` gives a container all of the host's mounts, including `volume`. The
-    mount point's path then ends with the same directory name as on the host.
+    For example, a container with `-v /:/hostfs` inherits every mount of the host. `volume` is the
+    volume's path on the host, and `mount` is an entry in the container's mount table. An inherited
+    mount is recognised because both paths end in the same name.
     """
     place = mount.mount_point
     return place.endswith(f"/{volume.name}") or _ENGINE_PLACE.search(place) is not None

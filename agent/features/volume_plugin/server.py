@@ -49,9 +49,9 @@ _DEMAND_LABEL: Final = "strongroom.label"
 _Request = Mapping[str, object]
 _Response = Mapping[str, object]
 ReadSecret = Callable[[str, str, tuple[str, ...]], SecretBytes]
-"""A function that returns a secret's value.
+"""A function (service name, secret name, labels) that returns the secret's value.
 
-The arguments are the service's name, the secret's name, and labels that the service must have.
+The labels are a condition: the value is returned only if the service has all of them.
 """
 
 
@@ -332,10 +332,11 @@ def _shares_mounts(writer: asyncio.StreamWriter) -> bool:
 
 
 def _first_ids(writer: asyncio.StreamWriter) -> tuple[int, int]:
-    """Return the host uid and gid to which Docker maps a container's root user.
+    """Return the uid and gid that a container's root user has on the host.
 
-    With `userns-remap`, the ids are read from the name of Docker's data directory. Otherwise they
-    are (0, 0).
+    They are normally (0, 0). With `userns-remap`, Docker maps containers' users to a range of host
+    ids. The first ids of that range are then read from the name of Docker's data directory.
+    `writer` is the connection to the Docker daemon.
     """
     with suppress(OSError):
         for descriptor in (_find_engine(writer) / "fd").iterdir():

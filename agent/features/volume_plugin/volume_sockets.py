@@ -34,9 +34,10 @@ class VolumeApi(LocalApi):
     """The agent's API for reading secrets, as served on the socket inside a Docker volume."""
 
     def explain_refusal(self, service: str) -> str:
-        """Return an empty string, which means that the request is allowed.
+        """Always return an empty string: there is no reason to refuse the service's requests.
 
-        Any signing policy was already enforced when the container mounted the volume.
+        The base class refuses requests to enforce signing policies. Here that is unnecessary,
+        because the container's image was already checked when the container mounted the volume.
         """
         del service
         return ""
@@ -45,7 +46,10 @@ class VolumeApi(LocalApi):
 class _Listening(NamedTuple):
     server: LocalServer
     directory: int
-    """A file descriptor of the volume's directory, used in the socket's /proc/self/fd path."""
+    """An open file descriptor of the volume's directory.
+
+    The socket is created through this descriptor, under `/proc/self/fd/<directory>/`.
+    """
     access: Access
     keep_alive: bool
 
@@ -60,7 +64,11 @@ class VolumeSockets:
         keep_alive: Collection[str],
         handle_http: ServiceHttpHandler | None,
     ) -> None:
-        """Start with no sockets. `keep_alive` names the services that use HTTP keep-alive."""
+        """Store the settings, without opening any socket yet.
+
+        `handle_http`, if given, serves HTTP requests on the sockets. `keep_alive` names the
+        services whose HTTP connections stay open between requests.
+        """
         self._keep_alive = keep_alive
         self._volumes = volumes
         self._api = api

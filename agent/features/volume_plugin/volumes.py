@@ -67,11 +67,11 @@ _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
 _BOOLEANS: Final = {"true": True, "false": False}
 _DEMANDS: Final = "?"
-"""A suffix that stops older agents from filling a volume that has the option `label`.
+"""Appended to the service's name when saving a volume that demands labels of its service.
 
-The option requires the service to have certain labels, which older agents do not check. So the
-volume is saved with a service name such as "web?". After a downgrade, the agent finds no such
-service, and delivers no files.
+With the option `label`, a volume gets files only if its service has certain labels. Older agents
+would ignore that option after a downgrade. So the service "web" is saved as "web?". An older agent
+finds no such service, and delivers no files.
 """
 
 
@@ -141,9 +141,10 @@ def parse(name: str, options: Mapping[str, str]) -> Volume:
 
 
 def demanded_labels(option: str, text: object) -> tuple[str, ...]:
-    """Parse `text` as the `KEY=VALUE` labels that a service must have. None gives no labels.
+    """Parse an option that demands certain labels of a service; return `KEY=VALUE` strings.
 
-    Raises InvalidRequest if `text` is malformed. `option` is the name to use in that error.
+    `option` is the option's name, and `text` is its value, or None if the option is not set. Raises
+    InvalidRequest if `text` is malformed.
     """
     try:
         return () if text is None else split_labels(str(text))
@@ -228,7 +229,12 @@ class Volumes:
         may_serve: Callable[[FileSpec], bool],
         gate: "ImageGate",
     ) -> None:
-        """Start with no volumes. `may_serve` returns whether a file's lease is still valid."""
+        """Start with no volumes.
+
+        `table` has the services' own mounts, from which the files are copied. `may_serve` returns
+        whether a file's lease is still valid. `gate` withholds files from containers with unsigned
+        images.
+        """
         self._gate = gate
         self._config = config
         self._table = table
@@ -238,12 +244,15 @@ class Volumes:
         self._known: dict[str, Volume] = {}
         self._mounts: dict[str, ServiceMount] = {}
         self._copied: dict[str, tuple[ServiceAssignment, ServiceMount, str]] = {}
-        """For each volume name, the source of the last copy into the volume.
+        """Where each volume's files were last copied from, keyed by volume name.
 
-        A value consists of the service, its tmpfs, and the name of the copied directory.
+        Each value is (service, the service's tmpfs, name of the source directory in that tmpfs).
         """
         self._swapped: dict[str, frozenset[str]] = {}
-        """For each service id, the replaced secrets whose old files may still be in its volumes."""
+        """The ids of secrets that a service has just swapped for other secrets, by service id.
+
+        The files of the old secrets may stay in the service's volumes for about a minute.
+        """
         self._must_retry = False
         self._retry_at_s = 0.0
         self._eraser = Eraser()
@@ -382,9 +391,10 @@ class Volumes:
         return service_id if source is copied and source.published == published else None
 
     def explain_foreign(self, volume: Volume) -> str:
-        """Return an error message if the service lacks a label that `volume` requires.
+        """Return an error message if the service that `volume` names is not the intended one.
 
-        Otherwise the result is an empty string.
+        A volume can require its service to have certain labels. A service with the right name but
+        without those labels is *foreign*. The result is empty if there is no such problem.
         """
         named = (
             mounted for mounted in self._table.mounted.values() if mounted.name == volume.service
