@@ -61,9 +61,9 @@ class ReceiptRecord(Record, frozen=True, kw_only=True, gc=False):
     error: str = ""
     """The agent's last error, for `service ps`."""
     first_issued_at: float | None = None
-    """When the version was first sent to the node.
+    """When the node was first sent the version, if this receipt is for a repeated delivery.
 
-    This is set only if the node removed the version and later got it again.
+    That happens if a node removes a version and later needs it again. Otherwise the field is None.
     """
     secret_name: str = ""
     node_name: str = ""
@@ -183,16 +183,20 @@ class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=F
         )
 
     def with_receipts(self, changed: Mapping[int, ReceiptRecord]) -> "DeliveryRecord":
-        """Return a copy with updated receipts. `changed` is keyed by the index in `states`."""
+        """Return a copy of this record in which some receipts are replaced.
+
+        `changed` maps a position in `states` to the new receipt for that position.
+        """
         states = list(self.states)
         for place, receipt in changed.items():
             states[place] = _state(receipt)
         return msgspec.structs.replace(self, states=tuple(states))
 
     def with_versions(self, retained: Mapping[int, DeliveredVersion]) -> "DeliveryRecord | None":
-        """Return a copy that has only the versions in `retained`, or None if `retained` is empty.
+        """Return a copy of this record that has only some of its versions and their receipts.
 
-        `retained` is keyed by the index in `versions`.
+        `retained` maps a position in `versions` to the entry that the copy should have. All other
+        versions are left out. Returns None if no version would remain.
         """
         if not retained:
             return None
@@ -204,9 +208,10 @@ class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=F
 def delivery_records(
     issued: Iterable[tuple[ReceiptRecord, ...]], ids: Callable[[], str]
 ) -> Iterator[DeliveryRecord]:
-    """Group the new receipts of many tasks into `DeliveryRecord`s.
+    """Pack new receipts into `DeliveryRecord`s, so that fewer records need to be stored.
 
-    Tasks share a record if they have the same service, and the same versions in the same order.
+    `issued` has one tuple of receipts per task. `ids` generates an id for each record. Tasks can
+    share a record if they belong to the same service and got the same versions in the same order.
     """
     alike: dict[tuple[ServiceId, tuple[DeliveredVersion, ...]], list[tuple[ReceiptRecord, ...]]]
     alike = {}
@@ -297,10 +302,11 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     None means the rollout's `before_version` or `before_spec_number`.
     """
     healthy_since: float | None = None
-    """The time since which the task has been healthy with the new version or spec.
+    """When the task became healthy with the new version or spec; None if it is not healthy.
 
-    A rollout without an update policy ignores health, and waits only until the task's programs have
-    been restarted or notified. Such a rollout stores the start of that wait here.
+    The field has another meaning in a rollout without an update policy, which ignores health. There
+    it is the time when the rollout began to wait for the task's programs to be restarted or
+    notified.
     """
 
 
@@ -345,25 +351,35 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     held_specs: tuple[EarlierSpec, ...] = ()
     canary_passed: bool = False
     rested_since: float | None = None
-    """When the last group of tasks finished; the delay before the next group counts from then."""
+    """When the current pause between two groups of tasks began; None if there is no pause."""
     back_spec_number: int | None = None
-    """The service's spec number after a rollback, which stores the old spec under a new number."""
+    """The number of the spec that a rollback created; None if there was no rollback.
+
+    For example, rolling back from spec 5 stores the settings of spec 4 again as spec 6.
+    """
     steps: int = 0
     """The number of the last `RolloutStepRecord` that has been applied to this record."""
     patience_s: float | None = None
-    """How long a task may take to apply the change, overriding each service's own timeout.
+    """How many seconds the rollout waits for a task to apply the change.
 
-    Used only if `policy` is None. Added in store format 5.
+    None means that each service's own timeout applies. The field is ignored if `policy` is set,
+    because a policy includes a timeout. Added in store format 5.
     """
 
 
 class RolloutStepRecord(Record, frozen=True, kw_only=True):
-    """An incremental update to a large `RolloutRecord`. The id is `rollout_journal.step_id`."""
+    """One step of a rollout's progress, stored to avoid rewriting a large `RolloutRecord`.
+
+    The function `rollout_journal.step_id` computes its id.
+    """
 
     kind = Kind.ROLLOUT_STEP
     rollout_id: str
     number: int
     targets: tuple[tuple[int, RolloutTarget], ...]
-    """The changed or added items of `RolloutRecord.targets`, as ordered `(index, item)` pairs."""
+    """The tasks that this step changed or added, as `(index, new entry)` pairs.
+
+    The index is a position in `RolloutRecord.targets`. The pairs are sorted by it.
+    """
     canary_passed: bool
     rested_since: float | None

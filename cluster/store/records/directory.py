@@ -27,10 +27,11 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Further attempts are not passed on to the LDAP server.
     """
     full_schema: bool = False
-    """Whether LDAP searches cover more types of accounts and group memberships.
+    """Whether LDAP searches recognise additional ways of storing accounts and groups.
 
-    The additions are POSIX accounts, 389 Directory Server accounts, `memberUid` and primary groups.
-    Added in store format 4.
+    If so, they also find POSIX accounts and accounts of 389 Directory Server. A person's groups
+    then include their primary group, and groups that list them in `memberUid`. Added in store
+    format 4.
     """
     person_filter: str = ""
     """The LDAP filter that selects people; empty to use the object classes of `preset`.
@@ -43,11 +44,15 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Added in store format 4.
     """
     failure: str = ""
-    """Why the last periodic check of operators' LDAP accounts could not query the directory."""
-    doubts: tuple[str, ...] = ()
-    """The warnings from the last periodic check of operators' LDAP accounts.
+    """The error message if the last account check could not query LDAP; otherwise empty.
 
-    A warning describes either an inconclusive result or a problem with the LDAP settings.
+    A manager periodically checks that the operators' LDAP accounts are still valid.
+    """
+    doubts: tuple[str, ...] = ()
+    """Warnings from the last time that a manager checked the operators' LDAP accounts.
+
+    A warning says that the check could not tell whether an account is still valid, or that the LDAP
+    settings have a problem.
     """
 
     @property

@@ -18,15 +18,15 @@ class ExposedValueRecord(Record, frozen=True, kw_only=True):
     labels: dict[str, str]
     """A copy of the secret's labels, for access checks after the secret is removed.
 
-    An operator may later submit the exposed value again. These labels and `has_hook` decide whether
-    that operator is allowed to learn of the match.
+    Suppose that an operator later submits the same value. A warning that it is exposed would reveal
+    the old secret's value. So these labels and `has_hook` decide which operators may be warned.
     """
     has_hook: bool
     exposed_at: float
     exposed_by: str
     """The name of the evicted node that had the value."""
     inherited: bool
-    """Whether this version was created after the eviction, but reuses an exposed value."""
+    """True if the evicted node never had this version, but had another with the same value."""
 
     def __repr__(self) -> str:
         return f"ExposedValueRecord(id={self.id!r})"

@@ -52,11 +52,14 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     admitted.
     """
     public_keys: tuple[str, ...] = ()
-    """SPKI digests of the certificates in `serials`."""
+    """A digest of the public key (SPKI) of each certificate in `serials`, in the same order."""
     not_after: float = 0.0
     join: PendingJoin | None = None
     renewed_in: str = ""
-    """The step of a CA rotation during which the node's newest certificate was issued."""
+    """The step that a CA rotation was in when the node last got a certificate.
+
+    It is empty if no rotation was running.
+    """
     created_by: str = ""
     """The operator who created the node's join token. Added in store format 3."""
     reserved_for: tuple[str, ...] = ()
@@ -80,7 +83,7 @@ class NodeState(StrEnum):
 
 
 class LostVersion(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A secret version that a node reports having, but that the restored store never issued."""
+    """A secret version that a node has, but that is missing from the restored backup."""
 
     secret_id: str
     version: int
@@ -93,7 +96,10 @@ class LostVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     config: bool = False
     is_dropped: bool = False
-    """Whether the node has removed the version. A third party may still accept its value."""
+    """Whether the node has since removed the version.
+
+    The version still matters, because a database, for example, may still accept that password.
+    """
 
 
 class BlockedStart(msgspec.Struct, frozen=True):
@@ -104,8 +110,8 @@ class BlockedStart(msgspec.Struct, frozen=True):
     volume: str
     """The name of the volume that the agent refused to mount.
 
-    If empty, this report is instead about a program that runs without its secret files, and
-    `container` describes that program.
+    An empty name marks a different kind of report: a program is running without its secret files.
+    The field `container` then describes that program.
     """
     service: str
     """The service name from the volume's options. There might be no such service."""
@@ -117,7 +123,10 @@ class EngineState(msgspec.Struct, frozen=True, omit_defaults=True):
 
     held: tuple[BlockedStart, ...] = ()
     cannot_start: str = ""
-    """Why the agent cannot start blocked containers."""
+    """Why the agent is unable to start containers that were waiting for their secret files.
+
+    Empty if the agent reported no such problem.
+    """
 
 
 class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
@@ -141,9 +150,9 @@ class NodeStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     serial: str = ""
     """The serial number of the agent's certificate in this session; empty in store format 1."""
     rival: str = ""
-    """The session of a second agent that uses this node's identity, as on a cloned machine.
+    """Set if a second agent has connected as this node, for example from a cloned machine.
 
-    The format is `<manager id>/<session id>`.
+    The value identifies that agent's session, as `<manager id>/<session id>`.
     """
     rival_address: str = ""
     lost: tuple[LostVersion, ...] = ()
@@ -180,9 +189,10 @@ class OperatorRole(StrEnum):
 
 
 class Person(msgspec.Struct, frozen=True):
-    """A person's identity at the identity provider, as an issuer and a subject.
+    """Identifies a person who signs on through an identity provider.
 
-    Unlike a user name, a subject is never reassigned to another person.
+    `issuer` identifies the provider, and `subject` is the provider's id for the person. Unlike a
+    user name, that id is never given to anyone else.
     """
 
     issuer: str
@@ -190,10 +200,10 @@ class Person(msgspec.Struct, frozen=True):
 
 
 class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The ID token claim from which an operator's name was derived.
+    """The field of an ID token, such as the email address, that gave an operator their name.
 
-    The claim lets the cluster recognise the operator if the identity provider changes the `sub`
-    claim.
+    The cluster normally recognises a person by the user id in the token (the `sub` claim). If the
+    identity provider changes that id, the cluster can use these details instead.
     """
 
     value: str
@@ -201,11 +211,14 @@ class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     verified: bool = False
     """Whether the claim is an email address that the identity provider has verified."""
     client_id: str = ""
-    """The id of the OAuth client for which the person's `sub` claim was issued."""
-    account: str = ""
-    """The person's account id at the identity provider.
+    """The OAuth client id that the cluster was using when the person signed on.
 
-    Some providers send a different `sub` claim to each OAuth client, but the same account id.
+    Some identity providers give a person a different user id (`sub`) for each client.
+    """
+    account: str = ""
+    """An id for the person that does not change if the cluster uses another OAuth client.
+
+    It is needed because some identity providers send a different user id (`sub`) to each client.
     """
     entry: str = ""
     """For LDAP: the normalised DN at which the person was last found."""
@@ -223,9 +236,10 @@ class TakenIdToken(msgspec.Struct, frozen=True):
 
 
 NOT_ADMITTED = 0.0
-"""The special value of `removed_at` for an operator who awaits admission after a restore.
+"""The value of `removed_at` that means: disabled by a restore, and not admitted yet.
 
-Because `removed_at` is set, managers of every release treat the operator as removed.
+This state is stored in `removed_at` so that older managers also refuse the operator. They take any
+value there to mean that the operator was removed.
 """
 
 
@@ -242,7 +256,10 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     enrolment: PendingJoin | None = None
     removed_at: float | None = None
     renewed_in: str = ""
-    """The step of a CA rotation during which the operator's newest certificate was issued."""
+    """The step that a CA rotation was in when the operator last got a certificate.
+
+    It is empty if no rotation was running.
+    """
     groups: tuple[str, ...] = ()
     """The operator's groups, as last reported by the identity provider."""
     person: Person | None = None
@@ -271,22 +288,26 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """Records that a removed operator had created something that still gives access.
+    """Remembers the removal of an operator who left something behind, such as a join token.
 
-    The id is the operator's name. This record outlives the operator's record, which is replaced
-    when the name is used again.
+    Such leftovers still give access, so the cluster reports them. It cannot rely on the operator's
+    own record for this, because a new operator with the same name would overwrite that record. The
+    id is the operator's name.
     """
 
     kind = Kind.DEPARTURE
     removed_at: float
     accepted: tuple[str, ...]
-    """The ids of the leftovers that an admin chose to retain (`control.rules.rights.leftovers`)."""
+    """The ids of the operator's leftovers, such as join tokens, that an admin decided to keep.
+
+    See `control.rules.rights.leftovers`.
+    """
     name_reused_at: float | None = None
     """When a new operator was added under the removed operator's name.
 
-    Usually this is None, because `created_at` of the new operator's record gives the time. If the
-    new operator is added again after a restore, that record is overwritten, so the time is saved
-    here first. Added in store format 5.
+    The field is usually None, because the new operator's record has this time in `created_at`. The
+    time is copied here just before that record is overwritten, as when the new operator is added
+    again after a restore. Added in store format 5.
     """
 
 
@@ -346,23 +367,25 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     owner: str
     """The id of the object that has this name, or that last had it.
 
-    Do not log this field. Store format 2 also uses name records to store keys and rights that await
-    admission after a restore, and puts them here (see
+    Do not log this field, because it can contain keys. Store format 2 has no proper place for the
+    keys and rights that a restore has disabled, so it stores them here as JSON (see
     `control.rules.rights.waiting_rights_format2`).
     """
     taken_by: str = ""
-    """The operator who took this service name; empty if an older release stored the name.
+    """The operator against whose quota of service names this name counts.
 
-    Each operator may take only a limited number of service names.
+    Empty if it counts against nobody, as when an older release stored the name.
     """
     kept: ReservedName | None = None
     """The reservation of the name after its service was removed; None while the service exists."""
     former_labels: tuple[str, ...] = ()
     """The labels (`KEY=VALUE`) that team members have removed from the named object.
 
-    A team could relabel an object in order to keep access after losing its grant. This list lets
-    the cluster report such objects. It has only labels for which the member had a grant. Added in
-    store format 3.
+    For example, a member changes a secret's label from `env=prod` to `env=test`. The team then
+    keeps access to the secret even if it loses its grant for `env=prod`. This list lets the cluster
+    report such objects.
+
+    A label is listed only if the member had a grant for it. Added in store format 3.
     """
 
     @property
