@@ -41,10 +41,10 @@ def is_moved(moves: Mapping[str, Move], keys: Keys) -> bool:
 
 
 def _has_original(moves: Mapping[str, Move], keys: Keys) -> bool:
-    """Return whether an adopted compose setting has a credential to remove.
+    """Return whether a setting that the override file replaces contains a credential.
 
-    `keys` is the setting's path in the YAML file. The result is false for a command that was copied
-    into the override file but contains no credential.
+    `keys` is the setting's path in the compose file, such as `("services", "web", "command")`. A
+    replaced variable always contains a credential, but a replaced command might not.
     """
     return keys[2] not in WORD_FIELDS or has_secret(moves[keys[1]].words(keys[2]))
 
@@ -142,9 +142,11 @@ def edit_variables_file(
 ) -> str:
     """Return the text of a `.env` file with the moved credentials removed.
 
-    `sources` names the variables that are known to be credentials, even if their names do not
-    suggest it. `required` names the variables that must not become empty, because they are used as
-    `${NAME:?}` or with a default.
+    - `needles` has the search patterns for the credentials.
+    - `is_editable` says whether the variable with a given name may be changed.
+    - `sources` names the variables that are known to hold credentials.
+    - `required` names the variables that get `PLACEHOLDER` instead of an empty value. An empty
+      value would make `${NAME:?}` fail, or activate the default in `${NAME:-default}`.
     """
     body = text.removeprefix(_BOM)
     edits: list[Edit] = []

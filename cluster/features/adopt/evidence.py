@@ -38,7 +38,12 @@ def find_backup(args: Namespace) -> list[Path]:
 def read_backup(
     paths: Sequence[Path], key: OpeningKey, names: Sequence[str], secrets: Mapping[str, Secret]
 ) -> dict[str, bytes]:
-    """Verify a backup, and read from it the primary version of each secret in `names`."""
+    """Verify a backup, and return its copy of the current value of each secret in `names`.
+
+    `paths` are the backup's files, and `key` decrypts them. `secrets` has the cluster's details of
+    each secret, including which version is primary. Raises InvalidRequest if the backup lacks that
+    version.
+    """
     wanted = {name: (secrets[name]["id"], _primary_version(secrets[name])) for name in names}
     found = read_verified_values(paths, key, wanted.values())
     if missing := [name for name, version in wanted.items() if version not in found]:

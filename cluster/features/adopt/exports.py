@@ -17,9 +17,11 @@ _LITERAL: Final = r"""((?:'[^']*'|"[^"$`\\]*"|[\w@%+=:,./?-])*)"""
 
 
 def read_export(move: Move, variable: Variable, running: Tree) -> Text | None:
-    """Parse the value that the wrapper script exports for a variable.
+    """Find the `export` command for `variable` in the wrapper script, and return its value.
 
-    Returns None unless the value consists of literal text and the expected secrets.
+    `running` is the service's definition with the override file applied. Its entrypoint contains
+    the script. Returns None if the command is missing, or contains anything other than literal text
+    and the variable's secrets.
     """
     inserts = list(inserts_of(variable.text))
     rest = "".join(re.escape(move.shell_word((insert,))) + _LITERAL for insert in inserts)

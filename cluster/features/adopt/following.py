@@ -36,9 +36,10 @@ _NEXT_WORD: Final = "\0"
 _VALUE: Final = "\1"
 _LEXEME: Final = re.compile(rf"{PLACEHOLDER}|(?:(?!{PLACEHOLDER})\w)+|\n[ \t]*|.", re.DOTALL)
 _EMPTIED: Final = re.compile(r"\0?\x01|\x01\0")
-"""Matches the part of a command that disappears when a password's variable is emptied.
+"""Matches the part of a command that disappears when a password is removed from `.env`.
 
-That part is the password (marked by byte 1) and at most one word separator (NUL).
+For example, `login $PASSWORD` loses the password and the gap before it. In the matched text, byte 1
+stands for the password, and NUL for the gap between two words.
 """
 _SETTING: Final = re.compile(r"\0?\w[\w.-]*\0?")
 
@@ -46,11 +47,13 @@ _SETTING: Final = re.compile(r"\0?\w[\w.-]*\0?")
 def align_copies(
     resolved: credentials.Resolved, move: Move, found: credentials.Findings
 ) -> dict[str, Aligned]:
-    """Return the variables and commands that differ from their copies in the override file.
+    """Find the variables and commands of a service that the user has edited since the move.
 
-    The result maps each variable or field name to the current text. As a side effect, each
-    credential in the compared texts is marked with the secret that already stores it
-    (`Credential.recorded`).
+    Each original text is compared with its copy in the override file. The result has the updated
+    text of each copy that is outdated, by variable or field name.
+
+    `found` has the service's current credentials. If a secret already stores one of them, this
+    function also sets `Credential.recorded` to that secret's name.
     """
     changed = {}
     for key, copy in move.copies().items():
@@ -169,9 +172,13 @@ def _is_plain_in_copy(resolved: credentials.Resolved, move: Move, lexeme: Lexeme
 
 
 def _merge(before: list[Lexeme], after: list[Lexeme], *, begins_word: bool) -> list[Lexeme] | None:
-    """Combine the old and new tokens of an edited passage, without losing its secrets.
+    """Return the tokens that the override file should have for a passage that has changed.
 
-    Returns None if the edit is ambiguous.
+    `before` is the passage in the override file, and `after` is the passage in the user's file. A
+    secret in `before` is preserved, because the user's file may lack it only due to
+    `--remove-originals`. `begins_word` says whether the passage starts a word of a command.
+
+    Returns None if the user's intention is unclear.
     """
     old, new = ("".join(map(_key_of, lexemes)) for lexemes in (before, after))
     if PLACEHOLDER in after:

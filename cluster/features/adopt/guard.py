@@ -73,10 +73,11 @@ def _plan_guards(
 
 
 def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
-    """Return the YAML nodes that are visited when looking up a service's `volumes`.
+    """Return the YAML nodes that determine which `volumes` a service has.
 
-    The lookup starts at `service`, and follows YAML merge keys (`<<`) until it finds `volumes`. If
-    it does, the list of volumes is the last node in the result.
+    A service can inherit `volumes` from another mapping, through a merge key (`<<`). The result
+    starts with `service`, followed by the inherited mappings that had to be searched. It ends with
+    the list of volumes, if there is one.
     """
     sources: list[yaml.Node] = []
     for source in yaml_text.merged_mappings(service):
@@ -89,9 +90,10 @@ def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
 def _propose_edits(
     text: str, service: yaml.MappingNode, item: str
 ) -> Iterator[tuple[yaml.Node, yaml_text.Edit]]:
-    """Yield the possible edits that add a volume to a service, the preferred edit first.
+    """Yield the ways to add the mount in `item` to a service, as (YAML node, edit of `text`).
 
-    The first extends the existing list. The second gives the service a list of its own.
+    The preferred way comes first: extending the existing `volumes` list. If that list is missing or
+    inherited, the service can get a new list of its own.
     """
     volumes = yaml_text.entries_of(service).get("volumes")
     if isinstance(volumes, yaml.SequenceNode):

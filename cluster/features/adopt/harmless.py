@@ -107,9 +107,12 @@ def accept_copies(
 ) -> Move:
     """Check that a service's plan copies no suspicious text into the override file.
 
-    `after` is the new plan, and `before` is the plan of an earlier run. Text that was already
-    copied is ignored. Other suspicious text raises InvalidRequest, unless the user has confirmed it
-    with `--harmless`. Returns `after` with these confirmations added.
+    `after` is the new plan. `before` is the plan of an earlier run, whose text is not checked
+    again.
+
+    Suspicious text raises InvalidRequest, unless the user has approved its variable or command with
+    `--harmless`. The values of that flag are in `harmless`. Returns `after` with these approvals
+    recorded.
     """
     confirmed = set(after.harmless)
     for key in after.copies():
@@ -154,10 +157,11 @@ def _advise(move: Move, key: str, further: str) -> str:
 
 
 def find_doubts(resolved: Resolved, move: Move, key: str) -> dict[str, int]:
-    """Return the possibly secret tokens that `move` copies into the override file for `key`.
+    """Return the suspicious tokens in a setting that is copied into the override file.
 
-    `key` is the name of a variable, or one of `WORD_FIELDS`. The result maps each token to its line
-    number in a variable, or to its word number in a command.
+    A token is suspicious if it may be an unrecognised credential. `key` names the setting: a
+    variable, or a field such as `command`. The result maps each token to its position, which is a
+    line number in a variable and a word number in a command.
     """
     words, is_command = move.copies().get(key, ()), key in WORD_FIELDS
     service = mapping(resolved.configuration, "services", move.service)
@@ -184,11 +188,11 @@ def _split_names(names: str) -> frozenset[str]:
 
 
 def _mask_variable(match: re.Match[str], inserted: str) -> str:
-    """Return the replacement for a shell variable in a command that is checked for secrets.
+    """Return the text that replaces a matched `$NAME` before a command is checked for secrets.
 
-    A reference such as `$NAME` reveals nothing, so it is masked. But a password can contain `$`
-    too. So `$NAME` stays if it looks random or occurs in `inserted`, the text that came from
-    `.env`.
+    A real reference to a shell variable is harmless, so it is hidden from the check. But `$NAME`
+    could also be part of a password. It is therefore returned unchanged if NAME looks random, or if
+    it came from `.env`. `inserted` has the values that came from `.env`.
     """
     name = match["braced"] or match["bare"]
     if match["bare"] and (match[0] in inserted or not (name.isupper() or _is_name(name))):
@@ -288,9 +292,10 @@ class _Judge:
 
 
 def _option_in_command(earlier: str, word: str, gap: str) -> str:
-    """Return `word` if it may be an option that takes the next word as its value, else "".
+    """Return `word` if the next word of the command may be its value, or else "".
 
-    `earlier` is the option before `word`. `gap` is the text between `word` and the next word.
+    For example, `-p` may be followed by a password, but not in `mkdir -p`. `earlier` is the
+    preceding option or program name, and `gap` is the separator after `word`.
     """
     if _END_OF_COMMAND.search(gap) or (earlier, word) == ("mkdir", "-p"):
         return ""

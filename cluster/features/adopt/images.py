@@ -24,9 +24,10 @@ class Convention(NamedTuple):
     """The name of the variable that takes the file's path. `{}` is the original variable."""
     prefix: str = ""
     commands: tuple[str, ...] = ()
-    """The commands that a service can set without losing the image's `*_FILE` support.
+    """The programs, such as `postgres`, for which the image reads the `*_FILE` variables.
 
-    The image's default command always has that support.
+    This matters if a service sets its own `command`. With the image's default command, the
+    variables are always read.
     """
     ignores_empty: bool = True
     """Whether the image reads the file even if the original variable is set to ""."""

@@ -35,7 +35,10 @@ class _Evidence(NamedTuple):
     has_same_user: bool
     is_read_by_image: bool
     is_no_login: bool
-    """Whether the variable configures the server, unlike a client's DATABASE_URL."""
+    """Whether the variable sets the server's password, instead of using it to log in.
+
+    This is true for POSTGRES_PASSWORD, and false for a DATABASE_URL that points to the server.
+    """
 
 
 class Servers:
@@ -53,14 +56,14 @@ class Servers:
                 self._credentials[host, credential.value].append(credential)
 
     def find_account(self, client: Credential, *, at_itself: bool = False) -> list[Credential]:
-        """Return the server's credentials for the account that `client` logs in to.
+        """Given a password in a client's settings, return the same password in the server's.
 
         For example, the password in an application's DATABASE_URL leads to the database's
-        POSTGRES_PASSWORD.
+        POSTGRES_PASSWORD. The result is empty if no server matches.
 
-        With `at_itself`, the client's own service is searched instead of the other services. That
-        mode is used when the real passwords are unknown, so it needs further evidence, such as an
-        equal user name.
+        Normally, the other services are searched. If `at_itself` is true, only the service that
+        contains `client` is searched, as for a database that has both variables. The real passwords
+        are unknown in that mode, so a match needs more evidence, such as an equal user name.
         """
         hosts, users = _find_login(project.mapping(self._services, client.service), client)
         fitting = defaultdict(list)
@@ -132,7 +135,11 @@ def _find_accounts(service: project.Tree, key: str) -> set[str]:
 
 
 def _read_siblings(service: project.Tree, key: str, ending: str) -> set[str]:
-    """Return the values of related variables, such as DB_HOST for the key DB_PASSWORD."""
+    """Return the values of the variables that have the same prefix as a password variable.
+
+    `key` is the password variable's name, and `ending` is a regular expression for the rest of the
+    wanted names. For example, DB_PASSWORD can lead to the value of DB_HOST.
+    """
     prefix = _PASSWORD.sub("", key)
     return {
         value

@@ -31,13 +31,14 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 def find_merges(
     moves: Sequence[Move], chosen: Mapping[str, str], given: Collection[str]
 ) -> tuple[dict[str, str], list[str]]:
-    """Work out which secrets the `--secret-name` flags merge.
+    """Work out which secrets the user wants to merge with `--secret-name`.
 
-    `chosen` maps variables, written as `[SERVICE.]NAME`, to secret names. It includes the flags of
-    earlier runs, but only the variables in `given` (this run's flags) cause a merge.
+    Each flag assigns a secret name to a variable, which is written as `[SERVICE.]NAME`. `chosen`
+    has these assignments from all runs. `given` lists the variables named in this run, and only
+    they cause a merge.
 
-    Returns a map from each old secret to its replacement, and notes about flags that have no
-    effect.
+    Returns (merges, notes). The merges map each old secret's name to its replacement. The notes
+    tell the user about flags that have no effect.
     """
     existing = {secret for move in moves for secret in move.secret_files().values()}
     merges, notes = {}, []

@@ -32,7 +32,10 @@ class Insert(Struct, frozen=True, omit_defaults=True):
     url: bool = False
     """Whether the value is percent-encoded at this position."""
     merged_from: str = ""
-    """The name of the original secret, if it was merged into `secret`."""
+    """The secret that this placeholder referred to before the user merged two secrets, or "".
+
+    The file in the container still has that old name.
+    """
 
     @property
     def file(self) -> str:
@@ -98,9 +101,9 @@ class Move(Struct, frozen=True, omit_defaults=True):
     """The command that the override file sets, or None to use the compose file's command."""
     healthcheck: tuple[Text, ...] | None = None
     own_fields: tuple[str, ...] = ()
-    """The fields, such as `command`, whose text the user wrote in the override file.
+    """The fields, such as `command`, that the user added to the override file by hand.
 
-    They are recorded when `compose adopt` repairs an edited override file.
+    Later runs do not overwrite these fields with text from the compose file or the image.
     """
     scripts_read_values: bool = False
     """Whether `sh -c` scripts read secrets from shell variables.
@@ -112,7 +115,7 @@ class Move(Struct, frozen=True, omit_defaults=True):
     harmless: tuple[str, ...] = ()
     """The variables and fields that the user has confirmed with `--harmless`."""
     order: tuple[tuple[str, bool], ...] = ()
-    """The order in which the service's secrets get their numbered shell variables.
+    """The order in which secrets get the shell variables `strongroom_1`, `strongroom_2`, etc.
 
     The order is saved so that adding a secret does not renumber the others. Each entry has the
     secret's file name, and whether the value is percent-encoded.
@@ -136,10 +139,11 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return sorted(found, key=lambda insert: places.get((insert.file, insert.url), len(places)))
 
     def numbered_after(self, earlier: "Move") -> "Move":
-        """Return a copy that gives each secret the same shell variable as `earlier` does.
+        """Return a copy in which existing secrets keep the shell variables they had in `earlier`.
 
-        A running container gets the new file with the variables at once. But it uses its old
-        wrapper script, with the old variable names, until the next `docker compose up`.
+        New secrets get higher numbers. Renumbering would break a running container: the file that
+        defines the variables is updated at once, but the script that reads them is not updated
+        until the next `docker compose up`.
         """
         inserts = earlier.inserts()
         if self.inserts()[: len(inserts)] == inserts:
@@ -152,7 +156,11 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return {variable.name: (variable.text,) for variable in self.variables} | words
 
     def copies(self) -> dict[str, tuple[Text, ...]]:
-        """Return the variables and commands that the override file replaces, by name."""
+        """Return the override file's copies of the service's variables and commands.
+
+        Each key is a variable's name, or a field such as `command`. Each value is a sequence of
+        words, with placeholders for the secrets. A variable counts as one word.
+        """
         words = {key: self.words(key) for key in WORD_FIELDS if getattr(self, key) is not None}
         return {variable.name: (variable.text,) for variable in self.variables} | words
 
@@ -177,7 +185,10 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return inserted | {file.target: file.secret for file in self.files}
 
     def templates(self) -> dict[str, str]:
-        """Return the template for each file of the volume that is not a plain secret."""
+        """Return the templates for the generated files in the service's volume, by file name.
+
+        Examples are a URL that contains a password, and the file that defines the shell variables.
+        """
         found = {
             variable.file: "".join(map(_template_part, variable.text))
             for variable in self.variables
@@ -295,7 +306,11 @@ def fill(text: Text, values: Mapping[str, bytes]) -> bytes:
 
 
 def extract(text: Text, filled: str) -> dict[str, str] | None:
-    """Return the secret values in `filled`, or None if it does not match the template `text`."""
+    """Recover the secrets' values from a string, by secret name. This is the reverse of `fill`.
+
+    `text` has placeholders, and `filled` is the same text with real values in their places. Returns
+    None if the two do not match.
+    """
     pattern = "".join(re.escape(part) if isinstance(part, str) else "(.*)" for part in text)
     found = re.fullmatch(pattern, filled, re.DOTALL)
     if found is None:
