@@ -34,10 +34,13 @@ def login(
     device: bool,
     opens_browser: bool,
 ) -> context_files.Context:
-    """Log in through single sign-on, save the certificate in a context, and return the context.
+    """Log in through single sign-on, and return the context that holds the new certificate.
 
-    `addresses` lists the managers to contact. If it is empty, the addresses in the existing context
-    are used. `name` is the context's name. `user` is the person's LDAP user name.
+    The context is saved under `name`. `addresses` lists the managers to contact; if it is empty,
+    the addresses come from the existing context.
+
+    For LDAP, `user` is the login name. For OpenID Connect, `device` selects a login by device code,
+    and `opens_browser` allows a browser to be opened automatically.
     """
     files = context_files.ContextFiles(context_files.read_settings())
     place = _given_place(addresses) if addresses else _known_place(files, name)
@@ -99,9 +102,11 @@ def _known_place(files: context_files.ContextFiles, name: str | None) -> context
 def _choose_context(
     files: context_files.ContextFiles, place: context_files.SignOnPlace, name: str | None
 ) -> tuple[str, str]:
-    """Return the name of the context in which to save a login, and that context's operator.
+    """Choose the context in which to save a login. Return `(context name, operator name)`.
 
-    The operator is "" if the context does not exist yet.
+    The operator is the context's current owner, or "" for a new context. `place` identifies the
+    cluster. Raises AlreadyExists if the context belongs to another cluster, or does not use
+    sign-on.
     """
     wanted = check_name(name or DEFAULT_NAME)
     if not files.exists(wanted):

@@ -33,7 +33,12 @@ R = TypeVar("R")
 def sign_on_at_provider(
     cluster: ProvenCluster, offer: api.LoginOffer, csr: bytes, *, device: bool, opens_browser: bool
 ) -> api.LoginEnrolment:
-    """Log in through OpenID Connect, and return the manager's reply with the new certificate."""
+    """Log in through OpenID Connect, and return the manager's reply with the new certificate.
+
+    `offer` holds the provider's settings, as the manager published them. With `device`, the person
+    enters a device code. Otherwise they visit a login page, which opens automatically if
+    `opens_browser` is true.
+    """
     if device and offer.get("device_codes") is not True:
         raise InvalidRequest(api.NO_DEVICE_CODES)
     clock, entropy = Clock(), Entropy()
@@ -72,9 +77,10 @@ class _Exchange:
         return self._send(api.start_device_login(body=body))
 
     def redeem(self, grant: Mapping[str, str]) -> api.LoginEnrolment | str:
-        """Exchange an OAuth `grant` for a certificate, and return the manager's reply.
+        """Try to complete the login, and return the manager's reply with the certificate.
 
-        If the user has not entered the device code, the provider's error code is returned instead.
+        `grant` holds the form fields of an OAuth token request. If the person has yet to enter
+        their device code, the result is a string such as "authorization_pending".
         """
         if self.offer.get("has_client_secret"):
             body = api.CodeLogin(

@@ -66,7 +66,10 @@ class Logins:
         self._threads = ThreadPoolExecutor(CALLS_AT_ONCE, "provider")
 
     async def check_provider(self, sign_on: SignOnRecord) -> None:
-        """Raise InvalidRequest if the provider is not reached, or refuses the client secret."""
+        """Test the settings in `sign_on` by contacting the identity provider.
+
+        Raises InvalidRequest if the provider is unreachable or rejects the client secret.
+        """
         try:
             await self._keys.current(sign_on)
             if sign_on.client_secret:
@@ -91,7 +94,11 @@ class Logins:
         return await self._admit(self._get(has_secret=False), tokens, Request.of(body.csr), peer_ip)
 
     async def start_device(self, body: api.DeviceLogin) -> api.DeviceCode:
-        """Request an OAuth device code for a user, authenticating with the client secret."""
+        """Start a login by device code on a person's behalf, and return the code.
+
+        The person's machine cannot ask the provider itself, because only the managers know the
+        OAuth client secret.
+        """
         sign_on = self._get(has_secret=True, for_device=True).record
         client = await self._client(sign_on, Request.of(body.csr).digest)
         return await self._call(lambda: client.start_device(body.code_challenge))
@@ -158,8 +165,9 @@ class Logins:
     ) -> api.LoginEnrolment:
         """Verify the identity provider's `tokens`, and issue the person's certificate.
 
-        `proof` is a digest that identifies this login, so that a retry can be recognised. It
-        defaults to the digest of the ID token.
+        `stored` holds the sign-on settings, and `request` is the certificate request. `proof` is a
+        digest by which a repetition of this login is recognised. If it is empty, the ID token's
+        digest is used.
         """
         try:
             token = await self._keys.read(tokens.id_token, stored.record, request.digest)

@@ -22,9 +22,9 @@ FINDINGS: Final = (directory_findings,)
 
 
 async def check_directory(holder: DutyHolder) -> None:
-    """Run the periodic check of operators' LDAP accounts, once LDAP sign-on is configured.
+    """Wait until LDAP sign-on is in use, then check operators' LDAP accounts periodically.
 
-    The check's code is imported only when it is needed.
+    The checking code is not imported before then.
     """
     await _wait_for_directory(holder.store.view)
     from strongroom.cluster.features.sign_on.ldap.check import DirectoryDuty

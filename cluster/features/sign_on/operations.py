@@ -76,7 +76,11 @@ class SignOn:
         *,
         dry_run: bool = False,
     ) -> Result[api.SignOnSettings]:
-        """Store validated sign-on settings. `findings` are added to the response's warnings."""
+        """Store sign-on settings that the caller has already validated, replacing any others.
+
+        `findings` holds the warnings from that validation, which are included in the response. With
+        `dry_run`, the response is computed but nothing is stored.
+        """
 
         def decide(view: View) -> Decision[api.SignOnSettings]:
             require_format(view, FORMAT_2, "single sign-on")
@@ -100,10 +104,11 @@ class SignOn:
         return result
 
     async def _finish_demotions(self, principal: Principal) -> None:
-        """After a change of the admin group, demote the remaining admins who are not in it.
+        """Demote every admin who uses sign-on but is not in the newly configured admin group.
 
-        The change itself demotes only a limited number of admins, and can miss somebody who signs
-        on at the same moment. Only operators who use sign-on are affected.
+        The transaction that stored the new settings has demoted at most `DEMOTIONS_PER_WRITE`
+        admins. This method handles the rest, including anybody who logged in during that
+        transaction.
         """
 
         def decide(view: View) -> Decision[dict[str, bool]]:
@@ -132,7 +137,10 @@ class SignOn:
         return _settings_response(view, get_sign_on(view).record)
 
     def offer(self) -> api.LoginOffer:
-        """Return the public settings that a client needs to sign on. Raises NotFound."""
+        """Return the public settings that tell a client how to log in, such as the issuer.
+
+        Raises NotFound if sign-on is not set up or is suspended.
+        """
         sign_on = get_sign_on(self._requests.store.view).record
         return {
             "issuer": sign_on.issuer,
@@ -151,12 +159,13 @@ class SignOn:
     async def admit(
         self, context: RequestContext, name: str, *, subject: str = ""
     ) -> Result[api.AdmittedOperator]:
-        """Allow the operator `name` to sign on again. The effect depends on their state.
+        """Allow sign-on as the operator called `name`. The effect depends on their state:
 
-        - A removed operator's record is deleted, which frees the name for the next login.
-        - An operator who was suspended by a restore is reactivated. Their record is retained, so
-          that nobody else can take their name and inherit their team memberships.
-        - An active operator's account is transferred to a new identity; see `hand_over`.
+        - Removed: the record is deleted, so that the next login can use the name.
+        - Suspended by a restore: the record is reactivated. If it were deleted, somebody else could
+          take the name and inherit the team memberships.
+        - Active: the account is given to the person whose id at the identity provider is `subject`;
+          see `hand_over`.
         """
 
         def decide(view: View) -> Decision[api.AdmittedOperator]:

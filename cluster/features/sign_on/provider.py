@@ -90,7 +90,10 @@ class Web:
         shape: type[T],
         headers: Mapping[str, str] | None = None,
     ) -> T:
-        """Send a form, and return the decoded response, whatever its status."""
+        """POST `fields` to `url` as a form, and decode the JSON response as the type `shape`.
+
+        The response is decoded even if its HTTP status reports an error.
+        """
         headers = {"content-type": "application/x-www-form-urlencoded", **(headers or {})}
         return _read(self._call("POST", url, urlencode(fields).encode(), headers)[1], shape)
 
@@ -139,7 +142,11 @@ class Web:
 
 
 def https_target(url: str) -> tuple[str, str, str]:
-    """Return `HOST:PORT`, the Host header and the path of an https URL, or raise InvalidRequest."""
+    """Split an https URL into the address to connect to, the Host header, and the path.
+
+    For example, `https://example.org/keys` gives `("example.org:443", "example.org", "/keys")`.
+    Raises InvalidRequest if the URL is invalid.
+    """
     try:
         parts = urlsplit(url)
         port = parts.port

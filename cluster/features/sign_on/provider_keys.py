@@ -48,7 +48,9 @@ class ProviderKeys:
         self._fetched_s = 0.0
 
     async def read(self, id_token: str, sign_on: SignOnRecord, key_digest: str) -> IdToken:
-        """Verify an ID token, refreshing the provider's signing keys if necessary.
+        """Verify and parse an ID token, refreshing the provider's signing keys if necessary.
+
+        `key_digest` is the nonce to expect in the token: the digest of the operator's public key.
 
         Raises PermissionDenied if the token is invalid, and Unavailable if the keys cannot be
         fetched.

@@ -53,7 +53,11 @@ class Entries:
         return entry
 
     async def check_complete(self, entry: Entry, attributes: Sequence[str]) -> None:
-        """Raise SearchFailed if access controls hide any of the `attributes` of `entry`."""
+        """Check that the server has not withheld any of `attributes` from the fetched `entry`.
+
+        An attribute that the entry really lacks is no problem. Raises SearchFailed if access
+        controls hide an attribute.
+        """
         omitted = [
             name for name in attributes if not entry.get_values(name) and name not in self._unknown
         ]

@@ -41,9 +41,10 @@ def why_ended(entry: Entry, now_s: float) -> str:
 
 
 def _why_ended_by_shadow(entry: Entry, today: int) -> str:
-    """Return a message if the shadow(5) attributes show an expired or inactive account, or "".
+    """Return why the account is expired or inactive by Unix password ageing rules, or "".
 
-    `today` is in days since 1970. An expiry of 0 or -1 means "never", because tools write both.
+    The rules use attributes such as `shadowExpire`, which mirror the fields in shadow(5). `today`
+    counts days since 1970. An expiry date of 0 or -1 means "never"; both are in common use.
     """
     if 0 < read_number(entry, "shadowExpire") <= today:
         return reasons.EXPIRED

@@ -18,9 +18,10 @@ _POLICY: Final = (
 )  # fmt: skip
 
 Rule = Callable[[Entry, Entry, float], str]
-"""A function that checks an LDAP account against a password policy at a given time.
+"""A function that checks an LDAP account against one rule of a password policy.
 
-It returns the reason for refusing the account, or "".
+Its arguments are the account, the policy and the current Unix time. It returns the reason for
+refusing the account, or "".
 """
 
 
@@ -105,11 +106,11 @@ class OpenLdap:
         return self._policies
 
     async def _fetch_defaults(self) -> list[str]:
-        """Return the DNs of the password policies that could be OpenLDAP's default policy.
+        """Return the DNs of the candidates for OpenLDAP's default password policy.
 
-        The server's configuration names the default, but is usually not readable. The method then
-        returns every policy that is not assigned to any account. Such a policy would have no
-        purpose unless it were the default.
+        If the server's configuration is readable, it names the default. Usually it is not readable.
+        Then the candidates are the policies that no account refers to, because such a policy is
+        useful only as the default.
         """
         if self._defaults is None:
             policies = await self._fetch_policies()

@@ -69,9 +69,10 @@ class StateReader:
         return rule(entry, self._now_s)
 
     async def fetch_end(self, entry: Entry) -> AccountState:
-        """Check whether an LDAP account is disabled, expired or inactive.
+        """Return a state that says whether the account is disabled, expired or inactive.
 
-        Both the account's own attributes and the server's policies are considered.
+        Such an account is said to have ended. The account's own attributes are checked first, then
+        the server's policies.
         """
         if reason := self.why_ended(entry):
             return AccountState(reason)
