@@ -92,8 +92,9 @@ def page_of(
 ) -> Page[E]:
     """Return a page of the records whose name starts with `prefix`, sorted by name.
 
-    `seen` selects the records, and `shown` converts each to a list entry. `scopes` is a faster
-    filter: a record is read only if it has all the labels of at least one scope.
+    A record is listed if `seen` returns true for it, and `shown` converts it to a list entry.
+    `scopes` speeds up the search. It is a list of label sets, and a record is considered only if it
+    has all the labels in one of the sets.
 
     Raises InvalidRequest if `paging` is invalid, or if an unpaginated list would be too long.
     """

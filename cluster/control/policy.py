@@ -59,27 +59,34 @@ class Principal:
     grants: Mapping[tuple[str, str], Level] = field(default_factory=dict)
     """The access level that the operator's teams grant for each label (key, value)."""
     caller: Caller | None = field(default=None, compare=False, repr=False)
-    """The operator's certificate details, for rechecking access during a long-running request."""
+    """The details of the certificate with which the operator authenticated.
+
+    A long-running request uses them to check that the operator still has access.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """The object on which an action is performed, as the access policy sees it.
+    """The target of an action, such as a secret, with the facts that an access check needs.
 
-    A nonexistent object is represented without labels. So a deployer gets the same denial for a
-    missing object as for another team's object.
+    An object that does not exist is given no labels. A deployer's access depends on labels, so a
+    deployer is denied, and cannot tell a missing object from another team's object.
     """
 
     kind: str
     name: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
     owner: str = ""
-    """The id of the node, manager or operator that owns the object, for owner-only actions."""
-    is_outcome: bool = False
-    """Whether `labels` are the labels that the object would have after the action.
+    """The id of the node, manager or operator to which the object belongs.
 
-    This is the second of two checks: the client has already passed the check of the current labels.
-    So a denial does not need to hide that the object exists.
+    Some actions are allowed only to the owner. For example, a node renews only its own certificate.
+    """
+    is_outcome: bool = False
+    """Whether this describes the object as it will be after a change of its labels.
+
+    Such a change is checked twice: with the old labels, and then with the new labels. A client who
+    reaches the second check already has access to the object, so a denial there need not hide that
+    the object exists.
     """
 
     def __str__(self) -> str:
@@ -99,7 +106,10 @@ def hook_of(secret: SecretRecord) -> str:
 
 
 def check_hook_right(principal: Principal, secret: SecretRecord, now: datetime) -> None:
-    """Raise PermissionDenied if the secret has a hook and the caller has no right to use it."""
+    """Raise PermissionDenied if `secret` has a hook and `principal` may not use hooks.
+
+    A hook receives the secret's values, so setting a value by hand counts as using the hook.
+    """
     hook = hook_of(secret)
     if not hook:
         return
@@ -116,13 +126,16 @@ def check_hook_right(principal: Principal, secret: SecretRecord, now: datetime) 
 
 @dataclass(frozen=True, slots=True)
 class Allowed:
-    """A rule that permits an action to clients who meet all of the rule's conditions."""
+    """One rule of the access policy: clients with one of the `roles` may perform an action.
+
+    `level` and `only_own` add further conditions.
+    """
 
     roles: Collection[Role]
     level: Level | None = None
     """The minimum access level that the client must have on the object, or None for no minimum."""
     only_own: bool = False
-    """Whether the caller must be the object's owner."""
+    """Whether the rule applies only to objects that the client owns (`Resource.owner`)."""
 
 
 _BY_LABEL: Final = (Role.DEPLOYER, Role.MEMBER)
@@ -133,7 +146,10 @@ BACKUP: Final = Allowed({Role.BACKUP})
 VIEW: Final = Allowed(_BY_LABEL, Level.VIEW)
 CONTROL: Final = Allowed(_BY_LABEL, Level.CONTROL)
 FILTERED: Final = Allowed(_BY_LABEL)
-"""Allows all deployers and members; the operation must filter its results with `in_reach`."""
+"""The rule that allows an action, such as listing secrets, to all deployers and members.
+
+The operation itself must then filter out the objects that the operator may not see (`in_reach`).
+"""
 OWNER: Final = Allowed({Role.ADMIN, *_BY_LABEL}, only_own=True)
 SAME_OPERATOR: Final = Allowed({Role.ADMIN, Role.AUDITOR, Role.BACKUP, *_BY_LABEL}, only_own=True)
 SAME_NODE: Final = Allowed({Role.NODE}, only_own=True)
@@ -143,11 +159,17 @@ MANAGER: Final = Allowed({Role.MANAGER})
 ROOT: Final = Allowed({Role.LOCAL_ROOT})
 """Allows root on a manager's machine, as a fallback for when no operator has access."""
 ANONYMOUS: Final = Allowed({Role.ANONYMOUS})
-"""Allows callers without a certificate; the operation checks their token, password or old key."""
+"""The rule that allows an action, such as joining, to clients without a certificate.
+
+The operation itself must authenticate the client, for example by a token or a password.
+"""
 
 
 class Action(StrEnum):
-    """The access policy as a table: each action, its audit log name, and who may perform it."""
+    """The actions that clients can request. This enum is also the access policy's table.
+
+    Each member gives the action's name in the audit log, followed by the rules that allow it.
+    """
 
     allowed_for: tuple[Allowed, ...]
 
@@ -163,7 +185,7 @@ class Action(StrEnum):
     SECRET_INSPECT = "secret.inspect", ADMIN, AUDITOR, VIEW
     SECRET_ROTATE = "secret.rotate", ADMIN, CONTROL, ROOT
     SECRET_COMPARE = "secret.compare", ADMIN, FILTERED
-    """To check whether a given value equals a secret value that the same operator imported."""
+    """To check whether a secret still has the value that the requesting operator imported."""
     SECRET_REMOVE = "secret.remove", ADMIN, CONTROL
     SECRET_LABEL = "secret.label", ADMIN, CONTROL
     SECRET_UPDATE = "secret.update", ADMIN, CONTROL
@@ -175,10 +197,10 @@ class Action(StrEnum):
     SECRET_ACCESS = "secret.access", ADMIN, AUDITOR, CONTROL
     """To list the operators and teams who can get or change a secret."""
     SECRET_EXPOSE = "secret.mark-exposed", ADMIN, ROOT
-    """To mark an evicted node's secret versions as exposed.
+    """To mark the versions that an evicted node received as exposed.
 
-    Root on a manager's machine may evict a node, which needs this action and `SECRET_ROTATE`. Root
-    cannot use either action outside an eviction.
+    Root on a manager's machine is allowed this action, and `SECRET_ROTATE`, only because both are
+    part of evicting a node. Root cannot request either action separately.
     """
     SECRET_ISSUE = "secret.issue", SAME_NODE
     CONFIG_CREATE = "config.create", ADMIN, CONTROL
@@ -210,7 +232,10 @@ class Action(StrEnum):
     ROLLOUT_RESUME = "rollout.resume", ADMIN, CONTROL
     ROLLOUT_ROLLBACK = "rollout.rollback", ADMIN, CONTROL
     HOOK_USE = "hook.use", ADMIN
-    """To set a secret's hook, which acts at a third party with the manager's rights."""
+    """To set, test or remove a hook, or to choose a value that a hook will receive.
+
+    This is restricted because a hook changes passwords in another system with the manager's rights.
+    """
     HOOK_LIST = "hook.list", ADMIN, AUDITOR
     NODE_LIST = "node.list", ADMIN, AUDITOR, ROOT
     NODE_INSPECT = "node.inspect", ADMIN, AUDITOR, ROOT
@@ -238,11 +263,17 @@ class Action(StrEnum):
     OPERATOR_LOGIN = "operator.login", ANONYMOUS
     """To get an operator certificate by presenting an ID token or an LDAP password."""
     OPERATOR_CHECK = "operator.check", MANAGER
-    """To update an operator's groups, or end their access, according to the LDAP directory."""
+    """To apply the result of checking an operator against the LDAP directory.
+
+    The manager updates the operator's groups, or ends the operator's access.
+    """
     OPERATOR_ADMIT = "operator.admit", ADMIN, ROOT
     """To let a removed operator sign on again."""
     OPERATOR_ACCEPT = "operator.accept", ADMIN
-    """To approve the tokens, nodes and other leftovers that a removed operator created."""
+    """To approve things that a removed operator created and that still give access.
+
+    Join tokens and nodes are examples.
+    """
     RIGHT_LIST = "waiting-right.list", ADMIN, AUDITOR, ROOT
     RIGHT_ADMIT = "waiting-right.admit", ADMIN, ROOT
     """To reinstate an access right that a restore or a recovery has suspended."""
@@ -252,10 +283,10 @@ class Action(StrEnum):
     SIGN_ON_TEST = "sign-on.test", ADMIN
     """To look a person up in the LDAP directory, using the cluster's account there."""
     SIGN_ON_REMOVE = "sign-on.remove", ADMIN, ROOT
-    """To disconnect the identity provider.
+    """To turn off logins through the identity provider.
 
-    Root on a manager may do this too. Removing operators would not be enough against a compromised
-    provider, which could let the same people in again.
+    Root on a manager's machine may do this too, in case the provider is compromised. Removing the
+    attacker's operators would not help, because the provider could let the attacker in again.
     """
     TEAM_CREATE = "team.create", ADMIN
     TEAM_LIST = "team.list", ADMIN, AUDITOR, FILTERED
@@ -278,7 +309,10 @@ class Action(StrEnum):
     MANAGER_LIST = "manager.list", ADMIN, AUDITOR, ROOT
     MANAGER_JOIN = "manager.join", ANONYMOUS
     MANAGER_ACTIVATE = "manager.activate", SAME_MANAGER, JOINING_MANAGER
-    """To activate a joining manager. Active managers are allowed too, so that retries succeed."""
+    """To mark a joining manager as active. Each manager requests this for itself.
+
+    It may repeat the request once it is active, so that a retry succeeds.
+    """
     MANAGER_RENEW = "manager.renew", SAME_MANAGER
     MANAGER_REMOVE = "manager.remove", ADMIN, ROOT
     MANAGER_GONE = "manager.gone", MANAGER
@@ -327,9 +361,9 @@ _CREATES: Final = frozenset({Action.SECRET_CREATE, Action.CONFIG_CREATE, Action.
 _OF_SIGNERS: Final = frozenset(
     {Action.SIGNING_KEY_ADD, Action.SIGNING_KEY_REMOVE, Action.IMAGE_SIGN, Action.IMAGE_WITHDRAW}
 )
-"""The actions on an operator's own signing keys and image signatures.
+"""The actions that deployers and members may perform only on their own keys or signatures.
 
-This set is used only to choose the error message when such an action is denied.
+A denial of one of these actions gets a special error message.
 """
 
 
@@ -361,9 +395,11 @@ def refusal(
 def level_on(principal: Principal, labels: Mapping[str, str]) -> Level:
     """Return the operator's access level on an object that has `labels`.
 
-    A deployer has full control of an object that has all of the deployer's labels. Otherwise,
-    deployers and members get the highest level that their teams grant for any of the object's
-    labels.
+    Admins control every object, and auditors can view every object. A deployer controls the objects
+    that have all of the deployer's own labels.
+
+    Deployers and members also get access through teams, which grant a level per label. If several
+    grants match the object, the highest level applies.
     """
     match principal.role:
         case Role.ADMIN:
@@ -392,9 +428,10 @@ def sees_all(principal: Principal) -> bool:
 
 
 def scopes_of(principal: Principal) -> Sequence[Mapping[str, str]]:
-    """Return the label sets that determine which objects an operator can see.
+    """Return an operator's scopes: the sets of labels that make an object visible to them.
 
-    An object is visible only if it has all labels of at least one set.
+    An object must have all the labels in at least one scope. An operator who sees everything gets a
+    single, empty scope.
     """
     if sees_all(principal):
         return ({},)

@@ -37,10 +37,10 @@ _Key = tuple[str, str, str, str]
 
 
 def _get_extra_key(entry: AuditEntry) -> str:
-    """Return text that stops a refusal from being merged with similar refusals, or "".
+    """Return an extra part for the key by which similar refusals are merged, or "".
 
-    For example, two people may fail to log in from the same address. The text is then the person's
-    name, so each gets a separate audit entry.
+    For a failed login, this is the person's name. Two people who share an address then get separate
+    audit entries. For a refused image signature, it is the error code.
     """
     if entry.action == Action.IMAGE_SIGN.value:
         # The detail begins with one of a few codes. A damaged file must not hide the use of
@@ -75,7 +75,10 @@ class Refusals:
             self._overflow += entry.count
 
     def take(self) -> tuple[AuditEntry, ...]:
-        """Return the buffered audit entries, merged and rate-limited, and empty the buffer."""
+        """Empty the buffer, and return the audit entries that should be written now.
+
+        Entries that exceed the per-minute limit are replaced by one summary entry.
+        """
         entries = list(self._table.values())
         over, self._overflow = self._overflow, 0
         self._table.clear()

@@ -63,7 +63,10 @@ class RequestContext:
     The hash uses a secret key, so it reveals nothing about secret values in the body.
     """
     previewed: list[Step] | None = field(default=None, repr=False)
-    """In a dry run, the list that collects the uncommitted write steps. Otherwise None."""
+    """Makes the request a dry run, unless it is None.
+
+    The request's write steps are then appended to this list instead of being committed.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,10 +81,9 @@ class Decision(Generic[Response_co]):
     detail: str = ""
     """Extra text for the audit entry, if action and resource do not say what was done."""
     further_details: Sequence[str] = ()
-    """Texts for additional audit entries, if the request affects several resources.
+    """Like `detail`, but for the second and later objects that the request affects.
 
-    `detail` describes the first resource, and these texts describe the following resources in
-    order.
+    Each text produces one more audit entry.
     """
     keyring: Keyring | None = None
     """A new keyring for the store, which is committed together with the steps."""
@@ -102,9 +104,9 @@ InternalDecision: TypeAlias = Decision[Mapping[str, object]]
 """A decision whose response is not sent to any client."""
 Decide: TypeAlias = Callable[[View], Decision[Response_co]]
 Resources: TypeAlias = Callable[[View], Sequence[Resource]]
-"""A function that returns the objects that an action affects.
+"""A function that looks up the objects that a request affects.
 
-The audit entry names the first object.
+Access is checked for each object. The request's audit entry names the first object.
 """
 
 
@@ -141,9 +143,10 @@ class Requests:
         resource: Callable[[View], Resource],
         get: Callable[[View], Stored[R]],
     ) -> Stored[R]:
-        """Commit an audit entry for reading a record, and only then return the record.
+        """Return a record, but first write an entry about the read to the audit log.
 
-        Raises PermissionDenied, and the errors of `get` and the store.
+        `resource` returns the object for the access check, and `get` looks up the record. Raises
+        PermissionDenied, and any error from `get` or the store.
         """
         found: list[Stored[R]] = []
 
@@ -160,10 +163,10 @@ class Requests:
         return found[0]
 
     def get_stored_response(self, context: RequestContext) -> Result[Any] | None:
-        """Return the stored response if this request is known to be a retry, or else None.
+        """Return the response to an earlier attempt of this request, or None if none is known.
 
-        Use this to skip expensive preparation before `run_once`, which detects retries anyway.
-        Raises RequestIdReused.
+        This is only an optimisation: it lets a retry skip expensive work before `run_once`. Raises
+        RequestIdReused if a different request had the same id.
         """
         stored = self.store.view.requests.get(context.request_id)
         if stored is None:
@@ -179,10 +182,12 @@ class Requests:
         resource: Resource | Resources,
         decide: Decide[Response_co],
     ) -> Result[Response_co]:
-        """Carry out a request once and return its response with the revision of its transaction.
+        """Authorise and commit a write request. A retry only gets the first response again.
 
-        `decide` is a pure function of the view and may be called several times. Raises
-        RequestIdReused, PermissionDenied, and the errors of `decide` and the store.
+        `decide` reads the view, and returns the records to write and the response. It may be called
+        several times, so it must have no side effects. The transaction's revision is added to the
+        response. Raises RequestIdReused, PermissionDenied, and any error from `decide` or the
+        store.
         """
         if not is_id(context.request_id):
             raise errors.InvalidRequest(
@@ -202,13 +207,13 @@ class Requests:
         return cast("Result[Response_co]", attempt.result(revision))
 
     async def _commit(self, write: Callable[[View], Write | None]) -> int:
-        """Commit the transaction that `write` builds from this manager's view of the store.
+        """Commit the transaction that `write` builds, and return the store's revision.
 
-        The view may be outdated. `write` could then raise NotFound for a secret that another
-        manager has just created. So after such an error, this method updates the view, and calls
-        `write` again if anything changed.
+        This manager's view may lag behind the store. For example, `write` could raise NotFound for
+        a secret that another manager has just created. After such an error, the view catches up
+        with the store, and `write` is retried if the view was behind.
 
-        The update raises NoQuorum if this manager cannot reach a majority. The client then tries
+        Catching up raises NoQuorum if this manager cannot reach a majority. The client then tries
         another manager.
         """
         try:
@@ -228,11 +233,13 @@ class Requests:
         *,
         explained: bool = False,
     ) -> Response_co:
-        """Carry out a request that has no request id, such as a join or a certificate renewal.
+        """Carry out a request that admits a client to the cluster, such as a join or a renewal.
 
-        `decide` itself must recognise a retry, by the client's public key or token. If `decide`
-        returns no steps, nothing is written. If `explained` is true, the audit entry of a refusal
-        includes the reason. Errors of `decide` and the store are propagated.
+        Unlike `run_once`, this has no request id by which to detect a retry. `decide` must detect
+        it, from the client's public key or token. If `decide` returns no steps, nothing is written.
+
+        Pass `explained` to include the reason for a refusal in the audit log. Errors from `decide`
+        and the store are propagated.
         """
         responses: list[Response_co] = []
 
@@ -253,7 +260,7 @@ class Requests:
 
 
 def reason_of(error: errors.PermissionDenied) -> str:
-    """Return the reason in a denial's message, without the advice after the semicolon."""
+    """Return the reason from an error whose message has the form "reason; advice"."""
     return error.message.partition(";")[0]
 
 
@@ -277,13 +284,13 @@ class _Attempt:
         self._replayed_at: int | None = None
 
     def write(self, view: View) -> Write | None:
-        """Authorise and decide the request, and return the transaction that carries it out.
+        """Check the client's rights, call `decide`, and return the transaction to commit.
 
-        The view may be behind the store. So the transaction also requires that the records which
-        gave the caller their rights are unchanged. After a conflict, the store calls this method
-        again with a newer view, and only the last call's response is sent.
+        The view may be outdated, so the transaction fails if the client's rights have changed in
+        the store. After a conflict, the store calls this method again with a newer view. The client
+        gets the response from the last call.
 
-        Returns None if there is nothing to commit: the request is a repetition or a preview.
+        Returns None for a retry or a dry run, which commit nothing.
         """
         # A request that was carried out before gets its first response again.
         stored = view.requests.get(self._context.request_id)
@@ -361,11 +368,11 @@ def _replay(context: RequestContext, record: RequestRecord) -> Result[dict[str, 
 
 
 def _require_operator_unchanged(principal: Principal, view: View) -> list[Require]:
-    """Return steps that make a transaction fail if the operator or their teams have changed.
+    """Return write steps to abort a transaction if the operator or their teams change.
 
-    Without these steps, a manager with an outdated view could write for an operator who was removed
-    or has lost a right. Raises Unauthenticated if the operator's rights in `view` already differ
-    from the rights in `principal`.
+    Otherwise, a manager with outdated data could accept a write from an operator who has lost
+    access. Raises Unauthenticated if `view` shows that the operator's rights have already changed
+    since the request was authenticated.
     """
     identity = principal.identity
     if identity is None or identity.kind is not IdentityKind.OPERATOR:

@@ -166,10 +166,10 @@ def _decide_signatures(view: View, choice: _Choice) -> list[Step]:
 
 
 def _require_operator(view: View, name: str) -> Require:
-    """Return a step that makes the transaction fail if the operator `name` has changed.
+    """Check that the operator `name` is active, before one of their rights is reinstated.
 
-    Raises Conflict if there is no such operator. This prevents a reinstated right from passing to a
-    future operator with the same name.
+    Raises Conflict otherwise, because the right could pass to a future operator with that name.
+    Returns a write step that aborts the transaction if the operator's record changes meanwhile.
     """
     stored = view.operators.get(name)
     if stored is None or stored.record.removed_at is not None:
