@@ -35,7 +35,10 @@ def _create(state: State, operation: Operation) -> "State | Literal['impossible'
 
 
 def _inherit(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """Model the restore of a backup, which resets an object to its state in the backup."""
+    """Model a restore, in which an object inherits its state from the backup.
+
+    `operation` carries that state, and the earlier `state` is ignored.
+    """
     return None if operation.result is None else (operation.result, operation.argument, "")
 
 
@@ -111,7 +114,7 @@ def _read(state: State, operation: Operation) -> "State | Literal['impossible']"
 
 
 def _issue(state: State, operation: Operation) -> "State | Literal['impossible']":
-    """Model the delivery of a secret to a node: the value must match the primary version."""
+    """Model a node's request for a secret: the node must get the primary version's value."""
     if operation.outcome != "ok":
         return state
     return state if state is not None and operation.value == state[1] else IMPOSSIBLE

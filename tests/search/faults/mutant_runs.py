@@ -32,7 +32,11 @@ BROKEN_HARNESS: Final = (" broke: ", "a sidecar broke", "nothing is proven")
 
 
 class Weight(StrEnum):
-    """How strong a violation is as evidence of a bug."""
+    """How strongly a failure message of a fault run suggests a bug in the product.
+
+    PROMISE means that a guarantee was broken. UNREST means only that the cluster did not become
+    idle. NOTHING means that the message is no evidence of a bug.
+    """
 
     PROMISE = "breaks a promise"
     UNREST = "does not come to rest"
@@ -91,7 +95,7 @@ class Run:
         return next((violation for violation in self.violations if weight(violation) is wanted), "")
 
     def as_control(self) -> Control:
-        """Return the `Control` outcome of this run, assuming that no bug was planted."""
+        """Interpret this run as a control run, which has no planted bug and so should pass."""
         if self.code == 0 and not self.violations:
             return Control.PASSED
         weights = {weight(violation) for violation in self.violations}
@@ -139,9 +143,10 @@ class Result:
 
 @dataclass(slots=True)
 class Trials:
-    """Performs fault runs with planted bugs, and compares them with runs without a bug.
+    """Tries out whether fault runs find planted bugs.
 
-    The run without a bug is performed only once for each set of options.
+    A run that fails is compared with a control run, which has no planted bug. Control runs are
+    cached by their options.
     """
 
     carry_out: Callable[[str, RunOptions], Run]
@@ -159,9 +164,9 @@ class Trials:
         return self._controls[options]
 
     def result(self, name: str, choices: Iterable[RunOptions]) -> Result:
-        """Test the planted bug `name` with each of `choices`, until a run finds the bug.
+        """Plant the bug `name`, and perform fault runs until one of them finds it.
 
-        Returns the result of the last run.
+        `choices` has the options for each run to try. Returns the result of the last run performed.
         """
         last: Result | None = None
         for options in choices:

@@ -55,9 +55,10 @@ class Nemesis:
     """The number of times that two faults were injected simultaneously."""
 
     def strike(self, kind: str, *, overlap: float = 0.0, all_long: bool = False) -> None:
-        """Inject one fault, wait, and heal it.
+        """Inject the fault named `kind`, wait for a random time, and heal the fault.
 
-        With the probability `overlap`, a fault of another category is injected at the same time.
+        `overlap` is the probability of injecting a second fault at the same time. If `all_long` is
+        true, the wait is always a long one, drawn from `LONG_S`.
         """
         second = self.second(kind) if self.random.random() < overlap else None
         with contextlib.ExitStack() as both:
@@ -73,8 +74,9 @@ class Nemesis:
         self.note(f"{kind} healed")
 
     def second(self, kind: str) -> str | None:
-        """Choose a fault from another category to inject together with the fault `kind`.
+        """Choose a second fault to inject at the same time as the fault named `kind`.
 
+        The two never share a category in `SORTS`; for example, they are not both network faults.
         Returns None if `kind` must be injected alone.
         """
         if kind in ALONE:
@@ -339,7 +341,10 @@ def _power_loss(managers: Callable[[Nemesis], Sequence[FaultManager]]) -> Fault:
 
 
 def _broken_disk(breaks: Callable[[FaultManager], object]) -> Fault:
-    """Return a fault that breaks a running manager's disk, and later reboots the manager."""
+    """Build a fault that damages a random manager's disk by calling `breaks(manager)`.
+
+    When the fault ends, the disk is repaired and the manager is restarted.
+    """
 
     @contextlib.contextmanager
     def fault(nemesis: Nemesis) -> Iterator[str]:

@@ -25,10 +25,10 @@ Place = tuple[str, str, str]
 
 @dataclass(frozen=True, slots=True)
 class Sight:
-    """An observed change of a secret file on an agent.
+    """One sighting of a changed secret file: when, where, and with which content.
 
-    `mark` is the unique first line of the new value. It is "" if the file is missing, and BROKEN if
-    the file is incomplete.
+    Every test value has a unique first line, which is stored here as `mark`. The mark is "" for a
+    missing file, and BROKEN for an incomplete file.
     """
 
     at: float
@@ -39,10 +39,10 @@ class Sight:
 
 
 def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
-    """Return the result of `read`, or None if the file at `place` does not exist.
+    """Call `read` to read the file at `place`, and retry if the file was swapped meanwhile.
 
-    An agent empties a file when it removes the file, so a concurrent reader can get empty data. To
-    avoid this, `read` is retried if the file was removed or replaced during the call.
+    Agents truncate the files that they remove, so a read at that moment could return empty data.
+    Returns None if the file does not exist.
     """
     while (before := _identity(place)) is not None:
         try:
@@ -91,7 +91,10 @@ class Removals:
         self._removed: set[tuple[int, str]] = set()
 
     def take(self, place: Path) -> bool:
-        """Return whether `place` or its directory was removed since the last call with `place`."""
+        """Return whether the file at `place` was removed since this was last asked about it.
+
+        The first call starts watching the file. Removing the file's directory also counts.
+        """
         before = self._watches.get(place, -1)
         watch = self._watches[place] = self._libc.inotify_add_watch(
             self._events, bytes(place.parent), self._MOVED_FROM_OR_DELETE

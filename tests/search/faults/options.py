@@ -25,7 +25,10 @@ class Options:
     keep: bool
 
     def select(self, names: Iterable[str]) -> list[str]:
-        """Return the names of the faults or admin tasks that `--only` selects."""
+        """Filter `names` down to those that start with a prefix given with `--only`.
+
+        Without `--only`, all are returned. The names are those of faults or admin tasks.
+        """
         return [name for name in names if not self.only or name.startswith(self.only)]
 
     def replay(self) -> str:

@@ -33,10 +33,10 @@ Judge = Callable[[Change], Iterator[str]]
 def record_faults(
     events: Iterable[Event], timeline: Timeline, refused: Collection[tuple[str, int]]
 ) -> Iterator[str]:
-    """Replay the record changes in `events`, and yield a message for each violated guarantee.
+    """Replay the store's history in `events`, and yield a message for each broken guarantee.
 
-    `refused` has a (secret name, version) pair for each version that fails its service's health
-    check.
+    `timeline` says which files each task should have had. `refused` lists the (secret name,
+    version) pairs that the test wrote in order to fail a health check.
     """
     records = Records()
     for revision, _, changes in events:
@@ -135,10 +135,11 @@ def is_paused_by_exposure(rollout: Body) -> bool:
 
 
 def _check_exposed_rollback(change: Change, secret: Body) -> Iterator[str]:
-    """Yield a message if a failed rollout handles an exposed version wrongly.
+    """Check that a failed rollout of `secret` never goes back to a stolen version by itself.
 
-    A failed rollout can automatically roll back to the old version. If that version is exposed, the
-    rollout must pause instead. It must not pause for this reason if the version is not exposed.
+    A failed rollout can roll back automatically. It must pause instead if the old version is
+    exposed, meaning that an evicted node had it. Yield a message if the rollout rolls back to an
+    exposed version, or pauses because of an exposure that does not exist.
     """
     body, number = change.body, change.body["before_version"]
     if is_paused_by_exposure(body) and not _is_exposed(secret, number):
@@ -157,9 +158,10 @@ def _is_exposed(secret: Body, number: int) -> bool:
 
 
 def _check_canaries(was: Body | None, body: Body) -> Iterator[str]:
-    """Yield a message if a rollout goes beyond its canaries before they have passed.
+    """Check that a rollout updates only its canary tasks until these have proved healthy.
 
-    `was` and `body` are the rollout's record before and after a change.
+    `was` is the rollout's record before a write, and `body` is the record afterwards. Yield a
+    message if too many tasks got the change.
     """
     if was is None or body["policy"] is None or body["canary_passed"] or not is_holding(body):
         return
@@ -210,13 +212,15 @@ _JUDGES: Final[Mapping[str, Judge]] = {
 def manifest_faults(
     messages: Sequence[Mapping[str, Any]], node_id: str, timeline: Timeline, last: int
 ) -> Iterator[str]:
-    """Yield a violation for each manifest that disagrees with the store at the same revision.
+    """Check that a node was sent exactly the files that the store assigned to it.
 
-    There is one exception. A manager must store a receipt before it sends a file. Until all of a
-    service's new files have receipts, a delta leaves that service's old files in place
+    `messages` is the log of the node `node_id`. Each manifest in it is compared with `timeline` at
+    the manifest's revision, and each difference is yielded. `timeline` ends at revision `last`, so
+    later manifests are skipped.
+
+    A manager cannot send a file before its receipt is stored. A service therefore keeps its old
+    files in a delta until all its new files have receipts
     (docs/design/internals.md#order-of-deliveries).
-
-    `last` is the newest revision in `timeline`; later manifests are skipped.
     """
     before: set[tuple[str, str, int]] = set()
     for message in messages:
@@ -245,10 +249,10 @@ def manifest_faults(
 def exposure_faults(
     store: Mapping[str, Any], receipts: Iterable[tuple[str, int, str]]
 ) -> Iterator[str]:
-    """Yield a message for each version that should be marked as exposed, but is not.
+    """Check that every secret version that an evicted node received is marked as exposed.
 
-    A version must be marked if an evicted node had it, unless the version is retired. `receipts`
-    has (secret id, version, node id) tuples.
+    Yield a message for each unmarked version, unless it is retired. `store` is a dump of the store,
+    and `receipts` lists the deliveries as (secret id, version, node id).
     """
     unmarked = {(secret_id, version) for secret_id, version in store["unmarked"]}
     for secret_id, version, node_id in receipts:

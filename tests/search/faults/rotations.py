@@ -1,10 +1,10 @@
 """Two seeded random clients: one tests staged rollouts, the other tests rotation hooks.
 
-The secret `GATED` belongs to a service whose health check rejects specially marked values. The
-rollout of such a value must roll back.
+The first client rotates the secret `GATED`, whose rollouts must pass a health check. Some values
+fail that check on purpose, and their rollouts must roll back.
 
-The cluster rotates the secret `HOOKED` with a hook. Each value of `HOOKED` that a node requests is
-recorded, and later compared with the values that the third party accepted.
+The second client has the cluster rotate the secret `HOOKED` through a hook. It also requests the
+value as a node would. The test later checks that the third party accepted each value received.
 """
 
 import threading
@@ -28,9 +28,9 @@ HOOKED_SERVICE: Final = "y0"
 """The service that uses the secret `HOOKED`; it also gets a certificate."""
 FIRST_CREDENTIAL: Final = b"the first credential"
 REFUSED: Final = "-no"
-"""The text that is put into a secret's value to make the service's health check fail.
+"""A marker in a value of the secret `GATED` that makes the health check refuse the value.
 
-It fails because the check expects hexadecimal digits after the hyphen.
+The check accepts only the secret's name, a hyphen, and hexadecimal digits.
 """
 EVERY_S: Final = 60.0
 OVERLAP_S: Final = 5.0
@@ -44,7 +44,11 @@ REST_S: Final = 300.0
 
 
 def gated_draft() -> dict[str, Any]:
-    """Return the spec of a service whose health check fails if its secret contains `REFUSED`."""
+    """Return the request body that creates the service for the secret `GATED`.
+
+    The service rolls changes out to canaries first. Its health check fails if the secret's value
+    contains `REFUSED`, and the rollout then rolls back.
+    """
     pattern = f"^{GATED}-[0-9a-f]*$"
     return {
         "name": GATED_SERVICE,
@@ -154,9 +158,10 @@ class Rotations:
                 return
 
     def _write(self, client: Client, action: str, *, refused: bool) -> str | None:
-        """Create or rotate the secret `GATED`; return the rollout's id, or None if unknown.
+        """Write a new value to the secret `GATED`; return the rollout's id, or None if unknown.
 
-        If `refused` is true, the new value fails the service's health check.
+        `action` is "create" or "rotate". If `refused` is true, write a value that the service's
+        health check will refuse.
         """
         mark = f"{GATED}{REFUSED if refused else '-'}{client.random.randbytes(8).hex()}"
         self.workload.values[mark] = (GATED, None)
@@ -195,9 +200,10 @@ class Rotations:
         self._stop.wait(client.random.uniform(0, 0.8))
 
     def issue(self, client: Client) -> bytes | None:
-        """Request the secret `HOOKED` with a node's certificate; return the value, or None.
+        """Pose as a random node, and ask a manager to issue the value of the secret `HOOKED`.
 
-        The value's digest and the request's start and end times are appended to `issued`.
+        Return the value, or None if the request fails. A successful request is recorded in
+        `self.issued`, with its times and the value's digest.
         """
         agent = client.random.choice(self.workload.cluster.agents)
         asking = self.workload.issue_caller(agent.name)
@@ -214,11 +220,11 @@ class Rotations:
     # --- at rest ---
 
     def come_to_rest(self) -> list[str]:
-        """Finish all open rollouts as an operator would; return a message for each stuck rollout.
+        """Bring all rollouts to an end after the test; return a message for each that is stuck.
 
-        A failed rollout pauses if rolling back would restore an exposed version. This method then
-        rotates the secret to a healthy value. `promises.py` checks that the version really was
-        exposed.
+        Paused rollouts are resumed. A rollout cannot end if its new version is unhealthy and its
+        old version is exposed. As an operator would, this method then rotates the secret to a
+        healthy value. `promises.py` checks that the old version really was exposed.
         """
         cluster = self.workload.cluster
         cluster.ok("DELETE", f"/v1/secrets/{HOOKED}/schedule")
@@ -249,9 +255,10 @@ class Rotations:
         ]
 
     def faults_at_rest(self, store: dict[str, Any]) -> Iterator[str]:
-        """Yield a message if a node's file still has an unhealthy or outdated value.
+        """Check the nodes' files once the cluster is idle, and yield a message for each error.
 
-        `store` is the output of `store_reader`, taken after all deliveries have finished.
+        No node may be left with an unhealthy value of `GATED`, or an outdated value of `HOOKED`.
+        `store` is a dump of the store, made by `store_reader`.
         """
         agents = {agent.name: agent for agent in self.workload.cluster.agents}
         for agent in agents.values():
@@ -265,9 +272,9 @@ class Rotations:
             yield f"a file of {HOOKED} is not what is in use"
 
     def _in_use(self, client: Client, agents: Sequence[AgentProcess]) -> bool:
-        """Return whether all `agents` have the current value of the secret `HOOKED`.
+        """Return whether the current value of the secret `HOOKED` is in use everywhere.
 
-        Returns False if the third party does not accept that value.
+        The third party must accept the value, and all `agents` must have it in their files.
         """
         value = self.issue(client)
         if value is None:
