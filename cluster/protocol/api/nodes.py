@@ -44,7 +44,11 @@ class Node(TypedDict):
 
 
 class NodeDetails(Node):
-    """A node's status, with the number of versions sent to it but not yet acknowledged."""
+    """A node's status, with details about pending deliveries.
+
+    `unacknowledged` counts the versions that were sent to the node, but that the node has not
+    confirmed yet.
+    """
 
     unacknowledged: NotRequired[int]
     unacknowledged_since: NotRequired[str | None]

@@ -43,9 +43,9 @@ class Operator(Written):
 
 
 class NewOperator(Operator, OneTimeToken):
-    """A newly added operator, with the one-time token that gets them a certificate.
+    """A new operator, and the one-time token with which they can get a certificate.
 
-    `token` is null if the request was a retry of a request that had already succeeded.
+    The token is returned only once. If a successful request is repeated, `token` is null.
     """
 
     token_expires_at: str
@@ -74,7 +74,11 @@ def add_operator(*, body: OperatorDraft) -> NewOperator:
 
 @operation("POST", "/v1/operators/{name}/token", status=201)
 def add_operator_again(name: str) -> NewOperator:
-    """Revoke an operator's certificates; the response has a new one-time enrolment token."""
+    """Make an existing operator enrol again.
+
+    The operator's certificates are revoked. The response has a one-time token with which the
+    operator can get a new certificate.
+    """
 
 
 @operation("GET", "/v1/operators")

@@ -18,8 +18,9 @@ from strongroom.cluster.protocol.api.service_specs import ServiceDraft
 class SecretPlan(Body):
     """Several planned changes to one secret, to be validated together.
 
-    Making the changes takes several requests. `labels` and `confine` apply only if `is_new` is
-    true.
+    A client needs several requests to make these changes. With a plan, it can find errors before it
+    changes anything. `is_new` means that the secret would be created. Only then are `labels` and
+    `confine` used.
     """
 
     is_new: bool = False
@@ -29,7 +30,7 @@ class SecretPlan(Body):
     schedule: ScheduleDraft | None = None
     ends_schedule: bool = False
     abandoned_version: int | None = None
-    """The number of a version whose pending revocation is to be cancelled."""
+    """The number of an old version that the secret's hook should stop trying to revoke."""
 
 
 class ServicePlan(Body):
@@ -55,9 +56,9 @@ class NodePreview(RestrictionImpact):
 
 @operation("POST", "/v1/nodes/{name}/preview")
 def preview_node(name: str, *, body: NodeChange) -> NodePreview:
-    """Show which tasks a change of a node's labels or availability would end.
+    """Preview a change to a node's labels or availability.
 
-    The node is not changed.
+    The response lists the tasks that would stop. The node is not changed.
     """
 
 

@@ -6,9 +6,10 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 
 
 class RecoveryKeyDraft(Body):
-    """A request to add a recovery key, with only the key material that the cluster stores.
+    """A request to add a recovery key.
 
-    The private key, which decrypts backups, is never sent.
+    The request does not contain the private key that decrypts backups. That key stays with the
+    client.
     """
 
     public_key: bytes

@@ -9,8 +9,8 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 class RestrictionChange(Body):
     """A request to change which services a node accepts, or which nodes may get a secret.
 
-    For a node, `add` and `remove` list service labels as `KEY=VALUE`. For a secret, they list node
-    constraints.
+    For a node, each entry of `add` and `remove` is a label (`KEY=VALUE`) of the services that the
+    node accepts. For a secret, each entry is a constraint that a node must satisfy.
     """
 
     add: Sequence[str] = ()
@@ -37,7 +37,8 @@ class AffectedTask(TypedDict):
 class RestrictionImpact(Written):
     """The effects of changing which services or secrets a node may have.
 
-    It lists the tasks that the change stops, and the services and nodes that still have access.
+    `tasks` lists the tasks that the change stops. `tagged_services` and `retaining_nodes` warn of
+    access that unexpectedly remains.
     """
 
     tasks: list[AffectedTask]
@@ -46,14 +47,15 @@ class RestrictionImpact(Written):
     tagged_services: list[str]
     """Other teams' services that could still run on the node after it is reserved.
 
-    A reserved node accepts every service with a certain label. These services already have that
-    label, although an operator who controls them has no rights to it.
+    A node that is reserved for a label accepts every service with that label. But before the
+    reservation, anyone could use the label as a mere tag. Each listed service has the label, and is
+    controlled by someone who has no rights to the label.
     """
     retaining_nodes: list[str]
-    """The nodes that keep files which the change would otherwise remove.
+    """The nodes that lose access through this change, but keep their files for now.
 
-    These files contain lost versions, which a restored backup lacks. They stay until an admin
-    discards the lost versions.
+    After a restore, a node may have versions that the backup lacks. The node keeps those files
+    until an admin discards the lost versions.
     """
     needs_confirmation: bool
 
@@ -81,7 +83,10 @@ class Confinement(RestrictionImpact):
 
 @operation("POST", "/v1/nodes/{name}/reservation/preview")
 def preview_reservation(name: str, *, body: RestrictionChange) -> Reservation:
-    """Show which tasks a change of a node's reservation would end. Nothing is changed."""
+    """Preview a change to which services a node accepts.
+
+    The response lists the tasks that would stop. Nothing is changed.
+    """
 
 
 @operation("PATCH", "/v1/nodes/{name}/reservation")
@@ -91,7 +96,10 @@ def update_reservation(name: str, *, body: RestrictionChange) -> Reservation:
 
 @operation("POST", "/v1/secrets/{name}/confinement/preview")
 def preview_confinement(name: str, *, body: RestrictionChange) -> Confinement:
-    """Show which tasks a change of a secret's confinement would end. Nothing is changed."""
+    """Preview a change to which nodes may get a secret.
+
+    The response lists the tasks that would stop. Nothing is changed.
+    """
 
 
 @operation("PATCH", "/v1/secrets/{name}/confinement")

@@ -19,8 +19,9 @@ from strongroom.cluster.protocol.api.declaration import Body, Written, operation
 class Right(TypedDict):
     """An access right that an admin must review, such as a join token or a team's grant.
 
-    `command` has the arguments of a `strongroom` command. For a right that a restore disabled, the
-    command enables it again. For a right that a removed operator created, the command removes it.
+    `command` is a suggested `strongroom` command, as a list of arguments. If a restore disabled the
+    right, the command enables it again. If a removed operator left the right behind, the command
+    removes it.
     """
 
     id: str
@@ -45,10 +46,11 @@ class RightChoice(Body):
 
 
 class DecidedRight(Written):
-    """The response to enabling or removing a right that a restore or recovery disabled.
+    """The response after an admin has enabled or removed a suspended right.
 
-    A whole group of image signatures is reviewed as one right, and a large group takes several
-    requests. `remaining` counts the signatures that are left. Repeat the request until it is 0.
+    One request is normally enough. The exception is image signatures: an admin decides on a whole
+    group at once, but one request processes only a limited number. `remaining` counts the
+    unprocessed signatures. Repeat the request until `remaining` is 0.
     """
 
     id: str
@@ -56,9 +58,10 @@ class DecidedRight(Written):
 
 
 class Leftover(Right):
-    """An object that a removed operator created and that still gives access, such as a token.
+    """An object that still gives access after its creator was removed, such as a join token.
 
-    If the removed operator had added other operators, their objects count too.
+    This also applies indirectly. If Alice added the operator Bob and is then removed, the objects
+    that Bob created are Alice's leftovers too.
     """
 
     left_by: str
@@ -74,9 +77,10 @@ class LeftoverList(TypedDict):
 
 
 class LeftoverChoice(Body):
-    """A request to keep objects that a removed operator created and that still give access.
+    """A request to keep leftovers: objects of a removed operator that still give access.
 
-    `ids` selects the objects. If `ids` is empty, all such objects of `operator` are selected.
+    `operator` names the removed operator. `ids` selects the leftovers to keep, and an empty list
+    selects them all.
     """
 
     operator: str
