@@ -19,7 +19,10 @@ _STANDARD_INPUT: Final = frozenset({"-", "/dev/stdin", "/dev/fd/0"})
 
 
 def check_standard_input(*sources: str | None) -> None:
-    """Raise InvalidRequest if more than one of the backups and keys comes from standard input."""
+    """Raise InvalidRequest if a command would have to read standard input more than once.
+
+    `sources` holds the file names that the user gave for backups and keys.
+    """
     if sum(source in _STANDARD_INPUT for source in sources) > 1:
         raise InvalidRequest(
             "only one backup or key can come from standard input; name a file for the other"

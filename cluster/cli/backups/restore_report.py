@@ -28,7 +28,11 @@ def choose_context_name(files: ContextFiles, wanted: str | None) -> str:
 
 
 def print_restore_report(args: Namespace, result: api.Restored, as_of: str, context: str) -> None:
-    """Print what was restored, and the commands that admit the backup's nodes and operators."""
+    """Print the result of a restore, and the commands that the operator should run next.
+
+    The commands give the backup's nodes and operators access again. `as_of` says when the backup
+    was made. `context` is the name of the new context for the restored cluster.
+    """
     say(f"the cluster of {as_of} is restored")
     say(f"you are operator {args.operator} (admin), and the only one; context {context} is ready")
     if args.new_unlock_key_file is not None:
@@ -48,7 +52,10 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
 
 
 def print_recovery_report(review: api.Review, admin_socket: str) -> None:
-    """Print who still has access after a quorum recovery, and how to admit the others."""
+    """Print who still has access after a quorum recovery, and how to let the others back in.
+
+    If root must run the suggested commands, they use the socket path in `admin_socket`.
+    """
     rights, nodes = review.get("rights", []), review.get("waiting_nodes", [])
     if operators := ", ".join(review["operators"]):
         which = "the admitted" if nodes else "all"
@@ -93,11 +100,13 @@ def advise_on_old_passwords(names: Sequence[str], context: str | None = None) ->
 
 
 def _select_context(context: str) -> PrintedCommands:
-    """Return an object that prints suggested commands for the restored cluster.
+    """Make sure that the commands suggested after a restore will reach the restored cluster.
 
-    The commands must use `context`. If that is not the default context, a `context use` command is
-    printed first. If the environment selects another context, each command gets `--context`
-    instead.
+    `context` is the name of that cluster's context. If it is not the default context, this function
+    prints a `context use` command. An environment variable can override that command; in that case,
+    each suggested command gets `--context` instead.
+
+    Returns the object that prints the suggested commands.
     """
     settings, for_people = read_settings(), sys.stdout.isatty()
     if settings.context not in {None, context}:

@@ -159,7 +159,7 @@ def print_files(
     """Print a table of delivered files, and warn about errors of their Docker volumes.
 
     `place_of` returns the node and volumes of a row. If any file is in a volume, an extra column
-    lists the containers that read it.
+    lists the containers that read it. The other arguments are passed on to `print_rows`.
     """
     # A waiting task has no volumes, nor has a response of an older manager.
     if any(place_of(row)[1] for row in rows):
@@ -204,7 +204,8 @@ def _containers_cell(volumes: Sequence[Volume]) -> str:
 def _describe_readers(volume: Volume) -> str:
     """Return the names of the containers that read a volume, for a table cell.
 
-    Containers that do not see the current file are left out. The volume's error message names them.
+    A container that still sees an outdated file is not listed here. It is named in the volume's
+    error message instead.
     """
     none = "none reads it" if volume.get("error") else "none runs"
     return " ".join(volume["containers"]) or none
@@ -334,8 +335,9 @@ def _fetch_exposure(
 ) -> api.NodeExposure | None:
     """Ask a manager which secrets an evicted node has received.
 
-    The result always lists every secret, and the versions that are still in use. Older versions are
-    added only up to a size of `max_bytes`. Returns None if the managers are unavailable.
+    `response` is the manager's response to the eviction, and identifies the node. The result always
+    lists every secret, and the versions that are still in use. Older versions are added only up to
+    a size of `max_bytes`. Returns None if the managers are unavailable.
     """
     try:
         return connection.send(api.show_node_exposure(response["id"], max_bytes=max_bytes))
@@ -398,10 +400,12 @@ def _wait_for_rotations(
 def _present_outcomes(
     exposure: api.NodeExposure, report: Mapping[str, api.SecretOutcome]
 ) -> dict[str, api.SecretOutcome]:
-    """Map the name of each secret that an evicted node had to its current rotation status.
+    """Return how far the rotation of each of an evicted node's secrets has got, by name.
 
-    The status comes from `exposure`. Older managers do not send it, so it is then derived from
-    `report`, which has each secret's previous status.
+    `exposure` is a manager's latest response about the node, and normally includes these statuses.
+    Older managers omit them. In that case, a secret counts as still rotating if the node had the
+    version that is primary now. The other fields are then copied from the earlier statuses in
+    `report`.
     """
     if "secrets" in exposure:
         return {row["secret"]: row for row in exposure["secrets"]}

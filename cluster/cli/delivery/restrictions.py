@@ -15,9 +15,10 @@ _FORMAT_WITH_CONFINEMENT = 3
 
 
 def update_reservation(args: Namespace, *, has_other_changes: bool) -> ExitCode | None:
-    """Change a node's reservation.
+    """Apply `--reserve` and `--reserve-rm`, which limit the services that a node may run.
 
-    Returns the exit code, or None if the command still has other changes to apply.
+    `has_other_changes` is true if the command also has other flags to apply. Returns None if the
+    command should go on to apply them, or else the exit code.
     """
     connection = connect(args)
     change = api.RestrictionChange(add=args.reserve, remove=args.reserve_rm)
@@ -50,9 +51,10 @@ def print_node_preview(args: Namespace, node: NodePreview) -> None:
 
 
 def update_confinement(args: Namespace, *, has_other_changes: bool) -> ExitCode | None:
-    """Change a secret's confinement.
+    """Apply `--confine` and `--confine-rm`, which limit the nodes that may get a secret.
 
-    Returns the exit code, or None if the command still has other changes to apply.
+    `has_other_changes` is true if the command also has other flags to apply. Returns None if the
+    command should go on to apply them, or else the exit code.
     """
     connection = connect(args)
     change = api.RestrictionChange(add=args.confine, remove=args.confine_rm)
@@ -85,10 +87,10 @@ def require_confinement(connection: Connection) -> None:
 
 
 def describe_tagged(service: str) -> str:
-    """Return the warning that `service` could unexpectedly run on a reserved node.
+    """Return the warning that an outsider's service could run on a reserved node.
 
-    The service already has the label that the node requires. But it is controlled by operators who
-    have no rights to that label.
+    For example, a node is reserved for `team=shop`. Another team's service is already tagged with
+    that label, so the reservation does not keep it off the node. `service` is that service's name.
     """
     return (
         f"service {service} has the label already, so it may run there, but operators without "
@@ -101,6 +103,8 @@ def _ask_for_consent(
     args: Namespace, preview: api.RestrictionImpact, outcome: str, question: str
 ) -> bool:
     """Show the effects of a reservation or confinement, and ask for confirmation if required.
+
+    `outcome` describes the restriction after the change, for `--dry-run`. `question` is the prompt.
 
     Returns whether to apply the change, which is False for `--dry-run`. Raises InvalidRequest if
     the operator declines.

@@ -234,7 +234,10 @@ After this time, a warning says that they may still use the old value.
 """
 _NAMED: Final = 10
 _WAITING: Final = frozenset({"pending", "gone"})
-"""The task states that are not worth printing when a task is first seen."""
+"""The task states that are printed only if a task changes to them from another state.
+
+A task that is already in such a state at the first poll is not worth a line of output.
+"""
 
 
 class Change(NamedTuple):
@@ -262,9 +265,9 @@ def follow(
 ) -> ExitCode:
     """Wait for the rollout of a change, print the result, and return the exit code.
 
-    `what` describes the change in messages, such as "version 3". `wanted` is the final state that
-    counts as success for a staged rollout. `service` names the changed service, so that a lack of
-    nodes for its tasks can be reported.
+    `what` names the change in messages, such as "version 3". `wanted` is the state in which the
+    rollout should end: "finished", or "rolled_back" for a rollback. If a service was changed, pass
+    its name as `service`. The user is then told if its tasks have no node to run on.
     """
     if args.detach or change.rollout is None:
         return _report(args, change, None, f"{what} is stored; not waiting for nodes")
@@ -454,7 +457,11 @@ def _describe_success(progress: api.RolloutProgress, what: str) -> str:
 def _report_stop(
     args: Namespace, change: Change, progress: api.RolloutProgress, what: str, wanted: str
 ) -> ExitCode:
-    """Report a rollout that was paused, rolled back or incomplete, and advise what to run."""
+    """Report a rollout that stopped without full success, and return the exit code.
+
+    The rollout may be paused or rolled back, or may have missed some nodes. `what` names the
+    change, such as "version 3". `wanted` is the state in which the rollout should have ended.
+    """
     reason, rollout = progress.get("reason"), change.rollout
     if reason and is_for_people(args):
         from strongroom.cluster.client.terminal_table import describe
@@ -500,7 +507,8 @@ def _report_timeout(
 ) -> ExitCode:
     """Report that waiting for a rollout timed out, and return the exit code.
 
-    The message says what the rollout still waits for, and which commands show details.
+    The message says what the rollout still waits for, and which commands show details. `what` names
+    the change, such as "version 3". `shortage` explains why tasks have no node to run on, or is "".
     """
     if args.format == "json":
         print_json({**change.output, "progress": progress})

@@ -22,8 +22,9 @@ from strongroom.cluster.protocol.errors import AlreadyExists, ClusterError, Inva
 def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> Iterator[None]:
     """Set the signing policy of a service or secret that the `with` block will create.
 
-    This way, the new object never exists without its policy. `preview` is the request that
-    validates the new object. If the validation fails, no policy is set.
+    The policy is set first, so that the new object is never unprotected. `kind` is "service" or
+    "secret". `preview` is a dry run of the request that creates the object. If the dry run fails,
+    no policy is set. Does nothing without `--signed-by`.
     """
     if not args.signed_by:
         yield
@@ -52,6 +53,9 @@ def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> I
 
 def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> bool:
     """Show the effects of changing a signing policy, and ask for confirmation if required.
+
+    `kind` is "service" or "secret". `has_other_changes` is true if the command also changes
+    something else, in which case `--dry-run` is refused.
 
     Returns whether to apply the change, which is False for `--dry-run`. Raises InvalidRequest if
     the operator declines.
@@ -97,9 +101,10 @@ def _fetch_impact(args: Namespace, kind: str) -> tuple[api.SigningPolicy, list[s
 
 
 def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> ExitCode | None:
-    """Change the signing policy of a service or secret.
+    """Apply `--signed-by` and `--signed-by-rm` to the signing policy of a service or secret.
 
-    Returns the exit code, or None if the command still has other changes to apply.
+    `kind` is "service" or "secret". `has_other_changes` is true if the command also has other flags
+    to apply. The result is then None; otherwise it is the exit code.
     """
     change = api.SigningPolicyUpdate(add=args.signed_by, remove=args.signed_by_rm)
     policy = connect(args).send(api.update_signing_policy(kind, args.name, body=change))

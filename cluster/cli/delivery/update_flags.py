@@ -30,7 +30,11 @@ _POLICY: Final = {
 
 
 def add_policy_flags(parser: Parser, prefix: str = "", suffix: str = "") -> None:
-    """Add the flags of an update policy; `suffix` is appended to their help."""
+    """Add the flags that control how a change is rolled out, such as `--canary`.
+
+    `prefix` goes before each flag's name: "update-" gives `--update-canary`. `suffix` is appended
+    to each help text.
+    """
     for name, (read, metavar, help_text) in _POLICY.items():
         parser.add_argument(
             f"--{prefix}{name}", type=read, metavar=metavar, help=f"{help_text}{suffix}"
@@ -105,14 +109,20 @@ def command_of(given: Sequence[Sequence[str]]) -> list[str]:
 
 
 def _split_line(line: str, more: Sequence[str]) -> list[str]:
-    """Convert a command line to an argument list, with `/bin/sh -c` if it needs a shell."""
+    """Convert a command line to an argument list, and append the arguments in `more`.
+
+    If `line` needs a shell, the result runs it with `/bin/sh -c`.
+    """
     if line.startswith("/") and shlex.join(line.split()) == line:
         return [*line.split(), *more]
     return ["/bin/sh", "-c", " ".join([line, *map(shlex.quote, more)])]
 
 
 class _Typed(tuple[str]):
-    """Marks a flag value that was given as a plain word, and not as a JSON list."""
+    """A single argument that the user typed as plain text, instead of as a JSON list.
+
+    `command_of` checks for this class, because it refuses a plain program name with spaces.
+    """
 
     __slots__ = ()
 
@@ -157,7 +167,10 @@ def given_update(args: Namespace, present: UpdatePolicy | None) -> UpdateDraft |
 
 
 def given_health(args: Namespace, present: Health | None) -> HealthDraft | None:
-    """Return the health check with the flags applied, or None if no flag changes it."""
+    """Return the health check that results from applying the `--health-*` flags.
+
+    `present` is the service's current health check, if any. Returns None if no flag changes it.
+    """
     timing = HealthDraft(
         interval_s=args.health_interval,
         timeout_s=args.health_timeout,

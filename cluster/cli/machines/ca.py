@@ -162,9 +162,9 @@ def _start_root(args: Namespace, connection: Connection) -> api.AuthorityRotatio
 
 
 def _follow_intermediates(connection: Connection, *, prints_progress: bool) -> None:
-    """Wait until the control CA and the workload CA have been replaced.
+    """Wait until both intermediate CAs (control and workload) have been replaced.
 
-    Replacing the root CA starts both rotations, which run concurrently.
+    A rotation of the root CA starts the rotations of these two CAs, which run concurrently.
     """
     for role in ("control", "workload"):
         for row in _fetch_authorities(connection):
@@ -185,7 +185,11 @@ def _fetch_authorities(connection: Connection) -> list[api.AuthorityState]:
 def _wait_for_rotation(
     connection: Connection, role: str, authority: str, *, prints_progress: bool
 ) -> None:
-    """Wait until the new authority has replaced the old one, and print the progress."""
+    """Wait until the rotation of a certificate authority (CA) has finished.
+
+    `role` says which CA is being replaced, such as "control". `authority` is the id of the new CA.
+    Raises NotFound if another rotation replaces the new CA in the meantime.
+    """
     clock, step, since_s, named = connection.clock, None, 0.0, False
     while True:
         rows = _fetch_authorities(connection)
