@@ -32,7 +32,7 @@ class VersionState(StrEnum):
 
 
 class HookCheck(msgspec.Struct, frozen=True):
-    """Whether a manager verified a hook's result by trying to log in at the third party."""
+    """Says whether a test login confirmed that a hook's password change took effect."""
 
     checked: bool
     reason: str = ""
@@ -45,31 +45,40 @@ class Revoked(msgspec.Struct, frozen=True):
     at: float
     check: HookCheck
     open_sessions: int | None = None
-    """The number of connections that were still open at the third party; None if unknown.
+    """How many connections to the third party were open after the revocation; None if unknown.
 
-    These connections may have logged in with the revoked version.
+    Some of them may have logged in with the revoked password, and still have access.
     """
 
 
 class OwedRevocation(msgspec.Struct, frozen=True):
-    """A replaced version that a hook must still revoke, because the third party may accept it."""
+    """A revocation that is still to be done.
+
+    `version` has been replaced, but the third party may accept it until `hook` revokes it there.
+    """
 
     version: VersionNumber
     hook: str
     operation: str
-    """The operation id that is passed to the hook; it is the same in every attempt."""
+    """An id for this revocation. The hook gets the same id on every retry."""
     successor: VersionNumber | None = None
-    """The version that takes over at the third party; None until the hook has confirmed it."""
+    """The version whose credential must stay valid when `version` is revoked.
+
+    None until the hook has confirmed that the third party accepts such a replacement.
+    """
     is_rollback: bool = False
-    """Whether the version comes from a failed rotation, so the hook is called with `rollback`."""
+    """True if a failed rotation created `version`.
+
+    The hook is then called with the action `rollback` instead of `retire`.
+    """
     attempts: int = 0
     next_try_at: float = 0.0
     error: str = ""
     """Why the last attempt to revoke the version failed."""
     is_by_hand: bool = False
-    """Whether this revocation is independent of any automatic rotation.
+    """True if an operator replaced the version, by supplying a new value or rolling back.
 
-    That is the case after an operator has supplied a new value or rolled the secret back.
+    It becomes false when an automatic rotation takes over the revocation.
     """
 
 
@@ -90,14 +99,18 @@ class QueuedRotation(msgspec.Struct, frozen=True):
 
 
 class ValueMark(msgspec.Struct, frozen=True):
-    """A digest with which an operator can check whether a secret still has an imported value.
+    """A digest of a secret value, stored when the value is imported.
 
-    The API never returns the digest.
+    When the import is repeated, the client sends its digest, and the manager says whether the two
+    match. The API never returns the stored digest.
     """
 
     digest: bytes
     mismatches: int = 0
-    """How many times a client has sent a digest that did not match this digest."""
+    """How many comparisons with this digest have failed.
+
+    After too many, the manager stops comparing, so that a client cannot keep guessing the value.
+    """
 
     def __repr__(self) -> str:
         # The digest is no key, but it is derived from the value.
@@ -121,23 +134,27 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     destroyed: bool = False
     """Whether this version's value was deleted, which rules out a rollback to this version."""
     left_turn: int = 0
-    """A counter that records the order in which a secret's versions stopped being primary.
+    """Says in which order the secret's versions ended their turn as the primary version.
 
-    The first version to be replaced gets 1. A version that is primary, or never was primary, has 0.
-    After a rollback, this order differs from the order of the version numbers.
+    The first version to be replaced gets 1, the next gets 2, and so on. The value is 0 if the
+    version is primary now, or never was. Version numbers do not give this order, because a rollback
+    makes an old version primary again.
     """
     taken_back: bool = False
-    """Whether a rollback replaced this version; later rollbacks then skip it by default."""
+    """Whether this version was undone by a rollback.
+
+    A later rollback does not return to such a version, unless the operator names it.
+    """
     exposed_at: float | None = None
     """When a node that had this version was evicted as compromised.
 
     If the version is still in use, the secret must be rotated.
     """
     exposed_by: str = ""
-    """The name of the evicted node that had this version.
+    """The name of the evicted node that had this version, or the constant `FORMER_MANAGER`.
 
-    `backup restore --new-authorities` also marks versions as exposed, and stores the constant
-    `FORMER_MANAGER` here.
+    The constant means that `backup restore --new-authorities` marked the version as exposed. That
+    command assumes that a manager was compromised.
     """
     request_id: str = ""
     """The id of the request that created this version or made it primary again.
@@ -225,16 +242,18 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
     Their values are retained regardless of `keep`.
     """
     other_passwords: tuple[str, ...] = ()
-    """Descriptions of additional passwords that the account at the third party accepts.
+    """Notes on other passwords that also open this secret's account at the third party.
 
-    The hook reported them at the last revocation. They never contain the passwords themselves.
+    The hook reported these notes when it last revoked a version. They describe the passwords, but
+    never contain them.
     """
     confined_to: tuple[str, ...] = ()
     """The constraints that a node must satisfy to get this secret. Added in store format 3."""
     owner_decides: bool = False
-    """Whether rotations ignore the update policies and health checks of other teams' services.
+    """If true, a team that may only use this secret cannot delay or stop its rotation.
 
-    See `control.rules.secrets.ownership`.
+    The rotation ignores the update policies and health checks of that team's services. See
+    `control.rules.secrets.ownership`.
     """
 
 
@@ -274,7 +293,7 @@ class RotationStep(StrEnum):
     REVERT = "revert"
     """The hook did not confirm the new credential, so the old version becomes primary again."""
     ROLLBACK = "rollback"
-    """The third party revokes the new credential."""
+    """The rotation has failed, so the hook revokes the new credential at the third party."""
     DONE = "done"
     FAILED = "failed"
 
@@ -321,7 +340,7 @@ class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     on_failure: FailureAction | None = None
     """What the rollout does when a task fails; overrides the services' update policies."""
     login: HookCheck | None = None
-    """Whether a login with the new version was verified; None until the hook has succeeded."""
+    """Whether a test login confirmed the new credential; None until the hook has succeeded."""
     public_key: str = ""
     """The matching public key, if the new version's value is a generated private key."""
     exposed_at: float | None = None

@@ -76,9 +76,11 @@ class SecretReference(msgspec.Struct, frozen=True):
 def inserted_reference(
     references: Iterable[SecretReference], name: str, *, config: bool = False
 ) -> SecretReference | None:
-    """Return the reference that a template's placeholder `name` stands for, or None.
+    """Find the secret that a template inserts for the placeholder `name`; None if unknown.
 
-    A match on the file name (`target`) takes priority over a match on the secret's name (`source`).
+    `references` are the service's secrets and configs. `name` is compared first with their file
+    names, and then with their own names. If `config` is true, a config is looked up instead of a
+    secret.
     """
     candidates = [reference for reference in references if reference.config is config]
     by_target = [reference for reference in candidates if reference.target == name]
@@ -113,7 +115,10 @@ class UpdatePolicy(msgspec.Struct, frozen=True):
 
 
 class Health(msgspec.Struct, frozen=True):
-    """The health check of a service: exactly one of `command`, `url` and `process`."""
+    """The settings of a service's health check.
+
+    Exactly one of the fields `command`, `url` and `process` is set, and selects the type of check.
+    """
 
     command: tuple[str, ...] = ()
     """The health check command, for which exit status 0 means healthy.
@@ -123,7 +128,7 @@ class Health(msgspec.Struct, frozen=True):
     url: str = ""
     """The loopback http URL that the agent fetches; a 2xx or 3xx status means healthy."""
     process: bool = False
-    """Whether the health check tests that the process of `strongroom-agent exec` is running."""
+    """If true, a task is healthy while the program started by `strongroom-agent exec` runs."""
     interval_s: float = 1.0
     timeout_s: float = 5.0
     retries: int = 3
@@ -132,7 +137,7 @@ class Health(msgspec.Struct, frozen=True):
 
 
 class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The specification of a service."""
+    """A service's settings: which secrets it gets, where it runs, and how it is updated."""
 
     references: tuple[SecretReference, ...] = ()
     constraints: tuple[str, ...] = ()
@@ -157,10 +162,10 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     account: str = ""
     """The Unix account that the service runs as, instead of `uid` and `gid`; set by an admin."""
     own_ids: bool = False
-    """Whether `uid` and `gid` come from the cluster's range of ids for services.
+    """Whether `uid` and `gid` are from the range that the cluster reserves for services.
 
-    If so, each node checks that no other Unix account uses these ids, and otherwise refuses the
-    service. A service whose files are already mounted is not refused.
+    No Unix account on a node should have such an id, because it could read the service's files. A
+    node that finds such an account refuses the service, unless the files are already mounted.
     """
 
 
@@ -199,7 +204,10 @@ class TaskRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     reason: str = ""
     """Why the task was placed on this node, for `service ps`."""
     renewed_in: str = ""
-    """The most recent step of a CA rotation in which the task was issued a certificate."""
+    """The step that a CA rotation was in when the task last got a certificate.
+
+    Certificates issued outside a rotation do not change this field.
+    """
 
 
 def task_id(service_id: ServiceId, node_id: NodeId) -> TaskId:
@@ -241,10 +249,10 @@ class TaskVolume(msgspec.Struct, frozen=True, omit_defaults=True):
     Added in store format 3.
     """
     is_fixed: bool | None = None
-    """Whether the volume's containers keep the secret values that they started with.
+    """True if the volume's containers never get new secret values while they run.
 
-    This happens if a wrapper program reads the files only at startup, and nothing restarts the
-    container. None if unknown. Added in store format 5.
+    This happens if a wrapper program reads the files once, at startup, and nothing restarts the
+    container after a change. None if unknown. Added in store format 5.
     """
     restarts_at_renewal: bool = False
     """Whether each renewal of the service's certificate restarts running containers.
@@ -283,10 +291,10 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     warning: str = ""
     """Why future updates of the task's files will fail, although the current files are fine."""
     fixed_programs: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
-    """The programs that got their secrets as environment variables and are never restarted.
+    """The running programs whose secret values were fixed when they started.
 
-    Each program maps to the names of the secret files for which it has outdated values. Added in
-    store format 5.
+    They got the values as environment variables, and are not restarted after a change. For each
+    program, the dict lists the secret files that have changed since. Added in store format 5.
     """
 
 
@@ -305,9 +313,9 @@ class EndedState(StrEnum):
 class FormerTaskState(StrEnum):
     """Whether a node still needs the files of a task that ended while the node was down.
 
-    The state has no field of its own. It is stored as the end of the sentence in
-    `EndedTask.reason`, such as "node n1 is down", because every release preserves that field. So
-    the enum's values must never change (ADR 0030).
+    The state is stored inside the text of `EndedTask.reason`, because older releases would drop a
+    new field. For example, the text "node n1 is down" means `ABSENT`. So the strings below are
+    stored data, and must never change (ADR 0030).
     """
 
     ABSENT = "is down"
@@ -363,9 +371,10 @@ class TaskHistoryRecord(Record, frozen=True, kw_only=True):
     ended: tuple[EndedTask, ...] = ()
 
     def open_former_tasks(self) -> list[EndedTask]:
-        """Return the ended tasks whose nodes may still need the tasks' files.
+        """Return the tasks that have ended, but whose files may still be in use on their node.
 
-        Only the most recently ended task on each node is considered.
+        A program can keep running on a node that the managers consider down. If several tasks ended
+        on one node, only the latest is considered.
         """
         last = {task.node_id: task for task in reversed(self.ended)}
         return [task for task in last.values() if task.files_state is not None]
