@@ -120,9 +120,12 @@ def _syscall(what: str, number: int, *arguments: int | bytes | None) -> int:
 def new_tmpfs(source: str, options: Mapping[str, str | None], attributes: int) -> int:
     """Create a tmpfs that has no mount point yet, and return its O_PATH file descriptor.
 
-    `options` are tmpfs mount options, with None for an option that takes no value. `attributes` is
-    a mask of MOUNT_ATTR_* flags. An invalid option raises OSError with the kernel's message, such
-    as "tmpfs: Unknown parameter 'noswap'".
+    - `source` is the name that the mount table shows instead of a device.
+    - `options` are tmpfs mount options. Use None for an option that takes no value.
+    - `attributes` is a mask of MOUNT_ATTR_* flags.
+
+    An invalid option raises OSError with the kernel's message, such as "tmpfs: Unknown parameter
+    'noswap'".
     """
     with closing(_syscall("fsopen", _FSOPEN, b"tmpfs", _FSOPEN_CLOEXEC)) as context:
         for key, value in {"source": source, **options}.items():
@@ -234,12 +237,14 @@ def read_signals(descriptor: int) -> list[tuple[int, int, int]]:
 
 
 def forbid_tracing() -> None:
-    """Prevent this process and its children from reading any outside process's memory.
+    """Stop this process and its children from reading other processes' memory or environment.
 
-    This also hides other processes' environment variables. The process enters a Landlock domain
-    that allows all file access, because Landlock forbids tracing processes outside the domain.
-    no_new_privs must be set. Does nothing without Landlock, or before Linux 5.19. Source:
-    landlock(7).
+    This uses Landlock, a sandbox in the Linux kernel. A process inside a Landlock sandbox cannot
+    trace processes outside it. Only that effect is wanted here, so the sandbox allows all file
+    access.
+
+    The caller must first set no_new_privs. Does nothing without Landlock, or before Linux 5.19.
+    Source: landlock(7).
     """
     handled = struct.pack("=Q", _LANDLOCK_REFER)
     root = os.open("/", os.O_PATH | os.O_CLOEXEC)

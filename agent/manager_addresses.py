@@ -24,11 +24,17 @@ class ReachedAddresses:
         self._served = data.path / "session-address"
 
     def save_joined(self, address: str, identity: AgentIdentity) -> None:
-        """Save a manager's working join address, unless it is advertised. Raises OSError."""
+        """Remember that this node reached a manager's join port at `address`.
+
+        The address is not saved if `identity` already lists it. Raises OSError if the write fails.
+        """
         _save(self._joined, address, identity.join_addresses)
 
     def save_served(self, address: str, identity: AgentIdentity) -> None:
-        """Save the API address of the connected manager, unless the address is advertised."""
+        """Remember that this node reached a manager's API at `address`.
+
+        The address is not saved if `identity` already lists it. A failed write is ignored.
+        """
         with suppress(OSError):  # a full disk must not end the session
             _save(self._served, address, identity.managers)
 

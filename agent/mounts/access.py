@@ -21,10 +21,10 @@ _LIST_AND_ENTER = 0o5
 
 
 def admit_owners(generation: int, service: tuple[int | None, int]) -> None:
-    """Set the ACL of the directory `generation` so that its files' owners and groups can enter.
+    """Let every user and group that owns a file in a directory enter that directory.
 
-    `generation` is a file descriptor. `service` is the service's uid and gid, which need no ACL
-    entry.
+    `generation` is a file descriptor of the directory, which holds one set of a service's files.
+    `service` is the service's own (uid, gid), which needs no ACL entry.
     """
     if os.fstat(generation).st_mode & stat.S_IROTH:
         return  # a volume for containers, whose users are unknown
@@ -45,10 +45,11 @@ def is_same(directory: int, generation: int) -> bool:
 
 
 def widen(directory: int, generation: int) -> None:
-    """Add the rights in a subdirectory's ACL to the ACL of its parent, `directory`.
+    """Extend the ACL of `directory` to everyone who may enter its subdirectory `generation`.
 
-    `generation` is the subdirectory. No right is removed. Keeping only the entries that both ACLs
-    share could lock a user out: one ACL may name the user, and the other only the user's group.
+    This is used while a new set of files replaces the old set, so that the readers of both sets can
+    enter. The result is the union of the two ACLs. Their intersection could lock out even a reader
+    of both sets: one ACL may name the user, and the other only the user's group.
     """
     outer, inner = acl.load(directory), acl.load(generation)
     _store(directory, {key: outer.get(key, 0) | inner.get(key, 0) for key in outer | inner})

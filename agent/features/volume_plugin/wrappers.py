@@ -11,15 +11,15 @@ from strongroom.cluster.protocol.wire import ServiceAssignment
 
 
 def has_wrapper(service: ServiceAssignment, files: Path) -> bool | None:
-    """Return whether a startup script from `compose adopt` reads the secrets in a volume.
+    """Return whether containers start through a wrapper script, or None if unknown.
 
-    `files` is the volume's directory. `compose adopt` can add two shell files to it. `SHELL_FILE`
-    has the secrets as variables, but it may exist only for a health check. So the result depends on
-    `EXEC_FILE`, which contains no secret: if a startup script is used, that file begins with a `.`
-    command.
+    A wrapper loads the secrets from `SHELL_FILE` into environment variables. That file alone proves
+    nothing, because a health check can need it too. So this function looks at `EXEC_FILE`, a script
+    without secrets. If a wrapper is used, that script begins with the shell's `.` command. Both
+    files are in the volume's directory, `files`.
 
-    Returns None (unknown) if `EXEC_FILE` cannot be read. That file is missing if `compose adopt`
-    converted no environment variable to a secret.
+    The result is None if `EXEC_FILE` cannot be read. For example, `compose adopt` does not create
+    it unless an environment variable was converted to a secret.
     """
     templates = {file.target for file in service.files if file.template}
     if SHELL_FILE not in templates:
