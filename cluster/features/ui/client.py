@@ -80,7 +80,7 @@ class PageClient:
         return None
 
     def each(self, fetch: Callable[[T], R], wanted: Iterable[T]) -> Sequence[R]:
-        """Call `fetch` for all items concurrently, and return the results in order."""
+        """Call `fetch` on each item of `wanted` in parallel, and return the results in order."""
         with ThreadPoolExecutor(AT_ONCE) as threads:
             return list(threads.map(fetch, wanted))
 

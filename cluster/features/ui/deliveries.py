@@ -13,7 +13,10 @@ RETENTION_DAYS: Final = 90
 
 _GONE: Final = frozenset({"evicted", "removed"})
 _ORDER: Final = ("may have", "sent", "mounted", "superseded", "dropped")
-"""The order of delivery states in a table cell: uncertain and current versions first."""
+"""The order in which a node's versions of a secret are listed, by delivery state.
+
+`state_of` explains the states.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,10 +66,16 @@ def known_at(receipts: Iterable[Receipt], at: str | None) -> list[Receipt]:
 
 
 def state_of(receipt: Receipt, newest_confirmed: int) -> str:
-    """Return a receipt's state: `may have`, `sent`, `mounted`, `superseded` or `dropped`.
+    """Return the state of the delivery in `receipt`, which is the first of these to apply.
 
-    A version is superseded once the node has acknowledged a newer one for the same service.
-    `newest_confirmed` is the number of the newest acknowledged version, or 0 if there is none.
+    - `dropped`: the node has deleted the version.
+    - `may have`: the node was evicted or removed, and may still have the version.
+    - `sent`: the node has not acknowledged the version yet.
+    - `superseded`: the node has acknowledged a newer version.
+    - `mounted`: the version is in use.
+
+    `newest_confirmed` is the highest version number that the node has acknowledged for the same
+    secret and service, or 0.
     """
     if receipt.get("dropped_at"):
         return "dropped"

@@ -28,15 +28,18 @@ LOCKED: Final = "down or locked"
 ALONE: Final = "waits for others"
 MOST_COLUMNS: Final = 4
 LINES: Final = (6, 8, 10, 13, 16, 20, 26)
-"""The possible heights of the cluster diagram, in lines of text.
+"""The diagram heights, in lines of text, for which the CSS defines a font size.
 
-The CSS defines a font size for each height. A height covers only the rows of nodes. The tallest
-diagram uses the smallest font, and fills a 1080-pixel screen.
+The total height of the rows of nodes is rounded up to one of these. A taller diagram gets a smaller
+font. The tallest fills a 1080-pixel screen.
 """
 HEADING_LINES: Final = 2
 NOT_GIVEN_LINES: Final = 3
 LONG_NAME: Final = 22
-"""The name length above which a smaller font is used, so that few names wrap."""
+"""If any name has more characters than this, the diagram uses a smaller font.
+
+That keeps most names on one line.
+"""
 MOSAIC_SHAPE: Final = 1.5
 """The width-to-height ratio of each grid of nodes in the diagram of a large cluster."""
 FEWEST_IN_ROW: Final = 6
@@ -81,10 +84,10 @@ class Service(NamedTuple):
 
     @property
     def notable(self) -> SentVersion | None:
-        """The single secret version to show for this service in the compact diagram, if any.
+        """The secret version to display if the diagram has room for only one per service.
 
-        The secret that the user has highlighted is preferred. Otherwise this is the first version
-        that the node has not acknowledged.
+        If the service has the secret that the user highlighted, that secret is displayed. Otherwise
+        it is the first version that the node has not acknowledged, or None.
         """
         return self.chosen or next((sent for sent in self.secrets if not sent["confirmed"]), None)
 
@@ -112,13 +115,16 @@ class Node(NamedTuple):
 
 
 class Group(NamedTuple):
-    """The nodes that are connected to one manager."""
+    """A grid of squares, one for each node that is connected to a particular manager."""
 
     group: NodeGroup
     width: int
     height: int
     squares: Mapping[str, str]
-    """Maps each delivery state to an SVG path that draws one square per node in that state."""
+    """The grid's squares as SVG paths, keyed by the state of the nodes that they stand for.
+
+    A node either has the newest change to a secret, is waiting for it, or does not need it.
+    """
 
 
 class Picture(NamedTuple):
@@ -136,7 +142,7 @@ class Picture(NamedTuple):
     above: Sequence[Node] = ()
     below: Sequence[Node] = ()
     is_compact: bool = False
-    """Whether each service has one line, without the names of its secrets."""
+    """Whether the diagram saves space by not listing each service's secrets."""
     groups: Sequence[Group] = ()
 
     @property
@@ -158,7 +164,11 @@ class Picture(NamedTuple):
 def picture(
     managers: Sequence[Manager], topology: Topology, chosen: str = "", *, has_response: bool = True
 ) -> Picture:
-    """Lay out the cluster diagram. `chosen` is the name of the secret to highlight."""
+    """Lay out the cluster diagram for `managers` and the nodes in `topology`.
+
+    `chosen` is the name of the secret to highlight. `has_response` is False if the cluster did not
+    respond; no manager is then drawn as ready or as the leader.
+    """
     voters = [manager for manager in managers if manager.state != "joining"]
     quorum = Quorum(sum(voter.state != LOCKED for voter in voters), len(voters))
     if quorum.is_lost or not has_response:

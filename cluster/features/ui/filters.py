@@ -15,10 +15,12 @@ _CELL_START: Final = re.compile(r"<(tr|td)\b")
 
 
 def with_headings(rows: Markup, headings: Sequence[str]) -> Markup:
-    """Add a `data-label` attribute with the column heading to each <td> in the HTML `rows`.
+    """Copy a table's column headings into its cells, for the layout on phones.
 
-    On a phone, the label is shown beside the cell's value. `headings[0]` is skipped, because each
-    row starts with a <th>. User data in `rows` is already escaped, so every "<" starts a real tag.
+    `rows` is the HTML of the table's rows. Each <td> gets its heading as a `data-label` attribute.
+    The first heading is unused, because each row starts with a <th>.
+
+    A regular expression finds the tags. That is safe, because user data is already escaped.
     """
     labels = [escape(printable(str(heading))) for heading in headings[1:]]
     left: Iterator[Markup] = iter(labels)

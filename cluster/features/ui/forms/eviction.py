@@ -23,15 +23,18 @@ def _preview(exposure: api.NodeExposure) -> list[api.EvictionPreview]:
 
 
 def _state(exposure: api.NodeExposure) -> str:
-    """Return a fingerprint of the node's id and secrets, to detect an outdated form."""
+    """Return a fingerprint of the eviction preview: the node and the secrets that it had.
+
+    If the fingerprint has changed by the time the form is submitted, the preview was outdated.
+    """
     previewed = frozenset((row["secret"], row["rotates"]) for row in _preview(exposure))
     return f"{exposure['id']}.{hash(previewed)}"
 
 
 def _request_exposure(entries: form.Entries) -> ApiRequest[api.NodeExposure]:
-    """Build the API request that lists the secrets exposed to the node named in the form.
+    """Build the API request that asks which secrets a node has received.
 
-    The request omits the delivery history.
+    The node's name comes from the form. The individual deliveries are not requested.
     """
     return api.show_node_exposure(check_name(entries.text("node")), max_bytes=0)
 

@@ -18,7 +18,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 R = TypeVar("R")
 
 WHOLE_FORM: Final = ""
-"""The field name for an error that concerns the whole form."""
+"""The field name to give a FieldError that is not about any particular field."""
 _DIGITS: Final = 9
 
 
@@ -32,10 +32,10 @@ class FieldError(errors.InvalidRequest):
 
 @contextmanager
 def beside(name: str, *kinds: type[errors.ClusterError], about: str = "") -> Iterator[None]:
-    """Re-raise errors from the `with` block as a FieldError for the form field `name`.
+    """Make errors from the `with` block appear beside the form field called `name`.
 
-    An error is converted only if its type is in `kinds` (by default InvalidRequest) and its message
-    contains `about`.
+    They are re-raised as FieldError. This applies only to the exception types in `kinds` (by
+    default InvalidRequest), and only if the message contains the text in `about`.
     """
     try:
         yield
@@ -49,7 +49,7 @@ def beside(name: str, *kinds: type[errors.ClusterError], about: str = "") -> Ite
 
 @dataclass(frozen=True, slots=True)
 class Entries:
-    """The fields of a form, except for a secret's value."""
+    """The text that the user entered in a form, by field name. Secret values are not included."""
 
     texts: Mapping[str, str]
 
@@ -87,7 +87,10 @@ class Entries:
             return check_labels(labels)
 
     def flags(self, flag: str, name: str) -> list[str]:
-        """Convert the multi-line field `name` to arguments: `[flag, line1, flag, line2]`."""
+        """Return command-line arguments that repeat `flag` for each line of the field `name`.
+
+        For example, the lines `a=1` and `b=2` can become `["--label", "a=1", "--label", "b=2"]`.
+        """
         return [word for line in self.lines(name) for word in (flag, line)]
 
 
@@ -102,11 +105,18 @@ class Submission:
     request_id: str
 
     def change(self, request: ApiRequest[R]) -> R:
-        """Send a write request to a manager, using the form's request id for idempotency."""
+        """Send a write request to a manager, and return the response.
+
+        The request carries this form's request id, so that submitting the form twice makes the
+        change only once.
+        """
         return self.connection.send(request, request_id=self.request_id)
 
     def require_confirmed(self, action: str, name: str) -> None:
-        """Raise FieldError unless the user typed `name` into the form's confirmation field."""
+        """Raise FieldError unless the user confirmed a dangerous action by typing `name`.
+
+        The error reads "to {action}, type {name}".
+        """
         if self.entries.text("confirm") != name:
             raise FieldError("confirm", f"to {action}, type {name}")
 
@@ -134,9 +144,9 @@ class Outcome:
     notes: Sequence[str] = ()
     rollout: str | None = None
     reached: str = "arrived on"
-    """The words before the node count in the progress message, such as "arrived on"."""
+    """The opening words of the progress message, as in "arrived on 2 of 3 nodes"."""
     removed_from: str = ""
-    """If the form deleted an object, the page that listed it: `secrets` or `services`."""
+    """The list page to go back to after a removal: "secrets" or "services". Otherwise ""."""
     rotation: RotationStarted | None = None
     eviction: EvictionReport | None = None
     words: Sequence[str] = ()

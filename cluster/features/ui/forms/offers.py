@@ -14,10 +14,10 @@ from strongroom.cluster.protocol.api import teams
 CACHED_S: Final = 5.0
 _LEVELS: Final = ("none", "view", "use", "control")
 _BY_ROLE: Final = frozenset({"admin", "deployer"})
-"""The roles for which the web UI offers forms on every visible object.
+"""The roles that let an operator change secrets and services without a team's grant.
 
-A deployer may change only objects with certain labels, but cannot query which labels those are. The
-UI therefore assumes that any visible object qualifies.
+The web UI offers these operators editing forms for every secret and service that they can see. A
+deployer is really limited to certain labels, but the UI has no way to ask which.
 """
 
 
@@ -41,9 +41,9 @@ class Offers:
         return self._role in _BY_ROLE or bool(self.controlled_labels())
 
     def may(self, level: str, labels: Mapping[str, str] | None) -> bool:
-        """Return whether the operator has the access `level` on an object with `labels`.
+        """Return whether the operator may use or control an object that has the given `labels`.
 
-        `level` is `use` or `control`.
+        `level` says which right to check: "use" or "control".
         """
         self._refresh()
         granted = (self._grants.get(f"{key}={value}", 0) for key, value in (labels or {}).items())
@@ -72,9 +72,10 @@ class Offers:
         return labels[0] if len(labels) == 1 else ""
 
     def label_flags(self) -> list[str]:
-        """Return the `--label` arguments that this operator needs in a `create` command.
+        """Return the `--label` flag for a suggested command that creates a secret or service.
 
-        The list is empty for an admin.
+        Operators other than admins get their rights through labels, so they must label what they
+        create. For an admin, the list is empty.
         """
         return [] if self.is_admin() else ["--label", self.suggested_label() or "KEY=VALUE"]
 
