@@ -24,7 +24,11 @@ _Moved = Mapping[str, Mapping[str, Sequence[str]]]
 
 
 def object_name(*parts: str) -> str:
-    """Return a valid name for a secret or a service."""
+    """Join `parts` into a valid name for a secret or a service.
+
+    For example, `shop` and `DB_PASSWORD` give `shop-db-password`. A name that is too long is
+    shortened, and ends in a hash.
+    """
     name = re.sub(r"[^a-z0-9]+", "-", "-".join(parts).lower()).strip("-")
     if len(name) <= _NAME_LIMIT:
         return name
@@ -32,11 +36,14 @@ def object_name(*parts: str) -> str:
 
 
 def find_selector(chosen: Mapping[str, str], service: str, key: str, stem: str) -> str:
-    """Return the key of `chosen` that applies to a credential, or an empty string.
+    """Find the `--secret-name` flag that applies to a credential, and return its selector.
 
-    `chosen` contains the `--secret-name` flags. Each flag selects a credential as `SERVICE.NAME` or
-    `NAME`, and the first form wins. NAME can be `key` (the variable or field with the credential)
-    or `stem` (the basis of the secret's default name).
+    A *selector* is the part of the flag that picks a credential, such as `DB_PASSWORD` or
+    `web.DB_PASSWORD`. The form with a service takes precedence. `chosen` maps each selector to the
+    secret name that the user chose.
+
+    `service`, `key` and `stem` are the fields of the `Credential`. A selector can name either `key`
+    or `stem`. Returns "" if no flag applies.
     """
     selectors = (f"{service}.{key}", f"{service}.{stem}", key, stem)
     return next((selector for selector in selectors if selector in chosen), "")
@@ -119,8 +126,9 @@ def _choose_name(
 ) -> str:
     """Return the name of the secret for a group of credentials.
 
-    A name from an earlier `compose adopt` is reused. Otherwise the parts of `base` are joined, and
-    a number is appended if that name is taken.
+    If an earlier run has named the secret, that name is taken from `moved`. Otherwise the parts in
+    `base` are joined into a new name. A number is appended if the name is already used for a
+    different value. `values` maps the names chosen so far to their values.
     """
     first = group[0]
     value = first.value

@@ -31,7 +31,7 @@ class NextSteps:
     """The steps as (purpose, command) pairs."""
 
     def add(self, sentence: str, purpose: str, command: str) -> None:
-        """Add a step."""
+        """Add a step in both forms: as a `sentence`, and as a `command` with its `purpose`."""
         self.sentences.append(sentence)
         self.commands.append((purpose, command))
 
@@ -119,7 +119,11 @@ def print_commands(args: Namespace, steps: NextSteps) -> None:
 
 
 def _own_words(args: Namespace, files: Sequence[str]) -> list[str]:
-    """Return a `compose adopt` command line that only selects the project and the cluster."""
+    """Return the first words of a `compose adopt` command to suggest to the user.
+
+    The words repeat the arguments in `args` that select the project and the cluster. Each compose
+    file in `files` is added with `-f`.
+    """
     words = ["strongroom", "compose", "adopt"]
     words += [args.directory] if args.directory != "." else []
     words += ["-p", args.project_name] if args.project_name else []

@@ -30,8 +30,8 @@ def find_originals(resolved: Resolved, move: Move) -> list[Original]:
 def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]:
     """Return the names of a service's secrets whose values are gone from the project's files.
 
-    `present` contains the credentials that are in the service's configuration now. It is needed to
-    recognise a password whose surrounding text the user has edited.
+    `present` is the result of a fresh search for credentials in the service. That search finds a
+    password even if the user has edited the text around it.
     """
     service = mapping(resolved.configuration, "services", move.service)
     environment = environment_of(service)
@@ -63,10 +63,10 @@ def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]
 
 
 def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
-    """Return the variables and fields that the user has edited without effect.
+    """Return the names of the variables and fields whose edits the override file hides.
 
-    The override file has a copy of each adopted text, which takes precedence over the compose file.
-    Differences only in a secret's value are ignored.
+    The override file has its own copy of each adopted variable or command, and compose uses that
+    copy. So an edit of the original has no effect. A changed password does not count as an edit.
     """
     service = mapping(resolved.configuration, "services", move.service)
     environment = environment_of(service)
@@ -98,10 +98,10 @@ def find_assembled(resolved: Resolved, move: Move) -> list[str]:
 
 
 def _are_same_words(copy: Sequence[Text], words: Sequence[str]) -> bool:
-    """Return whether a command matches its copy in the override file, apart from secrets.
+    """Return whether the command in `words` equals its `copy` in the override file.
 
-    The words are joined before the comparison, because removing a password may have removed a whole
-    word.
+    Any text is accepted where the copy has a secret. Word boundaries are ignored, because removing
+    a password from the command may have removed a whole word.
     """
     text = tuple(part for word in copy for part in word)
     return len(words) <= len(copy) and extract(text, "".join(words)) is not None

@@ -70,7 +70,10 @@ _EDITED: Final = (
 
 
 class Left(NamedTuple):
-    """Variables or fields of a service that `compose adopt` leaves unchanged, with the reason."""
+    """A report entry about credentials that are left in place instead of being moved.
+
+    `names` lists the affected variables or fields of the service, and `reason` tells the user why.
+    """
 
     service: str
     names: tuple[str, ...]
@@ -97,8 +100,11 @@ class Plan:
     def warnings(self) -> list[str]:
         """Return warnings about passwords that are used inside shell scripts.
 
-        A shell may interpret characters such as `$` in a password. If adoption stops that, the
-        program may get a different password than before. Both cases cause a warning.
+        A shell can alter a password that contains a character such as `$`. There are two warnings:
+
+        - A script may still let the shell alter the password.
+        - A script no longer does so after adoption, so the program may get a different password
+          than before.
         """
         moves = self.adoption.moves
         protected = {move.service for move in moves if move.scripts_read_values}
@@ -184,8 +190,9 @@ def wrap_variables(
 ) -> Move:
     """Return a copy of `move` in which a wrapper script exports `variables`.
 
-    For example, the program then gets `DB_PASSWORD` instead of `DB_PASSWORD_FILE`. Raises
-    InvalidRequest.
+    For example, the program then gets `DB_PASSWORD` instead of `DB_PASSWORD_FILE`. `inspect` and
+    `harmless` are the same as for `make_plan`. Raises InvalidRequest if the service cannot use a
+    wrapper script.
     """
     for credential in find_credentials(resolved, Corrections())[move.service].credentials():
         key = credential.key
@@ -201,10 +208,10 @@ def wrap_variables(
 
 
 def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Left]:
-    """Yield the variables that no longer get a real password.
+    """Yield a report entry for each variable that lost its password to `--remove-originals`.
 
-    Such a variable is not adopted, but refers to a password that has been removed from the
-    project's files.
+    For example, a service that was added later may use `${DB_PASSWORD}`, which is now empty in
+    `.env`.
     """
     sources = {
         moved_variable.source for move in moves.values() for moved_variable in move.variables
@@ -225,9 +232,10 @@ def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Lef
 
 
 def _add_to_copies(move: Move, edits: Mapping[str, Aligned], findings: Findings) -> Move:
-    """Return `move` updated with the edited variables and commands in `edits`.
+    """Return `move` with the user's edits applied to its copies of variables and commands.
 
-    New credentials in the edited texts are added to `findings`.
+    `edits` has each new text, by variable or field name. If the user has written new credentials
+    into these texts, they are appended to `findings.added`.
     """
     for key, words in edits.items():
         findings.added += list_added(words)
@@ -310,7 +318,11 @@ class _ServicePlanner:
         return protect_scripts(self.wrap_healthcheck(move))
 
     def _plan_files(self, before: Move | None, prefix: str) -> Move:
-        """Choose where to mount the secrets volume, and which `secrets:` entries to put in it."""
+        """Choose where to mount the secrets volume, and which `secrets:` entries to put in it.
+
+        `prefix` starts the service's name in Strongroom. If an earlier run has planned the service,
+        that plan (`before`) is returned unchanged.
+        """
         entries = [
             project.mapping(entry) for entry in project.sequence(self._service.get("secrets"))
         ]
@@ -387,7 +399,10 @@ class _ServicePlanner:
         return {}
 
     def _refuse_other_fields(self) -> None:
-        """Raise InvalidRequest if a password also occurs in a field that cannot read a file."""
+        """Raise InvalidRequest if one of the service's passwords is also in an unsupported field.
+
+        For example, a password in `labels` cannot be replaced by a file from Strongroom.
+        """
         needles = [
             self._resolved.needle(credential.value) for credential in self._findings.credentials()
         ]
@@ -517,7 +532,11 @@ def _mentions(words: list[str], variable: str) -> bool:
 
 
 def check_result(resolved: Resolved, plan: Plan, result: project.Tree) -> None:
-    """Raise InvalidRequest unless the compose configuration `result` matches `plan` exactly."""
+    """Check that the override file changes the project exactly as planned.
+
+    `resolved` is the project without the override file, and `result` is compose's configuration
+    with it. Raises InvalidRequest for any difference from `plan`.
+    """
     moves = {move.service: move for move in plan.adoption.moves}
     after = project.services_of(result)
     for name, service in project.services_of(resolved.configuration).items():
@@ -535,7 +554,11 @@ def check_result(resolved: Resolved, plan: Plan, result: project.Tree) -> None:
 def _find_differences(
     before: project.Tree, after: project.Tree, move: Move | None
 ) -> Iterator[str]:
-    """Yield the fields in which the service `after` differs from the planned result."""
+    """Yield the names of a service's fields that did not turn out as planned.
+
+    `before` and `after` are the service's definition without and with the override file. `move` has
+    the planned changes, or is None if nothing should change.
+    """
     for key in sorted({*before, *after} - (set() if move is None else _REPLACED)):
         if before.get(key) != after.get(key):
             yield key

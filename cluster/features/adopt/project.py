@@ -52,9 +52,11 @@ class Project:
     ) -> Tree:
         """Run `compose config` with all profiles enabled, and return the parsed result.
 
-        The text `override` is passed as the last compose file. An adopted project mounts an
-        undefined volume, so that compose fails without the override file. `ignore_guards` defines
-        that volume to avoid the failure.
+        `override` is the text of an extra compose file, which is applied last. If `interpolate` is
+        false, references such as `${NAME}` are left as written.
+
+        An adopted project has *guards*: mounts that make compose fail without the override file.
+        Pass `ignore_guards` to prevent that failure.
         """
         definition = f"volumes: {{{GUARD_VOLUME}: {{}}}}" if ignore_guards else ""
         last = "\n---\n".join(filter(None, (override, definition)))

@@ -40,7 +40,10 @@ class Reader(NamedTuple):
     names: tuple[str, ...]
     lines: tuple[int, ...] = ()
     prefix: str = ""
-    """The words to put before a command such as `post_start`, so that it gets the secrets."""
+    """For a hook such as `post_start`, the text that the user must put before its command.
+
+    The prefix runs a script that gives the command the secrets. It is empty for other readers.
+    """
 
 
 def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) -> list[Reader]:

@@ -36,7 +36,10 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 class Removal(NamedTuple):
-    """The new content of files, and the files to delete."""
+    """The planned file changes that remove the passwords from a compose project.
+
+    `edited` maps each file to its new content, and `deleted` lists the files to delete.
+    """
 
     edited: Mapping[Path, bytes]
     deleted: Sequence[Path]
@@ -87,14 +90,15 @@ def find_mounted_files(project: Project, resolved: Resolved, moved: Sequence[Mov
 def carry_out(
     project: Project, removal: Removal, overrides: Sequence[str], moved: Sequence[Move]
 ) -> list[Path]:
-    """Apply `removal` to the project's files, and return the paths of the edited files.
+    """Edit and delete the project's files as planned in `removal`; return the edited paths.
 
     This also adds the guard mounts, which stop services from starting without the override file.
 
-    Two checks follow. First, `compose config` must give the same result as before, with each
-    override file in `overrides`. (The first of these texts is the project's real override file.)
-    Second, no service in `moved` must be able to start without an override file. If a check fails,
-    the edits are undone and InvalidRequest is raised.
+    `overrides` has the texts of override files to test with, starting with the project's real
+    override file. The edits are undone, and InvalidRequest is raised, in two cases:
+
+    - With any of these override files, the edits change the output of `compose config`.
+    - A service in `moved` can still start without an override file.
 
     Files are written in place. That preserves their owner, mode and links, and avoids copying the
     remaining passwords to a temporary file.
@@ -155,9 +159,10 @@ def _require_guards(project: Project, override: str, moved: Sequence[Move]) -> N
 
 
 def _resolve_each(project: Project, overrides: Sequence[str]) -> list[Tree]:
-    """Resolve the project's configuration once for each override file in `overrides`.
+    """Run `compose config` with each override text in `overrides`, and return the results.
 
-    Mounts are sorted for comparison, because adding a `GUARD_VOLUME` mount changes their order.
+    The results are compared before and after the passwords are removed. To hide irrelevant
+    differences, guard mounts and `x-` sections are dropped, and the other mounts are sorted.
     """
     results: list[Tree] = []
     for override in overrides:
@@ -199,7 +204,11 @@ def _is_inside(path: Path, project: Project) -> bool:
 
 
 class _Users:
-    """Finds the variables and files that the unadopted parts of a compose project still use."""
+    """Works out which parts of a compose project still use a password's variable or file.
+
+    A password must stay if, for example, a service that was not adopted reads it. `variables` has
+    the text of `.env` and of each `env_file`, by path.
+    """
 
     def __init__(
         self,
@@ -231,9 +240,11 @@ class _Users:
                     self._inserted.update(referenced_names(assignment.value))
 
     def editable_in(self, path: Path) -> Callable[[str], bool]:
-        """Return a function that tests whether a variable in the file `path` may be emptied.
+        """Return a function that tests, by name, whether a variable's password may be removed.
 
-        That is the case if every service that uses the variable now gets it from Strongroom.
+        `path` is the file that defines the variable, such as `.env`. Removal is allowed if every
+        service that used the variable now gets it from Strongroom, and no container mounts the
+        file.
         """
         if self.is_mounted(path):
             return lambda _: False
