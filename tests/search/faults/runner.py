@@ -30,16 +30,17 @@ from tests.search.faults.workload import Workload
 PAUSE_S = (0.5, 3.0)
 """The shortest and longest pause between two faults."""
 RESOLVE_EVERY_S = 180.0
-"""How often writes with unknown outcomes are resent.
+"""How often the test resends its writes of unknown outcome, to learn whether they succeeded.
 
-Managers remember request ids for only ten minutes, so no outcome may stay unknown for longer.
+A manager recognises a resent write by its request id, but only for ten minutes. This interval must
+therefore be shorter than that.
 """
 LEAST_FAULTS = 6
 """The minimum number of faults; on a slow machine, the run continues until it has that many."""
 OVERTIME_S = 900.0
-"""The maximum time by which a run may exceed `--minutes`.
+"""How long a run may continue after `--minutes` has elapsed, before it fails.
 
-A run continues until each admin task, such as a backup, has succeeded at least once.
+A run goes into overtime if an admin task, such as a backup, has not yet succeeded once.
 """
 SPARE_MANAGERS = 2
 SPARE_AGENTS = 3
@@ -80,7 +81,10 @@ def run(options: Options) -> int:
 
 
 def _build(options: Options, cluster: FaultCluster) -> tuple[Seen, Maintenance]:
-    """Start the cluster, and prepare its clients and observers."""
+    """Start the cluster, and prepare the test.
+
+    Returns the clients and observers (`Seen`), and the simulated admin (`Maintenance`).
+    """
     cluster.manager_flags = ("--hook-directory", str(set_up(cluster.base)))
     cluster.found(options.managers, service_ttl_s=SERVICE_TTL_S)
     for _ in range(options.agents):

@@ -88,9 +88,9 @@ class Sidecars:
         return broken
 
     def watched(self) -> list[Watched]:
-        """Return the changes that the etcd watches received.
+        """Parse the log of the `watcher` process, and return one item for each etcd watch.
 
-        Each item covers one period in which a watch missed no revision.
+        If a watch missed revisions because etcd compacted them, a new item starts after the gap.
         """
         found: dict[tuple[str, int], Watched] = {}
         for line in self.watch_log.read_text().splitlines():
@@ -106,9 +106,9 @@ class Sidecars:
         return [json.loads(line) for line in self.probe_log.read_text().splitlines()]
 
     def chronicle(self) -> list[Event]:
-        """Return the decrypted history of the store's records.
+        """Decrypt the logged etcd changes, and return them in revision order.
 
-        The history ends before the first revision that all etcd watches missed.
+        The result has no gaps: if a revision is missing from the log, all later ones are dropped.
         """
         manager = self.cluster.fault_managers()[0]
         output = self.cluster.base / "chronicle.jsonl"
@@ -142,9 +142,10 @@ def _run(module: str, words: Sequence[str], cluster: FaultCluster) -> bytes:
 
 
 def read_store(cluster: FaultCluster, manager: FaultManager, at: int = 0) -> dict[str, Any]:
-    """Run `store_reader` on the store of `manager`, and return the parsed summary.
+    """Return a dump of the store of `manager`, made by running `store_reader`.
 
-    The summary lists the etcd keys at revision `at`, or at the current revision if `at` is 0.
+    The dump includes a digest of every etcd value, for comparing managers. `at` is the revision at
+    which these digests are taken; 0 means now.
     """
     words = [str(manager.engine_socket), str(manager.seal_file), str(at)]
     parsed: dict[str, Any] = json.loads(_run("tests.search.faults.store_reader", words, cluster))

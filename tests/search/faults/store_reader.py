@@ -36,7 +36,10 @@ PATIENCE_S: Final = 180.0
 
 
 async def read_store(socket: Path, seal_file: Path, unlock_key: str, at: int) -> dict[str, Any]:
-    """Return a summary of the store's contents, including any inconsistencies."""
+    """Decrypt the store in the etcd at `socket`, and return its contents and inconsistencies.
+
+    The result also has a digest of every etcd value at revision `at`, where 0 means now.
+    """
     key = UnlockKey.parse(SecretBytes(unlock_key.encode()))
     contents, _ = open_seal_file(seal_file, key)
     clock, entropy = Clock(), Entropy()
@@ -122,7 +125,10 @@ def _records(store: SealedStore) -> dict[str, Any]:
 
 
 def _records_of_receipts(store: SealedStore) -> dict[str, list[str]]:
-    """Map each receipt's id to the etcd keys of the records that contain the receipt."""
+    """Find out where each receipt is stored; return a list of etcd keys for each receipt id.
+
+    A receipt can have a record of its own, or be part of a `DeliveryRecord`.
+    """
     found: dict[str, list[str]] = {}
     for stored in (*store.view.receipt_records.values(), *store.view.deliveries.values()):
         record = stored.record
@@ -171,7 +177,10 @@ _COUNTED: Final = (
 
 
 async def _replica(engine: Engine, revision: int) -> dict[str, str]:
-    """Map each key in an etcd member to the key's revisions and a digest of its value."""
+    """Summarise one etcd member's copy of the data at `revision`, for comparison with others.
+
+    Each key, in hex, maps to the string "create_revision/mod_revision/digest of the value".
+    """
     found: dict[str, str] = {}
     after: bytes | None = None
     await engine.barrier()  # afterwards this member has reached the revision

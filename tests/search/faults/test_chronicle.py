@@ -74,10 +74,10 @@ def test_epochs_that_a_new_root_key_destroyed_are_found_again() -> None:
 
 
 def test_what_is_done_under_the_duty_is_told_with_its_holder() -> None:
-    """The decrypted history shows which manager performed each action of a duty.
+    """The decrypted history names the manager that holds the duties, and what it did for them.
 
-    This also works for the first record of an audit chain, which is stored in the same revision
-    that creates the chain.
+    The test covers a special case: an audit chain is created in the same revision as its first
+    record.
     """
     entropy = SeededEntropy(2)
     keyring = new_keyring(entropy)

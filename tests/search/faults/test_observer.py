@@ -15,7 +15,7 @@ OLD, NEW = b"old", b"new"
 
 
 class Set:
-    """A directory with one secret file, which is written by the agent's real code."""
+    """A service's set of secret files, written by the agent's real code. It has just one file."""
 
     def __init__(self, root: Path) -> None:
         self.place = root / "s0"
@@ -29,9 +29,9 @@ class Set:
         self.generations.publish([file], b"", os.getgid(), 0o750)
 
     def read_while(self, *changes: Callable[[], None]) -> Callable[[], bytes]:
-        """Return a function that reads the secret file while the file is being changed.
+        """Return a function that reads the secret file, but is disturbed by a concurrent change.
 
-        Each call runs the next of `changes` between opening and reading the file.
+        The function opens the file, calls the next function in `changes`, and only then reads.
         """
         waiting = iter(changes)
 

@@ -219,9 +219,10 @@ def test_two_rotations_of_one_secret_are_found() -> None:
 
 
 def sent(revision: int, *versions: int) -> list[str]:
-    """Check a snapshot that delivers `versions` at `revision`, and return the violations.
+    """Pretend that node n2 was sent `versions` of a secret, and return the violations found.
 
-    The snapshot is addressed to node n2, which is not a canary.
+    The message is a snapshot at `revision`. It is checked against a fixed history, in which version
+    2 is rolled out and n2 is not a canary.
     """
     retired = secret(version(1, "retired", 1), version(2, "primary"))
     every = [*BEGUN, HELD, at(7, "rollout", "r", rollout("finished", finished_at=1.0))]

@@ -68,7 +68,7 @@ with open(BASE + "/lock", "w") as lock:
 sys.exit(0 if yes and not lost else 1)
 '''
 REFUSED: Final = 32
-"""The chance, out of 256, that the hook permanently refuses a `prepare` or `confirm` action."""
+"""The hook refuses about this many of every 256 `prepare` or `confirm` actions for good."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,10 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A credential that a node received, with the start and end times of its request."""
+    """The digest of a credential that a manager issued to a node, and when that happened.
+
+    `start` and `end` are the times at which the node's request began and ended.
+    """
 
     start: float
     end: float
@@ -128,10 +131,14 @@ def calls(base: Path) -> list[Call]:
 def party_faults(
     hook_calls: Sequence[Call], issued: Iterable[Issued], pushed: Iterable[tuple[int, float]]
 ) -> Iterator[str]:
-    """Yield a message for each credential that was in use while the third party rejected it.
+    """Check that the cluster only handed out credentials that the third party accepted.
 
-    `issued` lists the credentials that nodes received. `pushed` lists each new primary version,
-    with the time at which the test first saw it.
+    Yield a message for each breach of these rules:
+
+    - The hook prepares a version before that version becomes primary. `pushed` lists the new
+      primary versions as (version, time first seen).
+    - A credential that a node receives is valid at some moment during the node's request. `issued`
+      lists these credentials.
     """
     for version, at in pushed:
         ready = (

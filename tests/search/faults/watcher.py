@@ -38,7 +38,7 @@ class Sealed:
         self._seen: set[int] = set()
 
     def take(self, batch: WatchBatch) -> None:
-        """Log a batch unless another watch has already delivered its revision."""
+        """Append one revision's changes to the log, unless that revision is already logged."""
         if batch.revision in self._seen:
             return
         self._seen.add(batch.revision)
@@ -48,7 +48,11 @@ class Sealed:
 
 
 async def follow(name: str, socket: Path, output: TextIO, sealed: Sealed) -> None:
-    """Watch the etcd member of the manager `name` forever, and log each batch of changes."""
+    """Watch the etcd member at `socket` forever, and log each revision's changes.
+
+    `output` gets the digests of the values, labelled with the manager's `name`. `sealed` gets the
+    encrypted values themselves.
+    """
     channel = EtcdChannel(socket)
     segment, revision = 0, 1
     while True:

@@ -27,7 +27,7 @@ CHURN_SERVICES: Final = ("w0", "w1")
 EVERYWHERE: Final = "g0"
 """The name of a service that runs on all nodes except drained nodes."""
 BOTH: Final = "s0"
-"""The name of the secret for which the service `EVERYWHERE` also gets the previous version."""
+"""The secret that the service `EVERYWHERE` gets in both its primary and its previous version."""
 LASTING: Final = "k0"
 """The name of a service whose files must never disappear, because its node is never drained."""
 LEASED: Final = "d0"
@@ -44,9 +44,9 @@ PAUSE_S: Final = 0.06
 ISSUER_PAUSE_S: Final = 0.2
 """The maximum pause between requests, for the test client that acts as a node."""
 FINISHING_S: Final = 300.0
-"""The timeout for a client thread to stop.
+"""How long to wait for a client thread to finish its last operation.
 
-An operation that finished after this timeout would be missing from the recorded history.
+The wait is generous, because an unfinished operation would be missing from the history.
 """
 
 
@@ -83,7 +83,10 @@ class Workload:
     _issue_callers: dict[str, IssueCaller] = field(default_factory=dict)
 
     def client(self, name: str, gives_up: float = 0.1) -> Client:
-        """Return a client whose random choices depend only on the seed and its name."""
+        """Create a test client, whose random choices depend only on the run's seed and `name`.
+
+        `gives_up` is the probability that the client abandons a write after a failed attempt.
+        """
         return Client(
             name=name,
             history=self.history,
@@ -112,10 +115,10 @@ class Workload:
             user.create_service(service)
 
     def start(self) -> None:
-        """Start the client threads, and an extra thread that only requests secrets as nodes do.
+        """Start the client threads, plus a read-only thread that requests secrets as a node does.
 
-        The extra thread checks that an isolated manager serves no stale data. The other clients
-        rarely test this, because their first write to such a manager blocks them.
+        The read-only thread can catch an isolated manager serving stale data. An ordinary client
+        rarely can, because it gets stuck as soon as it tries to write to that manager.
         """
         plans = [(f"client{number}", Actions.act, PAUSE_S) for number in range(self.clients)]
         for plan in (*plans, ("issuer", Actions.issue_any, ISSUER_PAUSE_S)):
@@ -132,8 +135,8 @@ class Workload:
     def resolve(self, quiet_s: float) -> None:
         """Resend each write whose outcome is unknown, to find out whether it took effect.
 
-        Writes sent in the last `quiet_s` seconds are skipped. Choose `quiet_s` so that older
-        requests cannot still be in progress. Call this only while no fault is active.
+        A write is resent only if its last attempt is more than `quiet_s` seconds old. This must be
+        long enough for that attempt to have ended. Call this only while no fault is active.
         """
         client = self.client("settler", gives_up=0)
         until = time.monotonic() + RESOLVING_S
@@ -167,7 +170,10 @@ class Workload:
                 user.read_node(agent.name)
 
     def learn(self) -> None:
-        """Complete `values` and `service_names` from the responses recorded in the history."""
+        """Learn from the recorded responses which version numbers and service ids were assigned.
+
+        They are stored in `self.values` and `self.service_names`.
+        """
         for operation in self.history.operations:
             if (
                 operation.action == "create"
@@ -291,7 +297,7 @@ class Actions:
         self.client.run(operation, "POST", f"/v1/secrets/{name}/rollback", {}, _restored_version)
 
     def churn_secret(self, name: str) -> None:
-        """Create, rotate or remove a secret that nothing refers to."""
+        """Create, rotate or remove the secret `name`, at random. No service uses this secret."""
         draw = self.client.random.random()
         if draw < 0.4:
             self.create_secret(name)
@@ -413,7 +419,10 @@ def draft(name: str, tag: str) -> dict[str, Any]:
 
 
 def replace_context(client: Client, workload: Workload, node: str) -> Client:
-    """Return a copy of `client` that uses a node's certificate and the same random generator."""
+    """Return a copy of `client` whose TLS context authenticates it as the node named `node`.
+
+    The copy shares the original's random generator.
+    """
     return replace(client, context=lambda: workload.node_context(node))
 
 
@@ -428,7 +437,10 @@ def _result(number: int | None, value: str = "") -> Operation:
 
 
 def version_in(response: ApiResponse) -> Operation:
-    """Return the version number in the response to a creation or rotation, as an Operation."""
+    """Extract the new version number from the response to creating or rotating a secret.
+
+    The number is returned in the `result` field of an `Operation`, as `Client.run` expects.
+    """
     return _result(int(response.body["version"]))
 
 
