@@ -1,6 +1,7 @@
 """API operations that rotate secrets to generated values, on request or on a schedule.
 
-They also show and cancel the revocations of old versions that hooks have yet to perform.
+After a rotation, a hook may still have to revoke the old version. These operations also show and
+cancel such pending revocations.
 """
 
 from typing import Annotated, NotRequired, TypedDict
@@ -52,8 +53,8 @@ class Schedule(TypedDict):
 class ScheduleChanged(Written, LockoutWarnings):
     """The response to a change of a secret's rotation schedule.
 
-    If the secret's hook was replaced or removed, `revocations_owed` lists the versions that a
-    former hook must still revoke.
+    A hook must finish revoking old versions even after it is replaced or removed from the schedule.
+    `revocations_owed` lists the versions that such a hook has not revoked yet.
     """
 
     name: str
@@ -63,7 +64,10 @@ class ScheduleChanged(Written, LockoutWarnings):
 
 
 class LoginCheck(TypedDict):
-    """Whether a hook tested the new password by logging in and, if it did not, the reason."""
+    """Whether a hook tested the new password by logging in.
+
+    If `checked` is false, `reason` says why there was no test.
+    """
 
     checked: bool
     reason: str
@@ -72,7 +76,8 @@ class LoginCheck(TypedDict):
 class Rotation(TypedDict):
     """The progress of one rotation of a secret.
 
-    If `step` is `queued`, only `operation`, `step`, `done` and `settled` are present.
+    `operation` is the rotation's id. A rotation that has not started yet has the step `queued`. Its
+    only other fields are `done` and `settled`.
     """
 
     operation: str
@@ -101,15 +106,16 @@ class RotationStarted(Written, ReadOnceWarning, LockoutWarnings):
     operation: str | None
     """The id of the secret's running rotation.
 
-    If `queued` is true, this field and `step` describe the earlier rotation that must finish before
-    the requested rotation starts.
+    Normally this is the requested rotation. If `queued` is true, the request has to wait for an
+    earlier rotation. This field and `step` then describe that earlier rotation.
     """
     step: str
     queued: bool
     requested_operation: NotRequired[str | None]
-    """The id of the rotation that will fulfil this request.
+    """The id of the requested rotation, whether it is running or queued.
 
-    Null if the secret's next scheduled rotation will fulfil the request.
+    Null if the request gets no rotation of its own, because the secret's next scheduled rotation
+    will do the work.
     """
     requested_at: NotRequired[str]
     urgent: NotRequired[bool]
@@ -155,7 +161,11 @@ class RevokedVersion(TypedDict):
 
 
 class RotationBacklog(TypedDict):
-    """A secret's queued rotation, and the pending and completed revocations of its versions."""
+    """The rotation work that is still to be done for a secret.
+
+    `queued` is a rotation that has not started yet. `revocations` lists the versions that a hook
+    must still revoke, and `revoked` lists the versions that are already revoked.
+    """
 
     queued: NotRequired[QueuedRotation | None]
     overdue: NotRequired[bool]
@@ -165,7 +175,11 @@ class RotationBacklog(TypedDict):
 
 
 class RotationStatus(RotationBacklog):
-    """A secret's rotation schedule, one rotation's progress, and the hook's revocations."""
+    """A secret's rotation schedule, and the progress of its rotations.
+
+    `rotation` is the latest rotation, unless the request asked for another. `revocations` lists the
+    versions that a hook must still revoke.
+    """
 
     schedule: Schedule | None
     rotation: Rotation | None
@@ -187,7 +201,8 @@ def schedule_secret(name: str, *, body: ScheduleDraft) -> ScheduleChanged:
 def unschedule_secret(name: str, *, hook: bool = False) -> ScheduleChanged:
     """Remove a secret's rotation schedule.
 
-    The secret keeps its hook and its value generator, unless `hook` is true.
+    If the secret has a hook, the hook and the settings for generating values remain, for use in
+    rotations on request. Set `hook` to remove them too.
     """
 
 
@@ -195,9 +210,11 @@ def unschedule_secret(name: str, *, hook: bool = False) -> ScheduleChanged:
 def start_rotation(name: str, *, body: RotationDraft) -> RotationStarted:
     """Start to rotate a secret to a generated value.
 
-    Options in the body override the settings of the secret's schedule. If `overlap_s` is 0, the
-    overlaps of earlier rotations end too. Otherwise the new rotation may be queued behind a running
-    rotation.
+    Options in the body override the settings of the secret's schedule. If another rotation is
+    running, the new rotation may be queued.
+
+    Set `overlap_s` to 0 for an urgent rotation. This also ends the overlap of all older versions
+    that are still valid.
     """
 
 

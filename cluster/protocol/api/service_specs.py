@@ -34,9 +34,10 @@ class ReferenceDraft(Body):
     If null, the node's own lease duration applies.
     """
     previous: bool = False
-    """Whether the service also gets the previous version, in the file `TARGET.previous`.
+    """Whether the service also gets the secret's previous version, in a second file.
 
-    The file has the previous version only as long as that version is active.
+    The second file's name is `target` plus `.previous`. The file contains the previous version only
+    while that version is still valid.
     """
     config: bool = False
     """True if `source` names a config, false if it names a secret."""
@@ -87,7 +88,10 @@ class HealthDraft(Body):
     timeout_s: float = 5.0
     retries: int = 3
     replace_after_s: float = 0.0
-    """How many seconds a task may be unhealthy before it moves to another node; 0 is forever."""
+    """The number of seconds after which an unhealthy task moves to another node.
+
+    With 0, an unhealthy task is never moved.
+    """
 
 
 class ServiceDraft(Body):
