@@ -56,13 +56,13 @@ DAMAGED: Final = (
 
 
 class Path(Enum):
-    """The purpose for which the delivery rules are checked, such as placement or reporting."""
+    """The code path that is checking the delivery rules. Some paths skip some rules."""
 
     PLACEMENT = auto()
-    """Choosing the nodes on which a service runs.
+    """The manager is choosing the nodes on which a service runs, or previewing that choice.
 
-    This includes previewing a change, and deciding whether a reconnected node may keep the files of
-    a task that has moved.
+    This is also used when a node reconnects after its task has moved elsewhere, to decide whether
+    the node may keep the task's files.
     """
     SESSION = auto()
     """Sending files to a connected agent; this is how files are normally delivered."""
@@ -71,7 +71,7 @@ class Path(Enum):
     CERTIFICATE = auto()
     """Signing a service's certificate for a node."""
     REPORT = auto()
-    """Reporting without delivering: `service ps`, or comparing a node with a restored store."""
+    """The manager is only reporting what a node would get, as for `service ps`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,24 +99,24 @@ class AgentFacts:
     checks_images: bool | None = None
     """Whether the agent can verify the signatures of container images, or None if unknown."""
     lost_policies: Collection[str] = ()
-    """The names of the services whose signing policy the store has lost, as in a restore.
+    """The names of services for which the agent has a signing policy that the store lacks.
 
-    The agent still has these policies, and has reported them.
+    This happens if the store was restored from a backup that is older than the policy.
     """
     sent: Mapping[str, ServiceAssignment] = field(default_factory=dict)
     """The assignments that were sent to the agent, keyed by service id."""
     present: Container[str] | None = None
-    """The ids of the services in the agent's last acknowledged manifest, or None if unknown."""
+    """The ids of the services that the agent last confirmed having, or None if unknown."""
 
     def may_hold(self, service_id: str) -> bool:
-        """Return whether the node might still have files from an earlier delivery of a service.
+        """Return whether the node might still have a service's files from an earlier delivery.
 
-        While it does, the signing policies of those secrets still apply. Normally the receipts show
-        when the files are gone, and this method just returns True.
+        If so, the signing policies of the secrets in those files still apply. The result is
+        normally True, and the caller then looks at the receipts to see which files remain.
 
-        That would deadlock an agent that cannot check images. The old policy blocks the service's
-        delivery, and only a delivery updates the receipts. So for such an agent, the result is
-        False once it has acknowledged a manifest without the service.
+        An agent that cannot verify images could get stuck that way: the policy blocks new
+        deliveries, but only a new delivery updates the receipts. So the result is False once such
+        an agent has confirmed that it no longer has the service.
         """
         return self.checks_images or self.present is None or service_id in self.present
 
@@ -130,11 +130,11 @@ class Refusal(NamedTuple):
 
 
 class Rule(ABC):
-    """A rule that can forbid delivering a service's files to a node.
+    """The base class for rules that can forbid delivering a service's files to a node.
 
-    `explain` checks one service on one node. The other methods are optimisations for large
-    clusters, and must agree with `explain`. `may_refuse` covers all services of a node at once, and
-    `select` checks one service against many nodes.
+    `explain` defines the rule: it checks one service on one node. Two shortcuts speed up large
+    clusters, and must agree with `explain`. `may_refuse` says whether a node needs checking at all,
+    and `select` checks many nodes at once.
     """
 
     keeps_files = False
@@ -206,21 +206,23 @@ class _Confined(Rule):
 
 
 def _cannot_move(path: Path, needs: Needs) -> bool:
-    """Return whether to ignore reservations and confinements because a record is damaged.
+    """Return whether a service's files must stay on their node because of a damaged record.
 
-    These restrictions normally remove a service's files from a node. But while a record that the
-    service needs is damaged, no other node could get the files. So they stay where they are. This
-    exception applies only to `Path.SESSION`.
+    Reserving a node or confining a secret normally moves the affected files to another node. But if
+    a record that the service needs is damaged, no other node can get the files. Both restrictions
+    are then ignored, though only for a connected agent (`Path.SESSION`).
     """
     return needs.is_damaged and path is Path.SESSION
 
 
 class _Signed(Rule):
-    """The rule that a service with a signing policy goes only to agents that check images.
+    """The rule that a service with a signing policy needs an agent that can verify images.
 
-    A signing policy allows the files only in containers with a signed image. A request to
-    `/v1/issue` involves no image, so it is always refused. If it is unknown whether an agent checks
-    images, its node keeps its existing tasks but gets no new tasks of such services.
+    The policy allows the service's files only in containers with a signed image. A direct request
+    for a value (`/v1/issue`) has no image to verify, so it is always refused.
+
+    The manager might not know whether an agent can verify images. The service then stays on that
+    node if it is already there, but is not newly placed there.
     """
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
@@ -238,9 +240,9 @@ class _Signed(Rule):
 class _LostPolicy(Rule):
     """The rule that a signing policy still applies after a restore has lost it.
 
-    A node may have received a policy that is newer than the backup. The agent reports that policy,
-    and gets the service only if it can check images. Only the manager that the agent is connected
-    to knows of the report.
+    A policy that is newer than the backup is missing from the store, but an agent may still have
+    it. The agent reports the policy to its own manager; other managers do not learn of it. That
+    manager then delivers the service only if the agent can verify images.
     """
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
@@ -256,11 +258,11 @@ class _LostPolicy(Rule):
 
 
 class _Waiting(Rule):
-    """The rule that a node's files do not change while the node awaits admission.
+    """The rule that freezes a node's files while the node awaits admission after a restore.
 
-    The store's records of the node may be outdated, so an operator must first compare them with the
-    node's actual state. Reports still show the files that the node would get. The node's own
-    requests never reach this rule, because its certificate is not accepted yet.
+    The node may have newer files than the store, so an operator must compare the two first. Reports
+    skip this rule, and show what the node would get once admitted. Requests from the node itself
+    already fail during authentication.
     """
 
     keeps_files = True
@@ -425,9 +427,9 @@ def needs_of(
 def _needs_of_task(view: View, task: services.TaskRecord, agent: AgentFacts) -> Needs:
     """Return the requirements that a node must meet to receive the files of `task`.
 
-    During a rollout, the secrets may come from the service's older spec. The labels always come
-    from the current spec, because labels grant rights, and a right must end without waiting for a
-    rollout.
+    During a rollout, the task may still use the service's old settings, and the secrets in those
+    settings are the ones that count. But the service's current labels always apply, so that taking
+    away access has an immediate effect.
     """
     is_damaged = _is_damaged(view, task.service_id)
     stored = view.services.get_intact(task.service_id)

@@ -42,10 +42,11 @@ def fitting_rows(
     needed: Collection[str] = (),
     principal: Principal | None = None,
 ) -> list[Receipt]:
-    """Return response rows for as many `receipts` as fit in `room` bytes of JSON.
+    """Convert as many `receipts` to response rows as fit in `room` bytes of JSON.
 
-    Receipts whose ids are in `needed` are always included. If any receipt has to be omitted,
-    `reserve + COUNTS_BYTES` bytes are left free for describing the omissions.
+    `needed` holds the ids of receipts to include even if they do not fit. If receipts are omitted,
+    the response must say so, and `reserve + COUNTS_BYTES` bytes are left free for that. If
+    `principal` is given, the names of services that they cannot see are hidden.
     """
     ranked = sorted(receipts, key=lambda receipt: receipt.issued_at, reverse=True)
     ranked.sort(
@@ -81,15 +82,15 @@ def needed_of_node(
     receipts: Sequence[ReceiptRecord],
     reused: Collection[tuple[SecretId, VersionNumber]],
 ) -> set[str]:
-    """Return the ids of a node's receipts that a shortened response must not omit.
+    """Return the ids of the receipts that even a shortened report on a node must include.
 
-    `reused` holds old versions whose value is in use again. To act on the node's eviction, an
-    operator needs:
+    After evicting the node, an operator needs:
 
     - one receipt for each secret or config that still exists;
-    - one receipt for each version that may still be a valid credential;
-    - all receipts that were derived from the node's own report after a restore;
-    - the receipt of the file deleted last, which shows when the node wiped its files.
+    - one receipt for each version whose value may still work, including the old versions in
+      `reused`, whose values are in use again;
+    - every receipt for a version that the node reported having after a restore;
+    - the receipt with the latest deletion time, which shows when the node wiped its files.
     """
     existing, working = set[SecretId](), set(reused)
     for secret_id in {receipt.secret_id for receipt in receipts}:

@@ -28,7 +28,10 @@ from strongroom.cluster.store.view import View
 # long ago). Otherwise a secret that rotates every hour would fill the store.
 
 RECEIPT_RETENTION_S: Final = 90 * 86_400.0
-"""How long a receipt is retained after its version has left the secret's version history."""
+"""How long a receipt stays in the store after the store has forgotten its version.
+
+A version is forgotten when its secret is removed, or long after its value was destroyed.
+"""
 
 LIVE: Final = frozenset({secrets.VersionState.PRIMARY, secrets.VersionState.ACTIVE})
 """States in which a version is in use, so that a leaked value still works."""
@@ -98,7 +101,10 @@ def namesakes(view: View, node_id: ids.NodeId, name: str) -> list[str]:
 
 
 def version_state(secret: secrets.VersionedRecord | None, number: ids.VersionNumber) -> str:
-    """Return the state of a secret's version, even if the secret or the version is gone."""
+    """Return the state of version `number` of `secret`, such as "primary" or "destroyed".
+
+    Pass None for a secret that was removed; the result is then "removed".
+    """
     if secret is None:
         return REMOVED
     version = versions.find(secret, number)
@@ -166,7 +172,10 @@ def _describe_exposure(holders: set[str]) -> str:
 
 
 def _may_work(secret: secrets.SecretRecord, version: secrets.SecretVersion) -> bool:
-    """Return whether a version is in use, or has yet to be revoked."""
+    """Return whether a version's value may still work as a credential.
+
+    It may if the version is primary, is active and not revoked, or has a pending revocation.
+    """
     return (
         version.state is secrets.VersionState.PRIMARY
         or (version.state is secrets.VersionState.ACTIVE and version.revoked is None)

@@ -71,10 +71,11 @@ def may_hold(node: NodeRecord, secret: SecretRecord) -> bool:
 
 
 def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
-    """Return the confined secrets among the references of `spec`.
+    """Return those secrets of a service that are confined to certain nodes.
 
-    Templates need no separate check, because they can use only secrets that the spec refers to.
-    Damaged secrets are skipped, because a service that uses them is neither placed nor delivered.
+    `spec` holds the service's settings. It lists the secrets used in templates too, so they are
+    covered. Secrets with a damaged record are skipped, because they block the service's delivery
+    anyway.
     """
     if not view.has_confined_secrets:
         return []
@@ -83,9 +84,9 @@ def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
 
 
 def holds_forbidden_secret(view: View, node: NodeRecord, service_id: str) -> bool:
-    """Return whether a service's files on `node` include a secret confined to other nodes.
+    """Return whether `node` has, for one service, a secret that is confined to other nodes.
 
-    Only deliveries that the node has acknowledged are considered.
+    A secret counts only if the node has confirmed receiving it.
     """
     receipts = view.receipts_of_task(ServiceId(service_id), NodeId(node.id))
     held = {stored.record.secret_id for stored in receipts if stored.record.acked_at is not None}

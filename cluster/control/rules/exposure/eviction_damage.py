@@ -48,10 +48,10 @@ def intact_held_versions(
 def with_damaged_secrets(
     view: View, node_id: NodeId, outcomes: Iterable[SecretOutcome]
 ) -> list[SecretOutcome]:
-    """Extend an eviction's report with the node's secrets whose records are damaged.
+    """Add a row to an eviction report for each of the node's secrets with a damaged record.
 
-    `outcomes` holds the report's rows so far, one per secret. Returns a new list, sorted by secret
-    name.
+    `outcomes` holds the existing rows. The new rows tell the operator to revoke the value by hand.
+    Returns all rows, sorted by secret name.
     """
     names = {
         receipt.record.secret_id: receipt.record.secret_name

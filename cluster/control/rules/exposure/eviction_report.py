@@ -100,9 +100,10 @@ def _row(
 
 
 def _outcome_for_primary(view: View, secret: SecretRecord, now_s: float) -> tuple[str, str]:
-    """Return (status, explanation) for a secret whose current value is exposed.
+    """Return (status, advice) for a secret whose current value an evicted node knew.
 
-    The status is `ROTATING` or `MUST_ROTATE`.
+    The status is `ROTATING` if a rotation is running or about to start. Otherwise it is
+    `MUST_ROTATE`, and the advice tells the operator what to do.
     """
     if secret.schedule is None and find_entries(view, secret):
         return MUST_ROTATE, PART_ADVICE
@@ -122,7 +123,11 @@ def _outcome_for_primary(view: View, secret: SecretRecord, now_s: float) -> tupl
 def _replaced_versions(
     view: View, secret: SecretRecord, numbers: Collection[VersionNumber], now_s: float
 ) -> Iterator[_Remaining]:
-    """Yield the versions in `numbers` that are no longer primary but may still be valid."""
+    """Yield (number, status, reason) for each replaced version that may still be valid.
+
+    Only the versions in `numbers`, which the evicted node had, are checked. A version may still be
+    valid because a service pins it, for example, or because its revocation is pending.
+    """
     secret_id = SecretId(secret.id)
     owed = revocation_rules.list_owed(view, secret)
     pinned, needed = rotation.pinned_now(view, secret_id), needed_versions(view, secret)
@@ -150,10 +155,11 @@ def _replaced_versions(
 def _outcome_after_revocations(
     view: View, secret: SecretRecord, numbers: Collection[VersionNumber]
 ) -> tuple[str, str]:
-    """Return (status, explanation) for a secret whose exposed versions are no longer in use.
+    """Return (status, explanation) for a secret whose exposed versions are all out of use.
 
-    `numbers` lists the versions that the evicted node had. Call this only if none of them is
-    waiting to be revoked.
+    `numbers` lists the versions that the evicted node had; none may have a pending revocation. The
+    status is normally `NOTHING`, meaning that no action is needed. It is `MUST_ROTATE` if the third
+    party accepts additional passwords that the node might know.
     """
     listed = {version.number: version for version in secret.versions}
     versions = [listed.get(number) for number in sorted(numbers)]

@@ -34,7 +34,10 @@ _MAX_SERVICES: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class ImportedEntry:
-    """A service's value, such as a URL, that an import split into a template and secrets."""
+    """An imported setting of a service, such as a database URL, that is stored in pieces.
+
+    The secrets in `parts` hold fragments of the setting, and `template` joins them together again.
+    """
 
     service: ServiceRecord
     template: SecretReference
@@ -44,7 +47,7 @@ class ImportedEntry:
 
 
 def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
-    """Return the imported values, such as URLs, of which `secret` is a fragment.
+    """Return the imported settings, such as URLs, that contain `secret` as a fragment.
 
     The result is sorted by service name.
     """
@@ -58,10 +61,12 @@ def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
 def list_part_fixes(
     principal: Principal, secret: SecretRecord, entries: list[ImportedEntry]
 ) -> list[Fix]:
-    """Suggest commands that clear the exposure warning for a fragment of an imported value.
+    """Suggest commands for dealing with an exposed `secret` that is a fragment of a setting.
 
-    The operator can either rotate `secret`, or copy its text into the template and remove the
-    secret. The commands mention only services that `principal` may change.
+    `entries` lists the imported settings, such as URLs, that contain the fragment. If the fragment
+    holds a credential, the operator should rotate it. Otherwise they can write its text directly
+    into the template, and remove the secret. Only services that `principal` may change are
+    mentioned.
     """
     own = [
         imported
@@ -99,9 +104,10 @@ def _find_entry(service: ServiceRecord, secret: SecretRecord) -> ImportedEntry |
 
 
 def _list_replacement_fixes(entries: list[ImportedEntry]) -> list[Fix]:
-    """Suggest commands that replace the secret fragments of an imported value with plain text.
+    """Suggest commands that turn the harmless secrets in an imported setting into plain text.
 
-    The commands create a template that contains the text, and switch the services to that template.
+    The operator copies the template and fills in the secrets' text by hand. Then each service in
+    `entries` is switched to the copy.
     """
     old = entries[0].template.source
     new = f"{old[:58]}-plain"  # a name has at most 64 characters

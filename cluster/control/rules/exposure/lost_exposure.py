@@ -27,7 +27,11 @@ Only reports to this manager are included.
 
 
 def unstored_receipts(view: View, node_id: NodeId, reported: ListReported) -> list[ReceiptRecord]:
-    """Return a new receipt for each lost version that a node reported and that has no receipt."""
+    """Build the missing receipts for versions that a node has but a restored store lacks.
+
+    The node has reported these versions. They are read from its stored status, and from `reported`,
+    which returns what the node has told this manager.
+    """
     node, status = view.nodes.get_intact(node_id), view.node_statuses.get_intact(node_id)
     if node is None:
         return []
@@ -57,11 +61,12 @@ def unstored_receipts(view: View, node_id: NodeId, reported: ListReported) -> li
 
 
 def exposed_by_receipt(view: View, receipt: ReceiptRecord) -> set[VersionNumber]:
-    """Return the versions that an eviction must mark as exposed because of a receipt.
+    """Return the versions to mark as exposed when the node named in `receipt` is evicted.
 
     Usually this is just the receipt's version. But suppose that the node had version 5, and a
-    restore took the secret back to version 4. Version 5 probably still works, yet the store has no
-    record of it to mark. So version 4 is included, which ensures that the secret gets rotated.
+    restore took the secret back to version 4. The store cannot mark version 5, although its value
+    probably still works. So version 4 is returned too: marking it tells the cluster that the secret
+    needs rotation.
     """
     stored = view.secrets.get_intact(receipt.secret_id) if receipt.service_id == REPORTED else None
     if stored is None or versions.find(stored.record, receipt.version) is not None:

@@ -24,14 +24,18 @@ from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.view import View
 
 MARGIN_S: Final = 86_400.0
-"""The safety margin for estimating when a node was last connected.
+"""How far off the recorded time of a node's last connection is assumed to be, at most.
 
-Recorded times can be wrong, because reverting to a snapshot may have set the clock back.
+Reverting a manager's machine to a snapshot may have set its clock back.
 """
 
 
 class Loss(NamedTuple):
-    """The evidence that the store has lost writes, and the incarnation that lost them."""
+    """A detected loss of writes from the store.
+
+    `evidence` says what revealed the loss: a node's revision, secret version or certificate.
+    `incarnation` identifies the history of the store in which the writes were made.
+    """
 
     evidence: Evidence
     incarnation: str
@@ -44,9 +48,10 @@ def find_in_holdings(
     node: NodeRecord,
     now_s: float,
 ) -> Loss | None:
-    """Return a `Loss` if an agent's state shows that the store has lost writes, or else None.
+    """Return a `Loss` if a node holds data that the store has no record of, or else None.
 
-    `highest` is the highest revision that the agent has seen, and `held` are its secret versions.
+    The node's agent reports the data: `highest` is the newest store revision that it has seen, and
+    `held` lists the secret versions that it has.
     """
     if highest is None:
         return None  # a machine that joined again has the files of its earlier identity
@@ -87,13 +92,13 @@ def find_in_certificate(
 
 
 def _find_late_return(view: View, node: NodeRecord) -> int:
-    """Check whether `node` was still disconnected when a loss of writes was dealt with.
+    """Check whether `node` is reconnecting late, after a loss of writes was already handled.
 
-    The first node to reconnect reveals the loss, and admitting that node starts a new incarnation
-    of the store. A node that reconnects later still has data from the previous incarnation.
+    The first node to reconnect reveals such a loss. When an admin admits that node, the store
+    starts a new incarnation. Nodes that reconnect later still have data from the old incarnation.
 
-    For such a node, returns the lowest number that the previous incarnation could give to a new
-    secret version. For other nodes, returns 0.
+    Returns 0 if `node` is not late. Otherwise, returns the number at which the old incarnation
+    began numbering new secret versions. Only versions from that number on can belong to the loss.
     """
     revert, report = get_revert(view), get_report(view, node.id)
     previous = view.cluster[CLUSTER_ID].record.previous_incarnation
@@ -105,9 +110,10 @@ def _find_late_return(view: View, node: NodeRecord) -> int:
 def _select_unexplained(
     view: View, node: NodeRecord, held: set[VersionKey], now_s: float
 ) -> Iterator[VersionKey]:
-    """Yield the versions in `held` that the node has, although no delivery is on record.
+    """Yield the versions that a node has (`held`) but whose delivery was never recorded.
 
-    Versions are skipped if there is a harmless reason for the missing receipt, such as its age.
+    A version is skipped if the missing receipt has a harmless explanation. For example, old
+    receipts are deleted routinely.
     """
     node_id = NodeId(node.id)
     # The node has reported these before. Usually that leaves nothing, and no receipt is read.
@@ -126,9 +132,9 @@ def _select_unexplained(
 
 
 def _may_be_swept(view: View, node: NodeRecord, key: VersionKey, now_s: float) -> bool:
-    """Return whether the node's receipt for version `key` may have been deleted as too old.
+    """Return whether routine cleanup may have deleted the node's receipt for a version.
 
-    `duties.sweep` deletes old receipts.
+    `key` identifies the secret and the version. The cleanup is done by `duties.sweep`.
     """
     stored = view.source(SecretId(key.secret_id))
     if stored is None:
