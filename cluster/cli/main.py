@@ -209,9 +209,10 @@ def _reordered(words: list[str]) -> list[str]:
 
 
 def _parse_front(words: list[str], given: Namespace) -> list[str]:
-    """Parse the flags that precede the command name; return the name and its arguments.
+    """Parse the flags that come before the command's name, and store them in `given`.
 
-    Exits for `--help`, `--version` or a usage error.
+    `words` is the command line without the program's name. Returns the command's name, followed by
+    the command's own arguments. Exits for `--help`, `--version` or a usage error.
     """
     parser = Parser(
         prog="strongroom",

@@ -85,7 +85,8 @@ def _rotate_record_key(args: Namespace, connection: Connection) -> api.KeyEpoch:
 def _reseal(args: Namespace, connection: Connection, epoch: int, total: int) -> bool:
     """Have the managers re-encrypt all records with the new key, one batch at a time.
 
-    Returns False if a manager's release is too old to support this.
+    `epoch` is the number of the new key, and `total` is the number of records. Both appear in the
+    progress line. Returns False if a manager's release is too old to support this.
     """
     left, logged_s = total, connection.clock.monotonic_s()
     while left:
@@ -318,7 +319,10 @@ def _create(
     connection: Connection,
     request_for: Callable[[api.UnlockKeyDraft], ApiRequest[api.ChangedUnlockKey]],
 ) -> api.ChangedUnlockKey:
-    """Generate an unlock key, save or print it, and send its public part to the cluster."""
+    """Generate an unlock key, save or print it, and send its public part to the cluster.
+
+    `request_for` takes the public part, and builds the API request that adds or replaces a key.
+    """
     from strongroom.cluster.backup.keys import UnlockKey
     from strongroom.cluster.client.credentials import keep_new_key
     from strongroom.cluster.host.system import Entropy
@@ -345,9 +349,10 @@ def _report(
 ) -> None:
     """Wait briefly for the managers to apply an unlock key change, and print the result.
 
-    `line` is the success message. Managers that have not applied the change yet are listed. Pass
-    `leaver=True` if a key was removed or replaced: the output then says what the old key can still
-    decrypt.
+    `line` is the success message. Managers that have not applied the change yet are listed.
+
+    Pass `leaver=True` if a key was removed or replaced, as when its holder leaves the company. The
+    output then says what the old key can still decrypt.
     """
     output.show_progress("waiting for the managers")
     found: api.UnlockKeyList | None
@@ -379,10 +384,11 @@ def _report(
 
 
 def _warn_of_self_unlocking(keys: api.UnlockKeyList | None, *, was_removed: bool) -> None:
-    """Warn about managers whose automatic unlocking may fail at their next start.
+    """Warn about managers that unlock themselves with a key that may no longer be valid.
 
-    A manager is named if its unlock key is no longer valid. If a key was just removed
-    (`was_removed`), managers whose key is unknown are named too.
+    Such a manager would stay locked after its next start. For some managers, it is not known which
+    key they use. They cause a warning only if `was_removed` is true, which means that this command
+    has just removed a key.
     """
     for manager in keys.get("self_unlocking", ()) if keys else ():
         name, then = manager.get("manager"), "its next start stays locked; give it a valid key"

@@ -136,7 +136,11 @@ def _print(status: api.ClusterSummary) -> None:
 
 
 def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:
-    """Print how each manager is unlocked, and whether a thief or root could read its data."""
+    """Print a table of how each manager is unlocked, and how safe that method is.
+
+    The table has a column for each of three threats: a stolen disk, a stolen machine, and root.
+    Each item of `managers` is a pair of a manager's name and its unlock method.
+    """
     rows = [
         [
             output.cell(name),

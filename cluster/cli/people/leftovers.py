@@ -43,9 +43,10 @@ def add_leftover_verbs(verbs: Verbs) -> None:
 
 
 def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]", more: int) -> None:
-    """Print the commands that delete a removed operator's leftovers.
+    """Print the things that a removed operator created and that still give access.
 
-    `name` is the operator's name. `more` is the number of leftovers that did not fit in the list.
+    Each such "leftover" is shown with the command that deletes it. `name` is the operator's name.
+    `more` is the number of further leftovers that did not fit in `leftovers`.
     """
     from strongroom.cluster.cli.backups.backup_rights import print_rights
 
@@ -70,9 +71,9 @@ def _print_root_rotation(args: Namespace, leftovers: "Sequence[Leftover]") -> No
 
 
 def warn_of_unknown_origins(name: str, operators: "Sequence[str]") -> None:
-    """Warn that it is unknown who added the given operators.
+    """Warn that a removed admin may have added the operators listed in `operators`.
 
-    It may have been the admin who was removed, whose name is `name`.
+    `name` is the removed admin's name. The cluster has no record of who added these operators.
     """
     warn(
         f"it is not known who added {', '.join(operators)}: check that it was not {name}; the "

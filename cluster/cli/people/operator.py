@@ -118,7 +118,7 @@ def add_commands(parser: arguments.Parser) -> None:
 
 
 def add_context_name(parser: arguments.Parser) -> None:
-    """Add `--context` to a verb that writes a context."""
+    """Add `--context NAME`, the name under which a subcommand saves the new credentials."""
     parser.add_argument(
         "--context",
         metavar="NAME",

@@ -17,7 +17,10 @@ from strongroom.cluster.protocol.api.directory import review_directory_group
 
 LEVELS: Final = ("none", "view", "use", "control")
 _Levels: TypeAlias = dict[str, dict[str, str]]
-"""A team's access levels: maps "member", "group" and "grant" to a dict of name to level."""
+"""The access levels of a team's members, groups and grants.
+
+For example: `{"member": {"ann": "control"}, "group": {}, "grant": {}}`.
+"""
 _Wanted: TypeAlias = dict[str, dict[str, api.LevelName]]
 _COLUMNS: Columns[api.Team] = (
     ("NAME", lambda team: team["name"]),
@@ -101,7 +104,10 @@ def _member(text: str) -> tuple[str, str]:
 
 
 def _group(text: str) -> tuple[str, str]:
-    """Return name and level of `NAME` or `NAME:LEVEL`; the name may contain colons."""
+    """Split a group argument, `NAME` or `NAME:LEVEL`, into the name and the access level.
+
+    The default level is "control". The name itself may contain colons.
+    """
     name, _, level = text.rpartition(":")
     return (name, level) if name and level in LEVELS else (text, "control")
 
@@ -158,10 +164,11 @@ def _get_levels(team: api.Team) -> _Levels:
 def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, list[str]]:
     """Return the access levels that the flags of `team update` ask for, and any warnings.
 
-    `present` has the team's current levels. Removing an entry that does not exist gives a warning.
+    `present` holds the team's current levels. An entry that should be removed gets the level
+    "none". If the team has no such entry, a warning is returned.
 
-    Names may contain colons. So `--no-group a:b` removes the group `a:b` if it exists, and
-    otherwise the group `a` with the level `b`.
+    `--no-group a:b` is ambiguous, because names may contain colons. If a group is named `a:b`, that
+    group is removed. Otherwise `a` is taken as the name, and `b` as the level.
     """
     wanted: _Wanted = {}
     unmatched = []
@@ -185,9 +192,10 @@ def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, li
 
 
 def _named_levels(wanted: _Wanted, team: _Levels) -> _Levels:
-    """Return the members, groups and grants of `team` that also appear in `wanted`.
+    """Return the access levels of only the members, groups and grants that the user named.
 
-    `team update` reports only these entries, because someone else may have changed the others.
+    `team` holds all of the team's levels, and `wanted` holds the entries from the command line. The
+    command does not report other entries, because someone else may have changed them.
     """
     return {
         kind: {name: level for name, level in levels.items() if name in wanted[kind]}
@@ -240,7 +248,10 @@ def _list(args: Namespace) -> None:
 
 
 def _as_flags(levels: dict[str, str], implied: str = "") -> list[str]:
-    """Format each entry as `NAME:LEVEL`, or just `NAME` if its level equals `implied`."""
+    """Format a dictionary of access levels as flag values of the form `NAME:LEVEL`.
+
+    `implied` is the flag's default level. An entry with that level is written as just `NAME`.
+    """
     return [key if level == implied else f"{key}:{level}" for key, level in levels.items()]
 
 

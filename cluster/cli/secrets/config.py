@@ -24,7 +24,10 @@ _COLUMNS: Columns[api.Config] = (
     ("UPDATED", lambda config: config.get("updated_at")),
 )
 _DRIVER = "golang"
-"""Docker Swarm's name for its template language, of which Strongroom supports a subset."""
+"""The only valid value of `--template-driver`.
+
+Docker Swarm's name for its template language, of which Strongroom supports a subset.
+"""
 
 
 def add_commands(parser: arguments.Parser) -> None:

@@ -20,9 +20,10 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 
 
 class _Generators(tuple[str, ...]):
-    """The argparse `choices` of `--generate`.
+    """A tuple of generator names that serves as the argparse `choices` of `--generate`.
 
-    The help lists only the generator names, but any format string such as `{b:32}` is accepted too.
+    The `in` operator also accepts any format string, such as `{b:32}`. So argparse allows format
+    strings, although the help lists only the names.
     """
 
     __slots__ = ()
@@ -129,7 +130,10 @@ def generate(args: Namespace) -> api.SecretCreated:
 
 
 def preview_creation(args: Namespace) -> ApiRequest[object]:
-    """Return the API request that validates a new secret and its rotation schedule."""
+    """Build the API request for a dry run of `secret create` with the flags in `args`.
+
+    The request validates the new secret and its rotation schedule, but stores nothing.
+    """
     from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
 
     plan = SecretPlan(
@@ -147,8 +151,10 @@ def schedule_new(
 ) -> output.ExitCode:
     """Set the rotation schedule of a secret that was just created.
 
-    If the secret has a hook and a generated value, the secret is also rotated at once, because the
-    third party does not know the first value.
+    `created` is the manager's response to the creation.
+
+    If the first value was generated, the third party (such as a database) does not know it. So if
+    the secret has a hook, it is rotated at once, and the hook sets a new password there.
     """
     line = f"secret {args.name} created, version 1"
     try:
@@ -211,16 +217,20 @@ def update_schedule(args: Namespace, connection: Connection) -> rotations.Schedu
 
 
 def warn_if_exposed(response: api.PrimarySet) -> None:
-    """Warn if an evicted node knows the value of the new primary version."""
+    """Warn if the version that has just become primary may be known to a thief.
+
+    That is the case if the version was delivered to a node that has since been evicted.
+    """
     for line in cautions.of_exposed_value(response):
         output.warn(line)
 
 
 def warn_of_hook(response: api.SecretRotated) -> None:
-    """Warn if a manually supplied value might not take effect.
+    """Warn if a new value that the operator supplied by hand might not take effect.
 
-    There are two cases. The secret's hook was not run, so the third party was not told. Or the
-    application reads the value only once.
+    One warning says that the secret's hook was not run, so the third party still expects the old
+    password. Another says that the application reads the value only once, and will not notice the
+    change.
     """
     for line in (*cautions.of_skipped_hook(response), *cautions.of_read_once(response)):
         output.warn(line)
@@ -251,7 +261,8 @@ def rotate(args: Namespace) -> output.ExitCode:
 def add_terms(parser: arguments.Parser, *, keep: bool, never: bool = False) -> None:
     """Add `--overlap` and `--expires`, which set how long a secret's versions are valid.
 
-    If `keep` is true, `--keep` is added too. If `never` is true, `--expires` accepts "never".
+    If `keep` is true, also add `--keep`, the number of retired values to retain for a rollback. If
+    `never` is true, `--expires` accepts "never".
     """
     if keep:
         parser.add_argument(

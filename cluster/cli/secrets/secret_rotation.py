@@ -103,10 +103,11 @@ def show(args: Namespace) -> int:
 def warn_of_owed(
     args: Namespace, owed: Sequence[int] | None, former_hooks: Sequence[str] | None = None
 ) -> None:
-    """Warn about passwords that a third party still accepts.
+    """Warn about passwords that still work because their revocation is outstanding.
 
-    `owed` lists the versions that have yet to be revoked. `former_hooks` lists the hooks that the
-    secret no longer uses, whose third parties will not get new values.
+    `owed` holds the numbers of the versions that have yet to be revoked. `former_hooks` names hooks
+    that the secret no longer uses. The system behind such a hook gets no new password, and still
+    accepts the last password that it got.
     """
     if owed:
         warn(f"version {cell(owed)} must still be revoked; {_advise_inspect(args)}")
@@ -124,7 +125,11 @@ def _advise_inspect(args: Namespace) -> str:
 def _wait(
     args: Namespace, connection: Connection, started: api.RotationStarted
 ) -> api.RotationStatus | None:
-    """Poll until a secret's rotation ends or the wait times out; return the last known status."""
+    """Poll until a secret's rotation ends, or until the command's timeout expires.
+
+    `started` is the manager's response to the request that started the rotation. Returns the
+    rotation's last known status, or None if no manager responded.
+    """
     clock = connection.clock
     end_s = clock.monotonic_s() + args.timeout
     requested = started.get("requested_operation") or ""
@@ -155,9 +160,10 @@ def _wait(
 def _is_waiting_for_tasks(
     connection: Connection, started: api.RotationStarted, progress: api.RotationStatus
 ) -> bool:
-    """Return whether a secret's rotation is waiting for program restarts or a staged rollout.
+    """Return whether a secret's rotation is waiting for tasks to switch to the new version.
 
-    The managers enforce timeouts for both, so the command can safely extend its own timeout.
+    This happens while programs restart, or while a rollout proceeds in groups. The command can then
+    extend its timeout without risk of waiting forever, because the managers limit both waits.
     """
     own = rotation = rotation_report.own_rotation(progress, started)
     if own is None and started.get("step") != "retire":
@@ -189,11 +195,13 @@ def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBackl
 
 
 def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Rotation) -> bool:
-    """Return whether the command should go on to watch the new version's rollout.
+    """Return whether the command should switch from watching a rotation to its rollout.
 
-    Only a rollout with an update policy is watched, and only if the rotation has not succeeded yet.
-    The result is True if that rollout has stopped early, for example by being paused. If it is
-    still running, the result is True unless the secret has a hook or `--timeout` was given.
+    This applies only if the rotation has not succeeded yet, and the rollout has an update policy.
+    The result is then True in two cases:
+
+    - The rollout has stopped early, for example because it was paused.
+    - The rollout is still running, the secret has no hook, and `--timeout` was not given.
     """
     has_succeeded = rotation.get("settled") is True and rotation.get("step") != "failed"
     if has_succeeded or (found := _fetch_rollout(connection, rotation)) is None:
