@@ -110,7 +110,7 @@ def _find_late_return(view: View, node: NodeRecord) -> int:
 def _select_unexplained(
     view: View, node: NodeRecord, held: set[VersionKey], now_s: float
 ) -> Iterator[VersionKey]:
-    """Yield the versions that a node has (`held`) but whose delivery was never recorded.
+    """Yield the versions that a node has (`held`) but whose delivery is not on record.
 
     A version is skipped if the missing receipt has a harmless explanation. For example, old
     receipts are deleted routinely.
