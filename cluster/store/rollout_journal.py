@@ -54,9 +54,9 @@ def step_id(rollout_id: str, number: int) -> str:
 
 
 def next_step_id(record: Record) -> str | None:
-    """Return the id that the next `RolloutStepRecord` of the rollout `record` will have.
+    """Return the id under which a rollout's next step will be stored.
 
-    Returns None unless `record` is a large, unfinished rollout.
+    `record` can be of any kind. The result is None unless it is a large, unfinished rollout.
     """
     if isinstance(record, deliveries.RolloutRecord) and has_journal(record):
         return step_id(record.id, record.steps + 1)
@@ -66,10 +66,10 @@ def next_step_id(record: Record) -> str | None:
 def changed_places(
     before: Sequence[deliveries.RolloutTarget], after: Sequence[deliveries.RolloutTarget]
 ) -> list[int]:
-    """Return the indexes at which `after` differs from `before`, including appended items.
+    """Compare two lists of a rollout's tasks, and return the indexes of changed or new entries.
 
-    Items are compared with `is`, because an unchanged target remains the same object at the same
-    index.
+    The comparison uses `is`. That is enough, because a rollout reuses its unchanged entries and
+    never reorders them.
     """
     return [*compress(count(), map(is_not, before, after)), *range(len(before), len(after))]
 
@@ -98,14 +98,17 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
         super().__init__(deliveries.RolloutStepRecord)
         self._rollouts = rollouts
         self._included: dict[str, int] = {}
-        """How many step records are merged into each stored `RolloutRecord`, by rollout id."""
+        """For each rollout id, the number of the last step that the rollout's own record includes.
+
+        This refers to the record in the storage engine. The view may have merged later steps too.
+        """
         self._behind: set[str] = set()
         """The ids of the rollouts that may have step records that are not yet applied."""
 
     def note(self, record: deliveries.RolloutRecord | deliveries.RolloutStepRecord) -> None:
-        """Note that a rollout or one of its step records was added to the view.
+        """Remember that a rollout or one of its steps has arrived, so that `apply` merges them.
 
-        Steps are merged only later, by `apply`, because these records may be loaded in any order.
+        They are not merged at once, because a step may be loaded before its rollout.
         """
         if isinstance(record, deliveries.RolloutRecord):
             self._included[record.id] = record.steps
@@ -160,10 +163,10 @@ class RolloutJournal(Table[deliveries.RolloutStepRecord]):
         return [Require(stored), Create(step)]
 
     def places_since(self, rollout: deliveries.RolloutRecord, steps: int) -> list[int] | None:
-        """Return the indexes in `rollout.targets` that changed after step number `steps`.
+        """Return the indexes of the entries in `rollout.targets` that recent steps have changed.
 
-        Returns None if the step records cannot tell, for example after the rollout's record was
-        rewritten.
+        `steps` is the number of the last step that the caller has seen. Returns None if the changes
+        since then are unknown, for example because the rollout's whole record was rewritten.
         """
         if not self._included[rollout.id] <= steps <= rollout.steps:
             return None

@@ -63,9 +63,10 @@ Each conflict means that another write succeeded. So up to this many concurrent 
 record all succeed, even on different managers.
 """
 FREE_ATTEMPTS: Final = 2
-"""How often `SealedStore.update` tries a write without a lock.
+"""The number of lock-free attempts that `SealedStore.update` makes at a write.
 
-Further attempts take a lock, so that competing writers on this manager take turns.
+If they all conflict, further attempts take a lock, so that the competing writers on this manager
+take turns.
 """
 
 
@@ -199,7 +200,7 @@ class SealedStore:
         return self._cell.keyring.engine_key(kind, record_id)
 
     def stream_key(self, stream: str, sequence: int) -> bytes:
-        """Return the engine key of an entry in a stream, such as an audit chain."""
+        """Return the engine key of record number `sequence` in the audit chain named `stream`."""
         return self._cell.keyring.stream_key(stream, sequence)
 
     @property
@@ -220,7 +221,11 @@ class SealedStore:
         self._cell.expect_root_key(root_key)
 
     def revision(self, number: int) -> ids.Revision:
-        """Combine the engine revision `number` with the store's incarnation, for use by clients."""
+        """Convert the storage engine's revision `number` into the `Revision` that clients get.
+
+        That adds the store's incarnation, because numbers from before and after a restore cannot be
+        compared.
+        """
         return ids.Revision(self.incarnation, number)
 
     def generations(self) -> dict[bytes, tuple[Kind, int]]:
@@ -273,11 +278,12 @@ class SealedStore:
             raise errors.Unavailable(f"this manager's store {what}; {errors.OLDER_STORE_ADVICE}")
 
     async def mark(self) -> int:
-        """Commit a dummy write, wait until the view includes it, and return its revision.
+        """Mark the current point in the store's history with a dummy write; return its revision.
 
-        Like `barrier`, this brings the view up to date. In addition, code that watches the engine
-        is certain to get an event for the returned revision. Raises NoQuorum without a majority,
-        and Unavailable if the view does not catch up in time.
+        Like `barrier`, this waits until the view is up to date. Unlike `barrier`, it guarantees
+        that anyone who watches the engine gets an event for exactly that revision.
+
+        Raises NoQuorum without a majority, and Unavailable if the view does not catch up in time.
         """
         revision = await self._barrier.tick()
         await self.view.wait_for(revision, APPLY_S)
@@ -321,7 +327,10 @@ class SealedStore:
         return record
 
     def _report_damaged_value(self, what: str, key: bytes) -> errors.IntegrityError:
-        """Mark the secret value stored under `key` as damaged, and return the error to raise."""
+        """Mark the secret value stored under `key` as damaged, and return the error to raise.
+
+        `what` describes the damage, for the error message.
+        """
         self.view.report_fault(Kind.SECRET_VALUE, what, key)
         return errors.IntegrityError(f"{what}; see docs/how-to/audit.md#integrity")
 
@@ -394,10 +403,11 @@ class SealedStore:
         write: steps.Write | None = None,
         root_key: SecretBytes | None = None,
     ) -> int:
-        """Store `keyring` as the set of encryption keys, and wait until this manager uses it.
+        """Replace the store's encryption keys with `keyring`, and wait until they are in use here.
 
-        `keyring` must be derived from the current keyring. The same transaction can also store
-        `audit` or `write`; if both are given, `audit` is ignored.
+        `keyring` must be a modified copy of the current keyring. To store more in the same
+        transaction, pass either audit entries as `audit`, or a whole `write`. If both are given,
+        `audit` is ignored.
 
         Pass `root_key` to encrypt the keyring with a new root key. Every manager must first have
         called `expect_root_key` with that key.

@@ -18,10 +18,10 @@ from strongroom.cluster.store.records.signing import ImageSignatureRecord, Signi
 from strongroom.cluster.store.view import View
 
 MAX_WITHDRAWN_DIGESTS: Final = 256
-"""The maximum length of a team's list of withdrawn images, which is sent to nodes.
+"""The maximum number of withdrawn images per team that nodes are told about.
 
-An image is on the list if the team has withdrawn its signature. The oldest withdrawals are left out
-first.
+An image is withdrawn if the team has taken back its signature. If there are more, nodes get the
+most recent withdrawals.
 """
 
 
@@ -63,9 +63,10 @@ def required_teams(view: View, service: ServiceRecord) -> list[str]:
 
 
 def services_under(view: View, policy: SigningPolicyRecord) -> list[ServiceRecord]:
-    """Return the services that a signing policy may apply to, skipping damaged records.
+    """Return the services whose images may have to satisfy `policy`.
 
-    For a secret's policy, this includes services that use the secret only in an older spec.
+    A policy protects either a service or a secret. For a secret, the result has all services that
+    use it, even if only in older settings. Services with damaged records are skipped.
     """
     name_entry = view.names.get_intact(policy.id)
     if name_entry is None:
@@ -76,16 +77,21 @@ def services_under(view: View, policy: SigningPolicyRecord) -> list[ServiceRecor
 
 
 def teams_designated_since_restore(view: View, policy: SigningPolicyRecord) -> set[str]:
-    """Return a signing policy's teams that were added or reconfirmed after the last restore."""
+    """Return the teams that were added to `policy` after the last restore, if there was one.
+
+    A restore may lose some of a team's signatures. An operator confirms the signatures by adding
+    the team again. If the cluster was never restored, all teams of the policy are returned.
+    """
     present = view.cluster[CLUSTER_ID].record.first_version
     return {team for team, first_version in policy.teams.items() if first_version == present}
 
 
 def team_signatures(team: str, signatures: Iterable[ImageSignatureRecord]) -> TeamSignatures:
-    """Return the image digests that `team` has signed, and the digests that it has withdrawn.
+    """Sort a team's `signatures` into two lists of image digests: signed and withdrawn.
 
-    A restore disables each signature until an admin admits it. Such a signature is in neither list.
-    Listing it as withdrawn would take the files away from running containers.
+    A signature that a restore has disabled goes into neither list. It is not valid until an admin
+    admits it. But if it were listed as withdrawn, nodes would take the secret files away from
+    containers that already run the image.
     """
     decided = (
         signature

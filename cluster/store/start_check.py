@@ -38,7 +38,11 @@ YIELD_RECORDS: Final = 50
 
 
 class KeyHistory(msgspec.Struct, frozen=True, gc=False):
-    """What the audit log says about a record: its highest write counter, and any removal."""
+    """What the audit log says about the record at one engine key.
+
+    `highest` is the highest generation (write counter) that was logged for it. `removed` says
+    whether a removal was ever logged.
+    """
 
     highest: int = 0
     removed: bool = False
@@ -50,7 +54,11 @@ _share_history: Final = lru_cache(maxsize=1_024)(KeyHistory)
 
 @dataclass(slots=True)
 class ChainSummary:
-    """The inputs and results of comparing the stored records with the audit log at one revision."""
+    """Collects the writes in the audit chains, and compares them with the stored records.
+
+    `present` maps the engine key of each record that existed at `revision` to its kind and
+    generation.
+    """
 
     revision: int
     checkpoint: audit.AuditCheckpointRecord | None
@@ -59,7 +67,7 @@ class ChainSummary:
     heads: dict[str, ChainHead] = field(default_factory=dict)
     """The end of each audit chain at `revision`, by chain id."""
     histories: dict[bytes, KeyHistory | None] = field(default_factory=dict)
-    """What the audit log says about each record, by engine key; None if it says nothing so far."""
+    """The logged writes of each record, by engine key; None until one of them has been read."""
     audit_record_count: int = 0
     wrong: list[tuple[str, str]] = field(default_factory=list)
     """The mismatches between the store and the audit log, as `(record kind, description)`."""
@@ -67,7 +75,11 @@ class ChainSummary:
     """Maps an index in `wrong` to the engine key of the affected record, if there is one."""
 
     def take(self, writes: Iterable[tuple[bytes, int]]) -> None:
-        """Add writes from the audit log, as `(engine key, generation)` pairs, to `histories`."""
+        """Update `histories` with writes that were read from the audit log.
+
+        Each write is a pair of a record's engine key and its new generation. Generation 0 means
+        that the record was removed.
+        """
         if not self.histories:
             # The keys of present records are in memory already; those from audit records would be
             # copies.
@@ -111,9 +123,9 @@ class ChainSummary:
     def report_faults(self, view: View) -> None:
         """Mark each record that contradicts the audit log as damaged in `view`.
 
-        If an audit chain is broken as well, the record's whole table is marked. Without the
-        complete chain, the check cannot tell whether an attacker has also reverted other records,
-        for example to undo a revocation.
+        If the audit log itself is broken too, all records of the same kind are marked. An attacker
+        may have replaced some of them with old copies as well, and a broken log cannot reveal
+        which.
         """
         is_broken = any(kind == AUDIT for kind, _ in self.wrong)
         for index, (kind, what) in enumerate(self.wrong):
@@ -199,8 +211,11 @@ def contradiction(
     """Describe how a record contradicts the audit log, or return None if the two agree.
 
     `present` is the stored record's kind and generation, or None if the record is absent. `history`
-    is what the audit log says about the record. `whole` is true if the audit log covers every
-    record. Until the first checkpoint, the log lacks the records that `strongroom init` wrote.
+    is what the audit log says about the record.
+
+    `whole` means that the log covers the whole store, so an unlogged record is a contradiction.
+    This is true only after the first checkpoint, because the records that a new cluster starts with
+    are not logged.
     """
     if history is None:
         return "a record exists that the audit chain does not contain" if whole else None
@@ -237,7 +252,11 @@ async def _read(
     chains: ChainSummary,
     on_audit_record: Callable[[audit.AuditRecord], None] | None,
 ) -> None:
-    """Verify the audit chain that continues from `head`, and add its writes to `chains`."""
+    """Read and verify one audit chain, starting after the position `head`.
+
+    Each verified audit record is added to `chains`, and passed to `on_audit_record` if that is
+    given.
+    """
     audit_records = read_chain(
         store.engine, store.keyring, head.stream, up_to=chains.revision, behind=head.sequence
     )

@@ -68,7 +68,11 @@ Step = Create | Replace | Remove | Require | RequireAbsent
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """A group of steps with its own audit entry, in a `Write` that combines several requests."""
+    """One request's part of a combined `Write`: the request's steps and its audit entry.
+
+    For example, a single write can store the receipts for many deliveries. Each delivery then has
+    its own share, and so its own entry in the audit log.
+    """
 
     steps: tuple[Step, ...]
     audit: AuditEntry
@@ -91,7 +95,10 @@ class Write:
     They come from `Leadership.guard`.
     """
     shares: tuple[Share, ...] = ()
-    """Further groups of steps, each with its own audit entry, to combine several requests."""
+    """If this write combines several requests, each request's own steps and audit entry.
+
+    They are applied in addition to `steps` and `audit`.
+    """
     keyring: Keyring | None = None
     """A new keyring to store with this write. It must be derived from the current keyring."""
 

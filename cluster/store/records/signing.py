@@ -69,11 +69,11 @@ class SigningPolicyRecord(Record, frozen=True, kw_only=True):
     kind = Kind.SIGNING_POLICY
     name: str
     teams: dict[str, int]
-    """The teams that must sign an image, each with a number that reveals later restores.
+    """The teams that must sign an image. The keys are team names.
 
-    The number is a copy of `ClusterRecord.first_version` from when the team was added. Every
-    restore increases `first_version`. So if the two differ, there has been a restore since, which
-    may have lost some of the team's signatures.
+    A restore can lose signatures, so the cluster must know whether a team was added before the last
+    restore. For that, each value is a copy of `ClusterRecord.first_version` from when the team was
+    added. Every restore increases that number.
     """
 
     @property
