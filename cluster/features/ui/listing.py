@@ -53,7 +53,10 @@ class Selection:
         return bool(self.name or self.label or self.attention)
 
     def link(self, *, sort: str = "", first: int = 0) -> str:
-        """Return the query string for this search with a new sort order or row offset."""
+        """Return the query string for a hyperlink to this list, with the same filters.
+
+        `sort` changes the sort order, if given. `first` is the index of the first row to show.
+        """
         fields = {
             "name": self.name,
             "label": self.label,
@@ -74,7 +77,7 @@ class Listing(Generic[T]):
     attention: Mapping[str, str] = field(default_factory=dict)
     """Maps the name of each listed object that needs attention to the manager's reason."""
     searched_only: int | None = None
-    """The number of objects searched if the search was cut short, or None if all were searched."""
+    """None if the whole list was searched. Otherwise, how many objects the search covered."""
 
 
 @dataclass(frozen=True)

@@ -47,9 +47,9 @@ PAUSE_S: Final = 2.0
 PICTURE_PAUSE_S: Final = 0.5
 OK: Final = 200
 SHARE: Final = 10
-"""The pause between live updates, as a multiple of the last rendering's duration.
+"""After a live update, wait at least this many times as long as the update took.
 
-This limits the load that several open pages put on the managers.
+Each open page then uses only a small share of the managers' time.
 """
 READING: Final = SEEING_ALL | {"deployer", "member"}
 """The operator roles that can view pages in the web UI: all roles except `backup`."""
@@ -62,7 +62,10 @@ View = Callable[[PageClient, Commands, Query], dict[str, object]]
 
 
 class Shown(NamedTuple):
-    """A page's definition: its path, template, view function and navigation tab."""
+    """The definition of a page that the web UI shows.
+
+    It gives the URL path, the template, the function that fetches the data, and the navigation tab.
+    """
 
     path: str
     template: str
@@ -72,7 +75,10 @@ class Shown(NamedTuple):
     pause_s: float = PAUSE_S
     """The minimum time between two renderings during live updates."""
     without_cluster: Callable[[str], dict[str, object]] | None = None
-    """A fallback for when `view` fails: takes the error message, returns template values."""
+    """An optional function for showing the page even when `view` gets no data from the cluster.
+
+    It takes the error message, and returns the variables for the template.
+    """
     roles: frozenset[str] = READING
     """The roles that see this page's tab. The managers still authorise each request."""
     group: str = ""
@@ -125,17 +131,20 @@ class Drawn(NamedTuple):
 
 
 class _Templates(Environment):
-    """A Jinja environment that rejects reads of undeclared fields in API responses.
+    """A Jinja environment that catches wrong field names in templates.
 
-    The check runs at render time because mypy cannot check templates.
+    If a template reads a field that an API response's type does not declare, rendering fails. mypy
+    finds such mistakes in Python code, but cannot check templates.
     """
 
     def getattr(self, obj: object, attribute: str) -> object:
-        """Look up `obj.attribute` for a template, where `obj` may be an API response.
+        """Look up `obj.attribute` for a template, with extra rules if `obj` is an API response.
 
-        A declared field that the response lacks is undefined, because the manager may run a
-        different release. A field that the API does not declare raises InvariantViolation, so that
-        renaming a field cannot silently blank part of a page.
+        If the response's type has no such field, raise InvariantViolation. Otherwise a renamed
+        field would silently leave part of a page blank.
+
+        If the type has the field but this response lacks it, return Jinja's undefined value. That
+        happens when the manager runs a different release.
         """
         if not isinstance(obj, dict) or hasattr(dict, attribute):
             return super().getattr(obj, attribute)
@@ -186,7 +195,11 @@ class Pages:
         }
 
     def add_view(self, shown: Shown, templates: Path) -> Route:
-        """Add a page from another package as the first tab, and return the page's route."""
+        """Register an extra page as the first navigation tab, and return its route.
+
+        Other packages use this method to extend the UI. `shown` defines the page, and `templates`
+        is the directory that holds its template.
+        """
         self._templates.loader = FileSystemLoader([_HERE / "templates", templates])
         self._tabs.insert(0, shown)
         return self.route(shown)

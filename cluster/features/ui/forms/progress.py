@@ -62,7 +62,11 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
 
 
 def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> Line:
-    """Return a status message for a rollout, with advice if the rollout is paused."""
+    """Return a status message for a rollout, such as "arrived on 2 of 3 nodes so far".
+
+    `reached` gives the words before the node count. If the rollout is paused, the message says how
+    to continue.
+    """
     total, nodes = rollout["total"], rollout_report.describe_reach(rollout)
     state, reason = rollout.get("state", "finished"), rollout.get("reason")
     if not rollout["done"]:
@@ -93,7 +97,9 @@ def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> L
 def describe_rotation(
     started: rotations.RotationStarted, status: rotations.RotationStatus
 ) -> list[Line]:
-    """Return status messages for the rotation of a secret to a generated value.
+    """Return status messages for a rotation in which a manager generates the new value.
+
+    `started` is the response to the rotation request, and `status` shows the progress since then.
 
     Once the rotation has finished, the messages also say whether the old versions were revoked.
     """

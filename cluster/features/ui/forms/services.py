@@ -136,9 +136,10 @@ def _attach_view(client: PageClient, offers: Offers, entries: form.Entries) -> d
 
 
 def _occupant(service: api.Service, entries: form.Entries) -> Reference | None:
-    """Find out which of the service's secrets already uses the file name in the form.
+    """Return the service's secret that already occupies the file name entered in the form.
 
-    Returns the service's reference to that secret, or None.
+    The result is the reference from the service's settings, or None if no secret has that file
+    name.
     """
     target = entries.text("target") or entries.text("secret")
     references = service["spec"]["references"]

@@ -12,7 +12,10 @@ from strongroom.cluster.protocol.errors import PayloadTooLarge
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 SCHEDULE: Final = "schedule"
-"""The form option that means "generate the value as the secret's rotation schedule does"."""
+"""A choice in the form's list of value generators.
+
+It selects whichever generator the secret's scheduled rotations use.
+"""
 _WITH_LENGTH: Final = frozenset({"password", "hex", "rsa"})
 
 
@@ -46,7 +49,11 @@ def length_of(entries: Entries) -> int | None:
 
 
 def value_words(entries: Entries) -> list[str]:
-    """Return the CLI arguments for the form's source of the secret: `FILE` or `--generate ...`."""
+    """Return the arguments that supply the value in the command equivalent to this form.
+
+    For a typed or uploaded value, the result is `["FILE"]`. For a generated value, it is, for
+    example, `["--generate", "password"]`.
+    """
     if not is_generated(entries):
         return ["FILE"]
     kind = entries.text("kind") or "KIND"

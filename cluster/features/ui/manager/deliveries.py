@@ -42,10 +42,12 @@ class Deliveries:
     ) -> api.DeliveryMatrix:
         """Return one page of the table that shows which nodes received which secrets.
 
-        `after` and `nodes_after` name the last secret and the last node of the previous page.
-        `prefix` and `contains` filter secrets by name, and `label` filters them by `KEY` or
-        `KEY=VALUE`. `node` filters nodes by a substring of their name. Raises InvalidRequest if the
-        paging parameters are invalid.
+        The rows are secrets. `prefix` and `contains` filter them by name, and `label` by `KEY` or
+        `KEY=VALUE`. With `delivered`, secrets that no node received are left out. The page has up
+        to `limit` rows, and continues after the name in `after`.
+
+        The columns are the nodes whose names contain `node`. They continue after the name in
+        `nodes_after`. Raises InvalidRequest if the paging parameters are invalid.
         """
         self.requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
         view = self.requests.store.view

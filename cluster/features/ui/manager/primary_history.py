@@ -31,7 +31,10 @@ from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion
 
 
 class Change(NamedTuple):
-    """The time at which a version became primary. A field is None if it is unknown."""
+    """A point in a secret's history: at the time `at`, `version` became primary.
+
+    `turn` numbers the period that began then. `version` and `turn` are None if unknown.
+    """
 
     at: float
     version: int | None
@@ -63,7 +66,10 @@ class HistoryReader:
 
 
 def derive_history(secret: SecretRecord, rollouts: Iterable[Change]) -> list[Change]:
-    """Return the changes of the primary version, the oldest first."""
+    """Work out when each version of `secret` became primary, and list the changes by time.
+
+    `rollouts` gives the start time and version of the secret's recent rollouts, as extra evidence.
+    """
     turns = _Turns(secret)
     by_time = {change.at: change for change in rollouts}
     for change in (*turns.list_rollbacks(), *turns.list_creations()):
@@ -86,9 +92,10 @@ def derive_history(secret: SecretRecord, rollouts: Iterable[Change]) -> list[Cha
 
 
 def _with_restore(changes: Sequence[Change], restored_at: float) -> list[Change]:
-    """Insert a period with an unknown primary version into a restored secret's history.
+    """Return a secret's history with the gap that a restore left marked as unknown.
 
-    The period runs from the last change recorded in the backup until `restored_at`.
+    Any rotations between the backup and the restore were lost. The primary version is therefore
+    unknown from the last change in the backup until `restored_at`.
     """
     before = [change for change in changes if change.at <= restored_at]
     gap = Change(before[-1].at, None), Change(restored_at, before[-1].version)
@@ -128,9 +135,9 @@ class _Turns:
         return version.left_turn or self.present
 
     def _find_owner(self, turn: int) -> int | None:
-        """Return the number of the version that was primary during `turn`, or None if unknown.
+        """Return the number of the version that a rollback made primary at the start of `turn`.
 
-        This method is for turns that began with a rollback.
+        Returns None if the evidence does not point to exactly one version.
         """
         if turn in self._by_last_turn:
             return self._by_last_turn[turn].number
@@ -164,10 +171,11 @@ class _Turns:
         return found
 
     def _list_candidates(self, index: int) -> list[int]:
-        """Return the turns in which the version at `index` might first have become primary.
+        """Return the turns in which `self._versions[index]` might first have become primary.
 
-        If the version was primary only once, its first turn is also its last. If a rollback brought
-        it back, earlier turns are possible too, unless they are known to belong to other versions.
+        The store records only a version's last turn. That turn is always a candidate. If it may
+        have begun with a rollback, then the version may have had an earlier turn too. Earlier turns
+        are then included, except for those known to belong to other versions.
         """
         version = self._versions[index]
         last = self._last(version)

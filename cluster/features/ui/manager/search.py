@@ -62,9 +62,10 @@ class _Searched(Generic[R]):
     times: Mapping[api.SearchOrder, Callable[[R], float]]
 
     def select(self, query: Query) -> tuple[Sequence[R], api.SearchResult]:
-        """Return the page of records that `query` selects, and a partial search response.
+        """Apply `query` to the records, and return `(one page of records, summary)`.
 
-        The response has the total number of matches and the reasons why records need attention.
+        The summary has the total number of matches, and any problem of each record on the page,
+        such as "rotation fails".
         """
         found, troubled = self.records, self.troubled
         if part := query.contains.lower():

@@ -44,9 +44,9 @@ MOST_SECRETS: Final = 4
 EVICTED_S: Final = 600.0
 """How long an evicted node remains visible in the web UI's cluster diagram."""
 NAMED: Final = 12
-"""The length limit for each list of problems in the cluster diagram.
+"""The maximum number of names in each of the cluster diagram's three lists of problems.
 
-The lists name services that lack tasks, failing tasks and disconnected nodes.
+One list has disconnected nodes, one has failing tasks, and one has services with too few tasks.
 """
 
 
@@ -64,9 +64,10 @@ class TopologyReader:
         secret: str = "",
         not_given: bool = False,
     ) -> Topology:
-        """Return each node with its services and the secret versions last sent to them.
+        """Check the rights of `principal`, and return the data for the cluster diagram.
 
-        In a large cluster, the response has only a summary of each manager's nodes.
+        `services` limits the number of services listed per node. `secret` names a secret to
+        highlight. With `not_given`, the result also says which secrets the nodes never received.
         """
         self._requests.check(principal, Action.NODE_EXPOSURE, Resource(Kind.NODE.value))
         if not_given:  # root on a manager's machine sees deliveries, but lists no secrets
@@ -284,12 +285,11 @@ def _failing_tasks(view: View) -> Iterator[FailingTask]:
 def _find_newest_change(
     view: View, chosen: SecretId | None
 ) -> tuple[NewestChange | None, set[NodeId], set[NodeId]]:
-    """Return the secret version whose delivery the cluster diagram shows, with its progress.
+    """Return a secret's new version, the nodes that need it, and the nodes that have it.
 
-    If the user has highlighted a secret (`chosen`), the diagram shows its primary version.
-    Otherwise it shows the version from the cluster's latest rotation.
-
-    The result is (version, nodes that need it, nodes that acknowledged it).
+    The cluster diagram shows the progress of this one delivery. If `chosen` identifies a secret,
+    the version is that secret's primary. Otherwise it is the version from the cluster's latest
+    rotation, or None if there is none.
     """
     if chosen is not None:
         secret = view.secrets[chosen].record
