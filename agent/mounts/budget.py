@@ -92,10 +92,10 @@ class MemoryBudget:
         return self._limits.files_bytes - self._current_bytes
 
     def find_refusal(self, service_id: str, size: int, promised: int = 0) -> str:
-        """Return an error message if the node has no room for a service's `size` bytes of files.
+        """Return why the node has no room for a service's files, or "" if they fit.
 
-        Otherwise the result is empty. `promised` is the number of bytes already reserved for other
-        services.
+        `size` is the total size of the files in bytes. `promised` is the number of free bytes that
+        are already reserved for other services.
         """
         budget, before = self._limits.files_bytes, self._current.get(service_id)
         if before is None and len(self._current) >= self._limits.services:

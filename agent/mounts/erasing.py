@@ -48,8 +48,8 @@ class Eraser:
     def retry(self) -> None:
         """Try again to truncate the deleted files that a program had locked with F_SETLEASE.
 
-        A retry eventually succeeds, because the first attempt made the kernel start breaking the
-        file lease.
+        A program cannot hold such a lock forever. The kernel removes it some time after the agent's
+        first attempt to open the file, by default after 45 s.
         """
         for file in tuple(self.busy):
             with suppress(OSError):
@@ -99,13 +99,13 @@ def _empty(file: int) -> None:
 
 
 def _lock_out_readers(fd: int) -> bool:
-    """Take a write lease (F_SETLEASE), so that nobody can open the file until `fd` is closed.
+    """Try to stop other processes from opening the file until `fd` is closed.
 
-    Returns False if the file is already open or mapped elsewhere. Only a file's owner can take a
-    lease, so the agent first makes itself the owner.
+    Returns whether that worked. It fails if the file is already open or mapped elsewhere.
 
-    If another process then tries to open the file, the kernel signals the agent. The agent asks for
-    the harmless SIGURG, because the default SIGIO would kill it.
+    The lock is a file lease (F_SETLEASE). Only a file's owner can take a lease, so the agent first
+    makes itself the owner. The kernel signals the lease's holder when someone tries to open the
+    file. The default signal, SIGIO, would kill the agent, so SIGURG is selected instead.
     """
     try:
         # Not earlier: a program that loses a busy file's ownership cannot release its lease.

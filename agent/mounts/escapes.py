@@ -27,9 +27,10 @@ _SPECIAL_IN_XML: Final = re.compile(r"""[^ -~]|[&<>"'\]]""")
 
 
 class Unwritable(Exception):  # noqa: N818  # ends in the reason
-    """A secret's value cannot be escaped or filtered as a template requires.
+    """A secret's value cannot be written in the format that a template requires.
 
-    The message is written to follow the words "secret NAME", as in "is not UTF-8 text".
+    The message has no subject, for example "is not UTF-8 text". The caller puts "secret NAME" in
+    front of it.
     """
 
 
@@ -92,10 +93,11 @@ def _escape_systemd(value: bytes) -> bytes:
 def _escape_dotenv(value: bytes) -> bytes:
     """Quote `value` for a .env file, so that Docker Compose and python-dotenv parse it alike.
 
-    Raises Unwritable if that is impossible. In single quotes, python-dotenv turns two backslashes
-    into one, and CR into LF. In double quotes, Compose needs an escape for `$` that python-dotenv
-    does not support. With either kind of quotes, python-dotenv expands `${NAME}`, and may treat a
-    trailing backslash as escaping the closing quote.
+    Raises Unwritable if neither kind of quotes works for the value. The obstacles are:
+
+    - Single quotes: python-dotenv turns two backslashes into one, and CR into LF.
+    - Double quotes: Compose needs `$` to be escaped, but python-dotenv has no such escape.
+    - Both: python-dotenv expands `${NAME}`, and can misread a backslash at the end of the value.
     """
     text = _decode_text(value, "a .env file")
     if "\0" in text:

@@ -23,10 +23,11 @@ from strongroom.cluster.protocol.wire import (
 )
 
 SIGNED_MARK: Final = b"\xc1"
-"""The first byte of the `..manifest` file of a service that has a signing policy.
+"""A prefix for the `..manifest` file of a service that requires signed container images.
 
-The byte is invalid in msgpack. After a downgrade, an older agent that cannot enforce the policy
-therefore fails to decode the manifest, and wipes the service's files.
+Older agents cannot check images, so they must not serve this service's files after a downgrade. The
+prefix makes the manifest invalid msgpack. An older agent therefore fails to decode it, and wipes
+the files.
 """
 _AGENT_ONLY: Final = 0o400
 
@@ -89,10 +90,14 @@ def build_set(
     values: Mapping[VersionKey, SecretBytes],
     certificate: CertificateFiles,
 ) -> Iterator[FileSet]:
-    """Build and yield all of a service's files, rendering any templates.
+    """Prepare all of a service's files in memory, for use in a `with` block.
 
-    Rendered content is wiped from memory when the `with` block ends. Raises MountRefused if a
-    template cannot be rendered, and StorageFull as soon as the files exceed the size of `mount`.
+    `values` has the decrypted secrets. `certificate` has new certificate files, or is empty to
+    leave the existing ones in place. Templates are rendered here, and the results are wiped from
+    memory when the block ends.
+
+    Raises MountRefused if a template cannot be rendered, and StorageFull as soon as the files
+    exceed the size of `mount`.
     """
     files = _list_certificate_files(mount, service, certificate)
     size = 0
@@ -112,7 +117,11 @@ def build_set(
 
 
 def write_set(mount: ServiceMount, file_set: FileSet, *, complete: bool) -> None:
-    """Replace a mount's files atomically. Raises what `ServiceMount.publish` raises."""
+    """Atomically replace the files in `mount` with `file_set`.
+
+    Pass `complete=False` if some of the service's files are missing from the set, so that no
+    program starts. Errors from `ServiceMount.publish` are propagated.
+    """
     publish = partial(
         mount.publish,
         file_set.files,
