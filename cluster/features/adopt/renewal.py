@@ -46,7 +46,10 @@ class Renewal:
     override: str
     notes: list[str] = field(default_factory=list)
     rewritten: list[str] = field(default_factory=list)
-    """The services that need a restart, because the file behind a `*_FILE` variable changes."""
+    """The services in which the update rewrites a file that a `*_FILE` variable points to.
+
+    These services must be restarted to read the new content.
+    """
 
 
 def plan_renewal(
@@ -57,9 +60,11 @@ def plan_renewal(
     inspect: Callable[[str], Image | None],
     harmless: Sequence[str] = (),
 ) -> Renewal:
-    """Return `adoption` and the override file, updated for new images and the user's edits.
+    """Plan the update of the override file for newer images and for the user's edits.
 
-    No file is written.
+    `adoption` records what earlier runs have moved, and `override` is the file's current text. The
+    result has the new version of both; no file is written. `inspect` looks up an image by name, and
+    `harmless` has the values of the `--harmless` flag.
     """
     renewal = Renewal(adoption, override)
     wrapped = [move for move in adoption.moves if overridden_words(move)]
@@ -108,7 +113,11 @@ def _apply_user_edits(
 ) -> Move:
     """Return `move` updated with the user's edits of variables and commands since adoption.
 
-    An edit is skipped if it causes a conflict, or could copy a secret into the override file.
+    An edit is skipped if it conflicts with an edit of the override file, or could copy a secret
+    into that file. Notes for the user are added to `renewal`.
+
+    `found` has the service's current credentials. `running` is the service's definition with the
+    override file applied.
     """
     plain = mapping(resolved.configuration, "services", move.service)
     agreed, current = follow_edits(move, plain, running).copies(), move

@@ -61,7 +61,8 @@ def plan_repair(
 ) -> Repair:
     """Plan repairs for adopted services that could start without their real passwords.
 
-    No file is written.
+    `override` is the current text of the override file. `inspect` looks up an image by name, and
+    `harmless` has the values of the `--harmless` flag. No file is written.
     """
     repair = Repair(adoption, override)
     present = find_credentials(resolved, Corrections(include=adoption.corrections.include))
@@ -92,7 +93,11 @@ def plan_repair(
 
 
 def _find_own_fields(resolved: Resolved, effective: Resolved, move: Move) -> tuple[str, ...]:
-    """Return the fields, such as `command`, that the user has added to the override file."""
+    """Return the fields, such as `command`, that the user added to the override file by hand.
+
+    They are found by comparing the project without that file (`resolved`) and with it
+    (`effective`).
+    """
     plain = mapping(resolved.configuration, "services", move.service)
     edited = mapping(effective.configuration, "services", move.service)
     uncopied = [key for key in WORD_FIELDS if getattr(move, key) is None]

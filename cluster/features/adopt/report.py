@@ -130,7 +130,9 @@ def list_notes(
 def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterator[str]:
     """Yield a note for each command argument that may have been mistaken for a password.
 
-    For example, if the password is `postgres`, the same word after `-a` could also be a name.
+    Suppose that a password is `postgres`, and a command contains `-a postgres`. That argument is
+    treated as the password, but it could be an ordinary name. `new` lists the credentials that this
+    run moves.
     """
 
     def names_in(credential: Credential) -> list[str]:
@@ -154,7 +156,11 @@ def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterato
 
 
 def list_leaks(before: Sequence[Move], leaked: Sequence[Credential], file: str) -> Iterator[str]:
-    """Yield a note for each password that an earlier `compose adopt` copied into `file`."""
+    """Yield notes about passwords that an earlier run accidentally copied as plain text.
+
+    `leaked` lists these passwords, and `file` is the name of the override file that contains them.
+    `before` has the earlier run's plans, which show whether a config contains a password too.
+    """
     moves = {move.service: move for move in before}
     for credential in leaked:
         move = moves[credential.service]
@@ -172,7 +178,10 @@ def list_leaks(before: Sequence[Move], leaked: Sequence[Credential], file: str) 
 
 
 def list_exec_notes(moves: Sequence[Move], compose: str) -> Iterator[str]:
-    """Yield notes on how to give a `docker compose exec` command the secret variables."""
+    """Yield notes on how a command run by `docker compose exec` can get the moved variables.
+
+    `compose` is the project's `docker compose` command line, which the notes quote.
+    """
     for directory in sorted({move.directory for move in moves if move.variables}):
         services = [
             move.service for move in moves if move.variables and move.directory == directory
@@ -242,9 +251,9 @@ def _group_by_value(originals: Sequence[Original]) -> dict[str, set[str]]:
 
 
 def print_report(args: Namespace, report: Report, following: NextSteps | None = None) -> None:
-    """Print the report, or with `-q` only the names of the secrets.
+    """Print the report as text or JSON. With `--quiet`, print only the names of the secrets.
 
-    `following` contains the next steps for which a ready-to-run command is printed.
+    `following` has the commands that the user should run next. They are printed after the text.
     """
     if args.quiet:
         for name in sorted({name for row in report.moved for name in row.secrets}):

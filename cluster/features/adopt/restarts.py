@@ -19,10 +19,12 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 def with_restarts(adoption: Adoption, own_volumes: Container[str]) -> Adoption:
-    """Return `adoption` with restart-on-change enabled for services with a wrapper script.
+    """Return `adoption`, changed so that a rotation restarts each service that has a wrapper.
 
-    The setting also applies to services that are adopted later. Raises InvalidRequest if a new
-    volume's name is already in `own_volumes`.
+    This also applies to services that are adopted later.
+
+    The change renames the services' secrets volumes. Raises InvalidRequest if a new name collides
+    with one of the user's volumes, which are listed in `own_volumes`.
     """
     moves = tuple(replace(move, restarts=move.entrypoint is not None) for move in adoption.moves)
     for move in moves:

@@ -33,9 +33,9 @@ _LEXEMES: Final = {
     '"': re.compile(r"(?s)\\.|\$\(|."),
     ")": re.compile(r"(?s)\\.#?|(?<![^\s;&|(])#[^\n\0]*|."),
 }
-"""The token pattern for each kind of shell quoting, keyed by the closing quote.
+"""The patterns that read the next token of a shell script, depending on the quoting.
 
-The key `)` is for unquoted text.
+The key is `'` inside single quotes, `"` inside double quotes, and `)` outside quotes.
 """
 _OPENERS: Final = {"'": {}, '"': {"$(": ")"}, ")": {"(": ")", "'": "'", '"': '"'}}
 _REFERENCES: Final = {"'": "'\"${%s}\"'", '"': "${%s}", ")": '"${%s}"'}
@@ -51,7 +51,11 @@ def protect_scripts(move: Move) -> Move:
 
 
 def started_words(move: Move) -> dict[str, list[Text]]:
-    """Return the commands that a service's wrappers run for `entrypoint` and `healthcheck`."""
+    """Return the commands that a service's wrapper scripts start after loading the secrets.
+
+    The key "entrypoint" has the main program with all its arguments, and the key "healthcheck" has
+    the healthcheck. Each command is a list of words.
+    """
     test = move.words("healthcheck")
     shell = as_texts(SHELL) if test[:1] == (("CMD-SHELL",),) else ()
     started = {

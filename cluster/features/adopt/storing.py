@@ -39,7 +39,11 @@ Response = TypeVar("Response")
 
 
 def choose_node(connection: Connection, named: str | None) -> str:
-    """Return this machine's name in the cluster."""
+    """Return the name of the node that runs on this machine.
+
+    `named` is the value of `--node`, if given. The default is the host name or, failing that, the
+    cluster's only node. Raises NodeNotFound if no node matches.
+    """
     wanted = named or socket.gethostname()
     try:
         found = [node for page in connection.pages(list_nodes()) for node in page["nodes"]]
@@ -65,7 +69,10 @@ def derive_owner(connection: Connection, project: str, node: str, directory: Pat
 
 
 def is_owned(labels: Mapping[str, str], owner: str) -> bool:
-    """Return whether `labels` mark an object as belonging to the compose project `owner`."""
+    """Return whether a secret, config or service with `labels` belongs to a compose project.
+
+    `owner` is the project's label value, from `derive_owner`.
+    """
     return labels.get(LABEL) == owner
 
 
@@ -79,7 +86,11 @@ class Objects:
         labels: Mapping[str, str],
         rotations: Sequence[Rotation] = (),
     ) -> None:
-        """Fetch the cluster's existing objects. New objects will get `labels`."""
+        """Fetch the cluster's existing secrets, configs and services, to compare with `plan`.
+
+        Newly created objects will get `labels`. The advice in `rotations` determines which secrets
+        also get a label that warns against rotating them.
+        """
         self._given = labels
         self._connection, self._adoption = connection, plan.adoption
         self._values = {
@@ -141,10 +152,12 @@ class Objects:
         return sorted(values.keys() - self._marked.find_unchanged(values.values()))
 
     def find_lacking_script(self, *, refused: bool = False) -> list[Move]:
-        """Return the adopted services whose script for `compose exec` is missing or outdated.
+        """Return the adopted services whose helper script is missing or outdated.
 
-        The script cannot be added to a service that has a health or on-change command. If `refused`
-        is true, only those services are returned. Otherwise they are left out.
+        The script gives the secrets to commands that are run with `docker compose exec`.
+
+        By default, returns the services that can be updated. If `refused` is true, returns the
+        services that cannot be updated because they have a health or on-change command.
         """
         lacking = []
         for move in self._adoption.moves:
@@ -207,9 +220,10 @@ class Objects:
         return {EXEC_FILE: move.templates()[EXEC_FILE]} if is_lacking else {}
 
     def _updated_references(self, move: Move, service: services.Service) -> list[ReferenceDraft]:
-        """Return a service's references with new templates and merged secrets applied.
+        """Return the new list of secrets and configs (the references) for an existing service.
 
-        Other settings that operators have changed since the adoption are preserved.
+        The list includes the new templates in `move`, and each merged secret is replaced. The other
+        references stay as they are, including any changes that operators have made.
         """
         templates = self._new_templates(move)
         by_target = {
@@ -264,10 +278,11 @@ class Objects:
         return specs
 
     def _config_labels(self, move: Move, labels: Mapping[str, str]) -> dict[str, str]:
-        """Return the labels for a service's new config.
+        """Return the labels for a new config of the service that `move` describes.
 
-        Normally the result is `labels`. But if the config is the only change to an existing
-        service, it gets that service's labels, so that the service's team can use it.
+        If this run moves credentials of the service or repairs it, the result is `labels`.
+        Otherwise the config gets the service's current labels, so that the team that owns the
+        service can use the config.
         """
         is_new = move.service in self._changed
         return dict(labels if is_new else self._labels["service"][move.name.lower()])

@@ -10,9 +10,10 @@ from strongroom.cluster.protocol.api import services as api
 def await_files(
     connection: Connection, name: str, node: str, spec_number: int, timeout_s: float
 ) -> int:
-    """Wait until `node` has all files of the service `name`, and return an exit code.
+    """Wait until `node` has all files of the service called `name`, and print the result.
 
-    A node that has just started may need a moment.
+    `spec_number` identifies the version of the service's settings to wait for. Returns the exit
+    code DONE, or STILL_WAITING after `timeout_s` seconds.
     """
     began_s = connection.clock.monotonic_s()
     while True:
@@ -49,7 +50,11 @@ def is_complete(task: api.Task, spec_number: int) -> bool:
 
 
 def _describe_obstacle(response: api.TaskList, here: api.Task | None, node: str) -> str:
-    """Return why the node does not have the service's files yet."""
+    """Return a message that explains why `node` does not have a service's files yet.
+
+    `response` lists all the service's tasks. `here` is the task on `node`, or None if there is
+    none.
+    """
     if here is None:
         elsewhere = [str(task.get("node")) for task in response["tasks"]]
         return str(

@@ -210,7 +210,11 @@ def _fetch_pages(
     order: Literal["oldest", "newest"] = "oldest",
     limit: int = api.MAX_ENTRIES,
 ) -> Iterator[api.AuditPage]:
-    """Yield all pages of the audit entries that match the filter flags in `args`."""
+    """Fetch the audit entries that match the filter flags in `args`, and yield them by page.
+
+    `times` is the (since, until) pair from `_resolve_times`. `cursor` continues an earlier listing,
+    and `limit` is the maximum number of entries per page.
+    """
     while True:
         request = api.read_audit(
             caller=args.caller or "",
@@ -442,11 +446,13 @@ def _add_checkpoint_flags(verify: arguments.Parser) -> None:
 
 
 def _compare_checkpoint(args: Namespace, file: bytes) -> api.AuditVerdict:
-    """Ask a manager to compare the audit log with the signed checkpoint in `file`.
+    """Ask a manager to compare the audit log with a signed checkpoint.
 
-    The signature is first checked locally, which can raise the errors of `verify_statement`. If a
-    restore has replaced the signer's CA, only the manager still has the old CA certificate. In that
-    case, the manager's check of the signature is accepted instead.
+    `file` is the content of the checkpoint file. Its signature is first verified locally, which can
+    raise the errors of `verify_statement`.
+
+    There is one exception. If a restore has replaced the cluster's CA, an older signature cannot be
+    verified locally. It is accepted if the manager confirms that it was made under the old CA.
     """
     connection, request = connect(args), api.verify_against_checkpoint(body=file)
     try:

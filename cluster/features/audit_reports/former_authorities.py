@@ -21,10 +21,11 @@ from strongroom.cluster.store.records.cluster import ClusterRecord, FormerAuthor
 
 
 def verify_former_statement(file: bytes, cluster: ClusterRecord) -> AuditStatement | None:
-    """Return the checkpoint in `file` if it was signed under a CA that a restore replaced.
+    """Verify a checkpoint file against the old CAs that a restore has replaced.
 
-    Returns None otherwise. Raises PermissionDenied if the checkpoint is newer than the restored
-    backup.
+    Returns the checkpoint's content (the *statement*), or None if no old CA verifies the signature.
+    Raises PermissionDenied if the checkpoint is newer than the restored backup, because a thief
+    with the old keys may have signed it.
     """
     for former in cluster.former_authorities:
         try:
@@ -60,11 +61,13 @@ def _is_of_its_time(statement: AuditStatement, former: FormerAuthorities) -> boo
 def find_forged_export(
     path: Path, formers: Sequence[FormerAuthorities], root_keys: Mapping[str, SecretBytes]
 ) -> str:
-    """Return why an audit export file may be forged, or "" if there is no such sign. Blocking.
+    """Return why the audit export at `path` may be forged, or "" if nothing suggests that.
 
-    `root_keys` contains the root keys that a restore replaced, by id. A thief may have them. So a
-    file that is encrypted with such a key is trusted only if it was exported before the restored
-    backup was made.
+    `formers` describes each restore that replaced the cluster's keys, and `root_keys` has the old
+    root keys by id. A thief may have those keys. So a file encrypted with an old key is trusted
+    only if it was exported before the restored backup was made.
+
+    This function reads the file with blocking I/O.
     """
     for former in formers:
         keys = [root_keys[key_id] for key_id in former.root_key_ids if key_id in root_keys]
