@@ -1,9 +1,11 @@
 """Coverage-guided fuzzing of the decoders: `python -m tests.search.fuzz [TARGET ...] --seconds 20`.
 
-Each target runs in a process of its own under libFuzzer (atheris), with branches of the package
-`strongroom` instrumented, a limit of memory and one of time for each input. Its corpus is stored in
-build/fuzz/<target>; an input that breaks the property is left in build/fuzz and printed as the
-command that replays it. Ends with 1 if any was found, or if a target reached no instrumented code.
+A target is one decoder. Each runs under libFuzzer (atheris) in its own process, with a memory limit
+and a timeout per input. The package `strongroom` is instrumented for branch coverage. Each target's
+corpus is stored in build/fuzz/<target>.
+
+An input that makes a target fail is saved in build/fuzz, and a command to replay it is printed. The
+exit code is 1 if a target fails, or reaches no instrumented code.
 """
 
 import argparse

@@ -1,8 +1,8 @@
-"""The API of a real manager under schemathesis: `python -m tests.search.fuzz.api --examples 40`.
+"""Fuzzes a real manager's API with schemathesis: `python -m tests.search.fuzz.api --examples 40`.
 
-Cases are made from the OpenAPI description of port 7443, completed by names that exist. Whatever an
-admin requests: no response says that something failed inside, every response follows its
-declaration, and no error repeats a text of the query or the body. Exits with 1 if any did.
+Requests are generated from the OpenAPI document of port 7443, using the names of existing objects,
+and are sent as an admin. The exit code is 1 if a response is a server error or violates its schema.
+It is also 1 if an error message quotes the request's query or body.
 """
 
 import argparse
@@ -51,7 +51,10 @@ def describe_api() -> dict[str, Any]:
 
 
 def texts(value: object) -> Iterator[str]:
-    """Yield every string in a test case that is long enough to be recognised in a response."""
+    """Yield the strings nested in the JSON `value` that have at least `SHORTEST` characters.
+
+    The test searches error responses for these strings, to detect a quoted request.
+    """
     if isinstance(value, dict):
         for key, inner in value.items():
             yield from texts(key)
@@ -73,7 +76,11 @@ class Judge:
     def __init__(self, running: RunningCluster, described: dict[str, Any]) -> None:
         self._running = running
         self._described = json.dumps(described)
-        """The OpenAPI document as JSON. Its text is public, so errors are allowed to quote it."""
+        """The API's OpenAPI document as JSON text.
+
+        An error may repeat a string from the request if that string also occurs in this public
+        document.
+        """
         assert running.operator is not None
         self._context = running.operator.context()
         self.statuses: Counter[str] = Counter()

@@ -138,7 +138,10 @@ def _lapsed(path: Path) -> None:
 
 
 def _svid(data: bytes) -> None:
-    """Split `data` into a service's certificate, key and CA files, and call `load_svid` on them."""
+    """Fuzz `load_svid`, which reads a service's SPIFFE identity (SVID) from three files.
+
+    `data` is split at NUL bytes to get the files: certificate, key and CA certificates.
+    """
     parts = data.split(b"\0", len(CERTIFICATE_TARGETS) - 1)
     with tempfile.TemporaryDirectory(prefix="sr-fuzz-") as place:
         generation = Path(place) / "..one"

@@ -1,8 +1,11 @@
-"""Tests every decoder under a memory limit, with inputs that claim huge sizes or nest deeply.
+"""Checks that no decoder runs out of memory on a malicious input, called a bomb.
 
-The program prints the name of each fuzz target that passes. Any exception that the target does not
-declare, including MemoryError, ends the process. Decoders that read only trusted input, from root
-or an operator, have no size limit, so their test inputs are truncated.
+Bombs declare huge sizes, or are deeply nested. Each fuzz target decodes them under a memory limit,
+and its name is printed if it passes. An unexpected exception, such as MemoryError, ends the
+program.
+
+Some decoders have no size limit, because their input comes only from root or an operator. They get
+shortened bombs.
 """
 
 import resource

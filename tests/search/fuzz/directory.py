@@ -14,9 +14,9 @@ from tests.search.fuzz.target import CANARY, Target
 
 
 def _open_searches() -> Decoder:
-    """Return an LDAP decoder that expects responses to three requests.
+    """Return an LDAP decoder with three requests outstanding, so that it accepts responses.
 
-    Message ids 1 and 2 are searches, and id 3 is a StartTLS request.
+    The requests are two searches (message ids 1 and 2) and StartTLS (id 3).
     """
     decoder = Decoder()
     decoder.session.search_request()

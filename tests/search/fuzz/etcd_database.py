@@ -31,9 +31,11 @@ def _branch(*children: int) -> bytes:
 
 
 def database(members_root: int = 8) -> bytes:
-    """Return the bytes of a minimal etcd database file with two transactions.
+    """Build a minimal etcd database file, and return its bytes.
 
-    The older transaction records cluster version 3.4, and the newer transaction records 3.5.
+    The file holds two transactions: the older says cluster version 3.4, and the newer says 3.5.
+    `members_root` is the number of the page where the list of members starts. Page 8 is valid; page
+    7 refers to itself.
     """
     pages = (
         _meta(8, root=2),

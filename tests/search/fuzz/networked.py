@@ -77,7 +77,10 @@ def text(parse: Callable[[str], object]) -> Callable[[bytes], object]:
 
 
 def _bundle(data: bytes) -> None:
-    """Parse `data` as a trust bundle, and verify it against the test cluster's root CA digest."""
+    """Fuzz the parsing and verification of a trust bundle, the cluster's CA certificates.
+
+    If `data` is JSON, it is used as the whole bundle. Otherwise it is used as one certificate.
+    """
     try:
         content = msgspec.json.decode(data)
     except UNDECODABLE:
@@ -95,7 +98,10 @@ def _own_leaf(data: bytes) -> None:
 
 
 def _return(data: bytes) -> None:
-    """Verify the data as the signature with which a node renews an expired certificate."""
+    """Fuzz the signature check for a node that returns after its certificate has expired.
+
+    `data` is used as the signature on the node's request for a new certificate.
+    """
     csr.verify_return_request(KEY.public_key(), REQUEST, data)
 
 
@@ -122,7 +128,10 @@ def _envelope(data: bytes) -> None:
 
 
 def _offered_keys(data: bytes) -> None:
-    """Decode `data` as a node's `Hello`, and encrypt a value with the public key in it."""
+    """Fuzz a manager's use of the public keys that a node offers in its `Hello` message.
+
+    `data` is decoded as that message, and a value is encrypted for the node.
+    """
     message = wire.decode_from_agent(data)
     if isinstance(message, wire.Hello):
         recipient = Recipient.choose(message.envelope_keys, "node", "session")
@@ -150,7 +159,8 @@ def _local_http(data: bytes) -> None:
 def _local_connection(data: bytes) -> None:
     """Parse `data` as a series of requests on the agent's local socket.
 
-    Asserts that h11 gives the same result for every request that httptools accepts.
+    The agent has two HTTP parsers: httptools for simple GET requests, and h11 for any request.
+    Whenever the first accepts a request, both must give the same result.
     """
     reader = requests.RequestReader(allows_http=True)
     while data:

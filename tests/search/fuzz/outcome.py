@@ -31,7 +31,7 @@ class Outcome:
 
     @property
     def held(self) -> bool:
-        """Whether the run reached instrumented code and found no failing input."""
+        """Whether the decoder held up: the fuzzer reached its code, and no input made it fail."""
         return self.exit_code == 0 and self.branches > 0
 
     def describe(self) -> str:

@@ -56,7 +56,7 @@ VECTORS: Final = Path(__file__).parents[2] / "vectors"
 
 @contextlib.contextmanager
 def file_of(data: bytes, name: str) -> Iterator[Path]:
-    """Yield the path of a temporary file with this content, alone in its directory."""
+    """Write `data` to a file called `name` in a new temporary directory, and yield its path."""
     with tempfile.TemporaryDirectory(prefix="sr-fuzz-") as directory:
         path = Path(directory) / name
         path.parent.mkdir(exist_ok=True)
@@ -107,7 +107,7 @@ def _keyring(data: bytes) -> None:
 
 
 def _records(data: bytes) -> None:
-    """Decode the data as every kind of record, and finally as an audit record."""
+    """Give `data` to the decoder of each kind of store record, including audit records."""
     for kind in Kind:
         with contextlib.suppress(OpenFailed):
             codec.decode(kind, data)
@@ -150,7 +150,7 @@ def _audit_export(path: Path) -> None:
 
 
 class Planted:
-    """A fake volume whose manifest was written by another container."""
+    """A fake secrets volume, in which a hostile container has planted the manifest file."""
 
     def __init__(self, content: bytes) -> None:
         self._content = content

@@ -61,6 +61,9 @@ class Target:
 
 
 def shown(error: BaseException) -> str:
-    """Return the traceback, repr and arguments of `error` as one lowercase string."""
+    """Return all text that a log could show for `error`, in lowercase.
+
+    This includes the traceback, the repr and the exception's arguments.
+    """
     lines = traceback.TracebackException.from_exception(error, capture_locals=False)
     return f"{''.join(lines.format())} {error!r} {error.args!r}".lower()

@@ -1,7 +1,8 @@
-"""Changes one line at a time in the files that guard a secret, and runs their quick tests.
+"""Runs mutation tests on the source files that protect secrets.
 
-A mutant that no test notices survives. Write the test that it lacks, or, if it does no harm, list
-it in tests/search/mutants/harmless.toml with the reason. The checkout is never changed.
+A mutant is a copy of a file with one line changed. It survives if the file's quick tests still
+pass. For each survivor, write the missing test. If the change does no harm, list it with the reason
+in tests/search/mutants/harmless.toml instead. The checkout is never changed.
 """
 
 import argparse
@@ -24,9 +25,10 @@ MOST_SURVIVORS: Final = 5
 
 
 def try_mutants(mutants: list[Mutant], seed: int, wall_s: float) -> Iterator[tuple[Mutant, str]]:
-    """Yield each mutant with the test that killed it, or "" if it survived.
+    """Run the tests against each mutant, and yield (mutant, first failing test).
 
-    Raises CannotJudge if the tests do not pass on the unchanged code.
+    The second item is "" if all tests pass. `seed` is the tests' random seed, and `wall_s` is the
+    timeout per test. Raises CannotJudge if the tests fail even without a mutant.
     """
     with contextlib.ExitStack() as stack:
         copy = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="sr-mutants-")))
@@ -43,7 +45,11 @@ def try_mutants(mutants: list[Mutant], seed: int, wall_s: float) -> Iterator[tup
 
 
 def judge(survivors: list[Mutant], tried: int, seed: int) -> int:
-    """Print the surviving mutants that `harmless.toml` does not list; return the exit code."""
+    """Print the result of testing `tried` mutants, and return the exit code.
+
+    `survivors` are the mutants that no test detected. Those listed in `harmless.toml` are excused.
+    The code is 1 if more than `MOST_SURVIVORS` remain.
+    """
     unexcused = targets.list_unexcused(survivors)
     for mutant in unexcused:
         _say(f"\nsurvived in line {mutant.line}: {mutant.name}\n    {mutant.text.strip()}")

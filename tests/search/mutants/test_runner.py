@@ -61,7 +61,10 @@ def test_six_survivors_fail_unless_one_is_harmless(mutants: list[Mutant]) -> Non
 
 
 def trial_of(place: Path, test: str):
-    """Create a tiny project with the checkout's layout, and open a Trial for it."""
+    """Create a tiny project in the directory `place`, and open a Trial that mutates it.
+
+    `test` is the source code of the project's only test file.
+    """
     (place / "strongroom").mkdir()
     (place / "strongroom/__init__.py").touch()
     (place / "strongroom/guard.py").symlink_to("../guard.py")

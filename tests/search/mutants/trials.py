@@ -52,7 +52,10 @@ class Trial:
             self._order |= outcome.durations_s
 
     def find_killer(self, mutant: Mutant) -> str:
-        """Return the failing test or other failure that kills the mutant; "" if it survives."""
+        """Run the tests against `mutant`, and return the id of the first test that fails.
+
+        If pytest fails for another reason, return that reason. Return "" if all tests pass.
+        """
         source = self.path.read_text()
         changed = mutant.apply(source)
         ast.parse(changed, mutant.name)  # a syntax error must not count as a kill
@@ -103,7 +106,12 @@ def open_trial(
     seed: int,
     wall_s: float = WALL_S,
 ) -> Iterator[Trial]:
-    """Start a worker and yield a Trial for `file`; `python` must import the code in `copy`."""
+    """Start a worker process, and yield a Trial that tests mutants of `file` with it.
+
+    `copy` is a copy of the checkout, and `python` is an interpreter that imports from that copy.
+    `groups` lists the test files for each pytest run. `seed` is the tests' random seed, and
+    `wall_s` is the timeout per test.
+    """
     module = "strongroom." + file.removesuffix(".py").replace("/", ".")
     ours = {"PYTEST_ADDOPTS", "PYTHONDONTWRITEBYTECODE"}
     inherited = {name: value for name, value in os.environ.items() if name not in ours}

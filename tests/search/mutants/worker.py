@@ -95,7 +95,7 @@ class _Plugin:
 
 
 class _Barrier:
-    """An import hook that raises ImportError for one module, so its dependants fail as well."""
+    """An import hook that blocks one module, and thereby every module that imports it."""
 
     def __init__(self, module: str) -> None:
         self._module = module
@@ -106,7 +106,11 @@ class _Barrier:
 
 
 def preload(modules: list[str], mutated: str) -> None:
-    """Import the modules that do not depend on `mutated`; leave test modules to pytest."""
+    """Import `modules` in advance, so that forked test runs start quickly.
+
+    The module named `mutated` changes between runs, so it is skipped, along with every module that
+    imports it. Test modules are skipped too.
+    """
     barrier = _Barrier(mutated)
     sys.meta_path.insert(0, barrier)
     for name in modules:
