@@ -18,8 +18,8 @@ LOG_NODES: Final = 32
 class ServiceUpdate(Body):
     """A request to replace a service's spec.
 
-    If `expected_spec_number` is given, the request is refused unless the service's current
-    `spec_number` equals it.
+    To avoid overwriting someone else's change, set `expected_spec_number` to the `spec_number` that
+    you last read. The request is then refused if the spec has changed since.
     """
 
     spec: ServiceDraft
@@ -91,7 +91,11 @@ class Volume(TypedDict):
 
 
 class TaskFile(TypedDict):
-    """One file of a task, with the version it should have and the version the node reported."""
+    """The status of one secret or config file of a task.
+
+    `version_desired` is the version that the file should have. `version_mounted` is the version
+    that it does have, according to the node.
+    """
 
     source: str
     config: bool
@@ -197,7 +201,11 @@ class ServiceIds(Written):
 
 
 class ReservedName(TypedDict):
-    """The name of a removed service. Only operators with rights to `labels` may reuse it."""
+    """The name of a removed service, reserved so that other teams cannot take it.
+
+    `labels` come from the removed service. Only operators with rights to these labels may reuse the
+    name.
+    """
 
     name: str
     labels: dict[str, str]

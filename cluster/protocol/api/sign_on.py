@@ -16,13 +16,14 @@ _PKCE: Final = Bounds(pattern="^[A-Za-z0-9._~-]{43,128}$")
 class SignOnDraft(Body):
     """A request to configure an OpenID Connect identity provider for single sign-on.
 
-    `authorities` has the CA certificates, in PEM, that verify the provider's server. If it is
-    empty, each machine uses its system's CA certificates. `scopes` overrides the OAuth scopes,
-    which are otherwise chosen from the scopes that the provider advertises. No response ever
-    contains `client_secret`.
+    `authorities` has the CA certificates (PEM) for verifying the provider's server. By default,
+    each machine uses its system's CA certificates. `scopes` lists the OAuth scopes to request. By
+    default, they are chosen from those that the provider supports. No response ever contains
+    `client_secret`.
 
-    If `required_groups` is not empty, a user must be in one of these groups. If `required_domains`
-    is not empty, a user must have a verified email address in one of these domains.
+    Two optional lists limit who may log in. The user must be in one of the `required_groups`, and
+    must have a verified email address in one of the `required_domains`. An empty list sets no
+    limit.
     """
 
     issuer: str
@@ -45,9 +46,9 @@ class SignOnDraft(Body):
 class Login(Body):
     """A request to exchange an OpenID Connect ID token for an operator certificate.
 
-    `csr` is a certificate signing request (DER in base64). The ID token must contain the hash of
-    that request's public key. If `access_token` is given, the manager fetches missing claims from
-    the provider's userinfo endpoint.
+    `csr` is a certificate signing request (DER in base64). The ID token's `nonce` claim must be the
+    hash of the public key in `csr`. `access_token` is optional. With it, the manager can ask the
+    provider's userinfo endpoint for claims that the ID token lacks.
     """
 
     id_token: str
@@ -132,8 +133,8 @@ class RemovedSignOn(Written):
 class AdmittedOperator(Written):
     """The response to allowing an operator to sign on again.
 
-    If the operator's account is transferred to a new identity at the identity provider, `handed_to`
-    describes the user who gets the account.
+    If the request transferred the operator's account, `handed_to` says in words who gets it, such
+    as "the next person who signs on with this name".
     """
 
     name: str
@@ -213,9 +214,10 @@ def remove_sign_on() -> RemovedSignOn:
 def admit_operator(name: str, *, subject: str = "") -> AdmittedOperator:
     """Let a removed operator sign on again, or transfer an operator to a new identity.
 
-    When the identity provider or the client id changes, users can get new ids. A transfer gives the
-    operator's account to the user whose new id is `subject`. Without `subject`, the account goes to
-    the next user who logs in under the same name.
+    The cluster recognizes a person by their *subject*: their id at the identity provider. That id
+    can change when the provider or the client id changes. To give the person their account back,
+    pass the new id as `subject`. Without `subject`, the account goes to the next person who logs in
+    under the same name.
     """
 
 

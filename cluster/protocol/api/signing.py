@@ -29,7 +29,11 @@ class SigningKey(Written):
 
 
 class RemovedSigningKey(SigningKey):
-    """A removed image signing key, and how many signatures made with it are still valid."""
+    """The response to removing an image signing key.
+
+    Removing a key does not withdraw the signatures made with it. `signatures` counts those that are
+    still valid.
+    """
 
     signatures: int
 
@@ -80,9 +84,9 @@ class SignatureSelection(Body):
 
 
 class Withdrawal(Body):
-    """A request to withdraw up to 50 image signatures.
+    """A request to withdraw up to 50 image signatures, so that they are no longer valid.
 
-    `POST /v1/image-withdrawals/preview` returns the ids to send.
+    `ids` are the ids of the signatures. Find them with `POST /v1/image-withdrawals/preview`.
     """
 
     ids: Sequence[str]
@@ -99,10 +103,10 @@ class ImageCheck(Body):
 
 
 class Signature(Written):
-    """An operator's signature of a container image's digests.
+    """An operator's signature, which approves the container images in `digests`.
 
-    `teams` lists the teams on whose behalf the image was signed. `teams_left` lists the teams that
-    the signer has left since. The signature remains valid for all of `teams`.
+    The operator signed on behalf of the teams in `teams`. If the operator later leaves such a team,
+    the team also appears in `teams_left`, but the signature still counts for it.
     """
 
     id: str
@@ -139,10 +143,10 @@ class AffectedContainer(TypedDict):
 
 
 class AffectedService(TypedDict):
-    """A service whose images are checked again when signatures or signing policies change.
+    """A service that is affected by a change to image signatures or to a signing policy.
 
-    `unsupported_nodes` lists the nodes whose agents cannot check images. The service's tasks are
-    removed from these nodes.
+    The images of the service's containers are checked again. The nodes in `unsupported_nodes`
+    cannot check images, so the service's tasks are removed from these nodes.
     """
 
     name: str
@@ -164,9 +168,11 @@ class Impact(TypedDict):
 class WithdrawalPreview(Impact):
     """The effects that withdrawing some image signatures would have.
 
-    `signatures` lists the signatures to withdraw. `remaining` lists other signatures of the same
-    images. `has_unlisted` is true if there are valid signatures outside both lists. An image can
-    have several digests, so those signatures might cover the same images too.
+    `signatures` lists the signatures to withdraw. An image may stay signed afterwards: `remaining`
+    lists other signatures that name the same digests.
+
+    An image can also be signed under a different digest, which the manager cannot detect. So
+    `has_unlisted` is true if the cluster has any valid signature that is in neither list.
     """
 
     signatures: list[Signature]
@@ -175,10 +181,10 @@ class WithdrawalPreview(Impact):
 
 
 class Admission(TypedDict):
-    """Whether a container image satisfies the signing policy of the service `name`.
+    """Whether a service would admit (accept) a container image.
 
-    `required` lists the teams that must sign the image. `missing` lists the required teams that
-    have not signed.
+    `name` is the service's name. `required` lists the teams that must sign the image, according to
+    the service's signing policy. `missing` lists the required teams that have not signed.
     """
 
     name: str
@@ -214,9 +220,9 @@ def list_image_signatures(
 ) -> SignatureList:
     """List the image signatures of the caller's teams.
 
-    With `digest`, the list can include other teams' signatures. A team is included if it must sign
-    for a service or secret that the caller may view. If `withdrawn` is true, withdrawn signatures
-    are listed too.
+    `digest` selects the signatures of certain images. The caller then also sees another team's
+    signatures, if a service or secret that is visible to the caller requires them. Set `withdrawn`
+    to include withdrawn signatures.
     """
 
 
@@ -243,10 +249,11 @@ class SigningPolicyUpdate(Body):
 
 
 class SigningPolicy(Written):
-    """The teams that must sign a container's image before it gets a service's files or a secret.
+    """A rule that gives a service's files, or one secret, only to containers with signed images.
 
-    `kind` is `service` or `secret`. `exists` says whether the service or secret called `name`
-    currently exists.
+    Every team in `teams` must have signed the image. `kind` (`service` or `secret`) and `name`
+    identify the protected object. A policy can exist without its object, and `exists` is then
+    false.
     """
 
     kind: str
@@ -263,7 +270,7 @@ class ChangedSigningPolicy(SigningPolicy):
 
 
 class SigningPolicyPreview(ChangedSigningPolicy, Impact):
-    """An image signing policy as it would be after a change, and the services affected."""
+    """A preview of a change to a signing policy: the new policy and the affected services."""
 
 
 class SigningPolicyList(TypedDict):
@@ -288,8 +295,9 @@ def preview_signing_policy(
 def update_signing_policy(
     kind: str, name: str, *, body: SigningPolicyUpdate
 ) -> ChangedSigningPolicy:
-    """Change which teams must sign the images that use a service or secret.
+    """Change the signing policy of a service or secret.
 
-    `kind` is `service` or `secret`. The policy can be set before the service or secret is created,
-    and remains after the service or secret is removed.
+    The policy lists the teams that must sign a container's image before the container gets the
+    files. `kind` is `service` or `secret`. The policy can be set before the service or secret is
+    created, and remains after it is removed.
     """

@@ -23,7 +23,11 @@ class FindingObject(TypedDict):
 
 
 class Fix(TypedDict):
-    """A command that fixes a reported problem. `when` describes the case in which to use it."""
+    """A command that fixes a problem in the status report.
+
+    A problem can have several fixes. `when` says in which situation this command is the right
+    choice.
+    """
 
     when: str
     command: str
@@ -34,7 +38,7 @@ class Finding(TypedDict):
 
     level: Literal["weak", "unhealthy"]
     why: str
-    """The complete message, which joins the fields `problem`, `step` and `see`."""
+    """The complete message for people: the texts of `problem`, `step` and `see` together."""
     code: NotRequired[str]
     """A machine-readable code for the type of problem.
 
@@ -43,17 +47,18 @@ class Finding(TypedDict):
     problem: NotRequired[str]
     """A description of what is wrong. Present whenever `code` is present."""
     step: NotRequired[str]
-    """Advice on what to do about the problem, with commands enclosed in backquotes.
+    """The next step to take, as a sentence with commands in backquotes.
 
-    No advice is given here if the field `problem` or `fixes` already has it.
+    Advice that is already in `problem` or in `fixes` is not repeated here.
     """
     see: NotRequired[str]
     """A command that shows more details about the problem."""
     objects: NotRequired[list[FindingObject]]
     fixes: NotRequired[list[Fix]]
-    """Commands that fix the problem and that the caller is allowed to run.
+    """Commands that fix the problem.
 
-    Commands that the message `why` already mentions are omitted.
+    A command is omitted if the caller is not allowed to run it, or if the text in `why` already
+    mentions it.
     """
 
 
@@ -82,20 +87,23 @@ class ExpiringVersion(TypedDict):
 
 
 class ExposedSecrets(TypedDict):
-    """Secrets that must be replaced for the same reason and in the same way."""
+    """A group of secrets that a thief may know, and that therefore need new values.
+
+    All secrets in a group were exposed for the same reason, and are fixed in the same way.
+    """
 
     reason: str
     """Why the secrets must be replaced; the same text as each secret's `must_rotate`."""
     secrets: list[str]
     fixes: list[Fix]
-    """The commands that replace the first secret in `secrets`."""
+    """Example commands that give a secret a new value, written for the group's first secret."""
 
 
 class Exposure(TypedDict):
-    """The exposed secrets, grouped by why and how they must be replaced.
+    """The secrets that a thief may know, in groups that share a cause and a fix.
 
-    The status report also warns about them with the code `secret_exposed`, but those warnings do
-    not name every secret.
+    The status report also has findings with the code `secret_exposed`, but those findings name only
+    some of the secrets.
     """
 
     groups: list[ExposedSecrets]
@@ -111,7 +119,7 @@ class Exposure(TypedDict):
 class ClusterSummary(TypedDict):
     """The status of the cluster as one manager sees it.
 
-    A field is null if a stored record that is needed to compute it is damaged.
+    If the manager cannot compute a field because of a damaged record, the field is null.
     """
 
     cluster_id: str | None
@@ -135,9 +143,8 @@ class ClusterSummary(TypedDict):
 class Status(ClusterSummary):
     """The status of the cluster as one manager sees it, with expiring secrets and advice.
 
-    `expiring` covers only secrets that the caller may see. `nodes` maps each node state to the
-    number of nodes in that state. A field is null if a stored record that is needed to compute it
-    is damaged.
+    `expiring` covers only secrets that the caller may see. `nodes` counts the nodes in each state.
+    If the manager cannot compute a field because of a damaged record, the field is null.
     """
 
     expiring: list[ExpiringVersion]
