@@ -28,7 +28,11 @@ from strongroom.cluster.protocol.api import secrets as api
 
 
 def _describe_remaining_hook(args: Namespace, scheduled: rotations.ScheduleChanged | None) -> str:
-    """Return a reminder if a secret still has a hook after `--no-rotate-every`, or else ""."""
+    """Return a reminder that `--no-rotate-every` did not remove the secret's hook.
+
+    `scheduled` is the manager's response to the change of the schedule. Returns "" if that flag was
+    not given, or if the secret has no hook.
+    """
     schedule = scheduled.get("schedule") if scheduled is not None else None
     hook = schedule.get("hook") if args.no_rotate_every and schedule is not None else None
     return f"; rotations still call hook {hook} (remove it with --no-hook)" if hook else ""
@@ -158,11 +162,13 @@ def _roll_back(args: Namespace) -> int:
 
 
 def _validate_settings(args: Namespace) -> bool:
-    """Validate the settings given to `secret update`, and return whether there are any.
+    """Validate the settings given to `secret update`, and return whether any were given.
 
-    The `--confine` and `--signed-by` flags do not count as settings here. Validation is done by the
-    manager, and only if the update needs several requests. The manager's error is raised if a
-    setting is invalid.
+    Settings are flags such as `--overlap` and `--rotate-every`, but not `--confine` or
+    `--signed-by`.
+
+    An update that needs several requests could fail halfway. So for such an update, the manager is
+    asked to check the settings first, and its error is raised if they are invalid.
     """
     from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
 
@@ -182,9 +188,10 @@ def _validate_settings(args: Namespace) -> bool:
 
 
 def _update_restrictions(args: Namespace, *, has_settings: bool) -> output.ExitCode | None:
-    """Change a secret's confinement and signing policy as the flags specify.
+    """Apply the `--confine` and `--signed-by` flags of `secret update`, and their `-rm` forms.
 
-    Returns the exit code, or None if the command still has other changes to apply.
+    `has_settings` is true if the command also changes other settings, such as `--overlap`. Returns
+    the exit code if the command is finished, or else None.
     """
     from strongroom.cluster.cli.delivery.restrictions import update_confinement
     from strongroom.cluster.cli.delivery.signing_policy import agree_to_policy, update_policy

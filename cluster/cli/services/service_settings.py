@@ -42,9 +42,11 @@ def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) 
 def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> service_specs.ServiceSpec:
     """Predict the spec that a service would have after `service rollback`.
 
-    Normally this is the previous spec, `former`. There are two exceptions if that spec has an
-    `--account`. If the account has since been removed or changed, the result has no account.
-    Otherwise, if constraints were added, the current constraints (from `present`) stay.
+    `former` is the previous spec, and `present` lists the current settings. Normally the result is
+    `former`. There are two exceptions, both only if `former` runs as a user account (`--account`):
+
+    - If the account has since been removed from the service or changed, the result has no account.
+    - If the account is the same but constraints were added, the current constraints stay.
     """
     if not former.get("account"):
         return former
@@ -56,9 +58,10 @@ def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> servic
 
 
 def _list_sources(references: list[service_specs.ReferenceDraft]) -> dict[str, str]:
-    """Map the name of each referenced secret or config to its file options, as text.
+    """Map the name of each secret or config in `references` to its options, as text.
 
-    If a secret or config is mounted as several files, their options are joined with "and".
+    The options are the non-default parts of a `--secret` value, such as the file's name or mode. If
+    one secret or config is mounted as several files, their options are joined with "and".
     """
     options: dict[str, list[str]] = {}
     for reference in references:

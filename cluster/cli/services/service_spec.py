@@ -127,9 +127,10 @@ _REMOVED: Final[Mapping[str, Sequence[str]]] = {
     "account-rm": ("account",),
     "health-none": ("health-interval", "health-timeout", "health-retries", "health-replace"),
 }
-"""Maps each flag that removes a setting to the flags that cannot be combined with it.
+"""Maps each flag that removes a setting to the flags that would set that setting.
 
-Conflicts that argparse already detects are not listed.
+For example, `--account-rm` cannot be combined with `--account`. Conflicts that argparse already
+detects are not listed.
 """
 
 
@@ -183,7 +184,11 @@ def spec_changes(args: Namespace, spec: service_specs.ServiceSpec) -> service_sp
 
 
 def _without(present: Sequence[str], removed: Sequence[str], service: str, noun: str) -> list[str]:
-    """Return `present` without `removed`, ignoring spaces; warn about entries not found."""
+    """Return the entries of `present` that are not in `removed`.
+
+    Spaces in the entries of `removed` are ignored. An entry that is not found causes a warning such
+    as "service web has no constraint X", where "web" is `service` and "constraint" is `noun`.
+    """
     wanted = {"".join(text.split()): text for text in removed}
     for bare, text in wanted.items():
         if bare not in present:
@@ -217,7 +222,11 @@ def refuse_changes(args: Namespace) -> None:
 def _given(
     args: Namespace, present: service_specs.ServiceSpec | None
 ) -> service_specs.ServiceDraft:
-    """Return a request body with the service's name and only the fields that the flags set."""
+    """Build a request body from the service settings that were given on the command line.
+
+    `present` is the service's current spec, or None for a new service. It fills the gaps if a flag
+    changes only part of a setting, such as the interval of a health check.
+    """
     given = service_specs.ServiceDraft(
         name=args.name,
         constraints=args.constraint,
@@ -381,10 +390,10 @@ def add_reference_changes(parser: arguments.Parser) -> None:
 def _given_references(
     args: Namespace, present: service_specs.ServiceSpec | None
 ) -> list[service_specs.ReferenceDraft]:
-    """Return the references given with `--secret` and `--config`.
+    """Return the secrets and configs that a service has after `--secret` and `--config`.
 
-    `present` is the service's current spec. If either flag is missing, the current references of
-    that kind stay.
+    Each flag replaces a whole list. Without `--secret`, the secrets are taken from `present`, the
+    service's current spec. The same goes for `--config` and the configs.
     """
     existing = references_of(present) if present is not None else []
     secrets = _of_kind(existing, config=False) if args.secret is None else args.secret

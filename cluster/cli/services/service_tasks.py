@@ -97,9 +97,10 @@ def _describe_node(row: _Row) -> str | None:
 
 
 def _all_tasks(response: api.TaskList) -> list[api.Task]:
-    """Return the current tasks and the ended tasks.
+    """Return the current and ended tasks that `service ps` shows.
 
-    A node that has blocked containers but no task gets an entry too.
+    A container may be waiting for the service's files on a node that has no task. A placeholder
+    task is added for such a node, so that the container appears in the table.
     """
     by_node: dict[str, list[api.HeldContainer]] = {}
     for container in response.get("held") or ():
@@ -116,7 +117,11 @@ def _all_tasks(response: api.TaskList) -> list[api.Task]:
 
 
 def _not_placed(blocked: api.HeldContainer) -> _TaskWithBlocked:
-    """Return a placeholder task for a node where a service has blocked containers but no task."""
+    """Return a placeholder task in the state "not placed", for the table of `service ps`.
+
+    `blocked` is a container that waits for a service's files, on a node where the service has no
+    task.
+    """
     return {
         "node": blocked["node"],
         "node_id": blocked["node_id"],

@@ -69,10 +69,10 @@ class Parser(argparse.ArgumentParser):
 
     @property
     def actions(self) -> Sequence[argparse.Action]:
-        """The parser's flags and arguments.
+        """The argparse actions of this parser's flags and positional arguments.
 
-        The list comes from a private attribute of argparse, so rely on it only for hints to the
-        user.
+        They are read from a private attribute of argparse, so the list may be empty in a future
+        Python. Use it only for optional hints, such as suggestions after a typo.
         """
         return getattr(self, "_actions", ())
 
@@ -113,8 +113,9 @@ class Parser(argparse.ArgumentParser):
     ) -> tuple[argparse.Namespace, list[str]]:
         """Parse a command line in which positional arguments and flags may be mixed.
 
-        Argparse treats an optional positional argument that follows a flag as surplus. In that
-        case, the command line is parsed again with `parse_known_intermixed_args`.
+        Argparse does not recognise an optional positional argument if a flag comes before it. So if
+        any positional argument is left over, the command line is parsed again with
+        `parse_known_intermixed_args`.
         """
         self._words = args or ()
         before = None if namespace is None else argparse.Namespace(**vars(namespace))
@@ -135,14 +136,17 @@ class Parser(argparse.ArgumentParser):
         raise SystemExit(complain(f"{message}{see} `{self.prog} --help`", ExitCode.USAGE))
 
     def parse_strictly(self, words: Sequence[str], given: argparse.Namespace) -> argparse.Namespace:
-        """Return the parsed arguments, or exit if any is unknown."""
+        """Parse the arguments in `words`, and exit with a usage error if any is unknown.
+
+        `given` holds values that were parsed earlier. The result includes them.
+        """
         args, extra = self.parse_known_args(words, given)
         if extra:
             self._find_leaf(args).refuse_words(extra)
         return args
 
     def _find_leaf(self, args: argparse.Namespace) -> "Parser":
-        """Return the parser of the last verb on the command line."""
+        """Return the parser of the innermost subcommand, such as `ls` in `key unlock ls`."""
         verb = self.verbs.get(getattr(args, self._verb_dest, ""))
         return self if verb is None else verb._find_leaf(args)  # noqa: SLF001  # of this class
 
@@ -192,7 +196,10 @@ def _not_empty(text: str) -> str:
 
 
 class _StoreAndMark(argparse.Action):
-    """Stores a flag's value, and records that it was given, as in `args.timeout_given`."""
+    """An argparse action that stores a flag's value, and marks the flag as explicitly given.
+
+    For example, `--timeout 5` sets `args.timeout`, and also sets `args.timeout_given` to True.
+    """
 
     def __call__(
         self,
@@ -206,9 +213,9 @@ class _StoreAndMark(argparse.Action):
 
 
 class _Refused(argparse.Action):
-    """An argparse action that rejects its flag, with the explanation given in `const`.
+    """An argparse action for a flag that other tools support, but Strongroom does not.
 
-    It is used for flags that other tools support, but Strongroom does not.
+    Using the flag is a usage error. Pass the error message to `add_argument` as `const`.
     """
 
     def __call__(
@@ -225,7 +232,11 @@ class Verbs:
     """Adds a command's subcommands (verbs). For speed, only the requested verb gets its flags."""
 
     def __init__(self, parser: Parser, dest: str = "verb", *, required: bool = True) -> None:
-        """Add subparsers to `parser`; nested verbs need their own `dest`."""
+        """Prepare `parser` for subcommands.
+
+        `dest` is the attribute of the parsed arguments that receives the subcommand's name. Each
+        level of nested subcommands needs a different `dest`.
+        """
         self._added = parser.add_subparsers(
             title="commands", metavar="COMMAND", dest=dest, required=required
         )
@@ -239,7 +250,11 @@ class Verbs:
         description: str | None = None,
         epilog: str | None = None,
     ) -> Parser:
-        """Add a subcommand and return its parser, or a dummy if another subcommand was typed."""
+        """Add a subcommand, and return the parser to which its flags should be added.
+
+        If the user typed a different subcommand, the result is a dummy parser that ignores all
+        flags. That makes the command start faster.
+        """
         if self.is_needed(name):
             self._added.add_parser(name, help=help, description=description, epilog=epilog)
             return self._verbs[name]
@@ -250,7 +265,10 @@ class Verbs:
         return self._asked in {None, name}
 
     def add_unused(self, name: str) -> Parser:
-        """Register a subcommand's name for typo suggestions, without building its parser."""
+        """Register a subcommand that the user did not type, and return a dummy parser for it.
+
+        Only the name is needed, so that it can be suggested after a typo.
+        """
         return self._verbs.setdefault(name, _UNUSED_VERB)
 
 
@@ -398,7 +416,10 @@ def add_waiting(parser: Parser) -> None:
 
 
 def add_consent(parser: Parser, change: str) -> None:
-    """Add `--dry-run` and `--yes`; `change` describes the change in their help."""
+    """Add `--dry-run` and `--yes` to a command that asks for confirmation.
+
+    `change` is a noun phrase for the help texts, as in "confirm CHANGE without a prompt".
+    """
     consent = parser.add_mutually_exclusive_group()
     consent.add_argument(
         "--dry-run",
@@ -488,7 +509,10 @@ def add_labels(parser: Parser, *flags: str, help_text: str = "set a label") -> N
 
 
 def add_label_change(parser: Parser, noun: str) -> None:
-    """Add the flags that change the labels of a secret or config."""
+    """Add `--label-add`, `--label-rm` and the other arguments that change labels.
+
+    `noun` is "secret" or "config", and appears in the help text.
+    """
     parser.description = (
         f"Labels decide which deployers may use a {noun}. They do not decide which services "
         "receive it: each service's spec does. A change that removes a deployer's access is "
@@ -539,7 +563,8 @@ def output_format(text: str) -> str:
 def describe_absent(owner: str, noun: str, entry: str, present: Iterable[str]) -> str:
     """Return a message such as "service web has no label env; it has team".
 
-    `present` holds the entries that exist. Those similar to `entry` are listed first.
+    In this example, `owner` is "service web", `noun` is "label", `entry` is "env", and `present` is
+    ["team"]. Entries that resemble the missing entry are listed first.
     """
     from strongroom.cluster.protocol.name_lists import join_first
 
@@ -549,7 +574,10 @@ def describe_absent(owner: str, noun: str, entry: str, present: Iterable[str]) -
 
 
 def warn_of_absent(owner: str, absent: Iterable[str], labels: Mapping[str, str]) -> None:
-    """Warn that the labels in `absent` cannot be removed, because `owner` does not have them."""
+    """Warn about each label in `absent`, which the user tried to remove but which is not set.
+
+    `owner` names the object, such as "service web". `labels` holds the labels that the object has.
+    """
     for entry in absent:
         warn(describe_absent(owner, "label", entry, map("=".join, labels.items())))
 
