@@ -73,20 +73,23 @@ class NameOrder:
 
 
 class NameOrders:
-    """Indexes that sort a table's records by name, with one index for each requested scope.
+    """Keeps a table's records sorted by name, so that a listing need not scan the whole table.
 
-    A *scope* is a set of labels, and selects the records that have all of these labels. The empty
-    scope selects every record. An operator who may see only some teams' records uses one scope per
-    team, so listing does not scan all records. Each index is built on first use and then updated
-    with every change, so the cost of a page of results depends only on the page's size.
+    Some operators may see only the records with certain labels. Such a set of labels is a *scope*,
+    for example `{"team": "a"}`. A record is in a scope if it has all of the scope's labels, so the
+    empty scope contains every record.
+
+    Each scope has its own sorted index. The index is built on first use, and then updated with
+    every change.
     """
 
     def __init__(self) -> None:
         self._orders: dict[frozenset[tuple[str, str]], NameOrder] = {}
         self._by_label = defaultdict[tuple[str, str] | None, list[frozenset[tuple[str, str]]]](list)
-        """The scopes (sets of labels) that have an index, for lookup by a record's labels.
+        """Maps labels to scopes, to find the indexes that a changed record may be in.
 
-        Each scope is listed under one of its labels. The empty scope is listed under None.
+        A record in a scope has all of the scope's labels, so listing each scope under just one of
+        them is enough. The empty scope is listed under None.
         """
 
     def of(self, scope: Mapping[str, str], records: Callable[[], Iterable[Record]]) -> NameOrder:
@@ -163,13 +166,19 @@ class Stored(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
 
 
 class SealedValue(Record, frozen=True, kw_only=True):
-    """A placeholder with only the id of a secret value, so the value need not be decrypted."""
+    """Stands in for a secret value that has not been decrypted. It has only the value's id.
+
+    That is enough for a write that removes the value, or requires it to be unchanged.
+    """
 
     kind = Kind.SECRET_VALUE
 
 
 class Poisonable:
-    """A collection that remembers which of its records are damaged, and refuses to read them."""
+    """Base class for tables whose records can be *poisoned*: marked as damaged.
+
+    Reading a poisoned record raises IntegrityError.
+    """
 
     def __init__(self, kind: Kind) -> None:
         self.kind = kind
@@ -178,7 +187,10 @@ class Poisonable:
         self._damaged: set[bytes] | None = set()
         """The engine keys of the damaged records; None if any record may be damaged."""
         self._engine_key: Callable[[str], bytes] = str.encode
-        """Maps a record id to its engine key. A placeholder until `poison_record` is called."""
+        """The function that converts a record id to its engine key, for lookups in `_damaged`.
+
+        `poison_record` sets it. The initial value is never called.
+        """
 
     def poison(self, what: str) -> None:
         """Mark all records as damaged; `what` is the reason, for error messages."""
@@ -186,11 +198,11 @@ class Poisonable:
         self._damaged = None
 
     def poison_record(self, what: str, key: bytes, engine_key: Callable[[str], bytes]) -> None:
-        """Mark the record under the engine key `key` as damaged; `what` is the reason.
+        """Mark one record as damaged. `what` describes the damage, for error messages.
 
-        The engine key identifies the record, because the id of a record that does not decrypt is
-        unknown. Later lookups call `engine_key(record_id)` to check whether the requested record is
-        marked.
+        The record may be impossible to decrypt, so its id is unknown. It is identified by its
+        engine key, `key`, instead. Readers ask for records by id, so the table also needs
+        `engine_key`: a function that converts an id to an engine key.
         """
         self._fault = self._fault or what
         self._engine_key = engine_key
@@ -228,7 +240,10 @@ class Poisonable:
 
 
 class Table(Poisonable, Generic[R]):
-    """The records of one kind, by id; iterates over ids. Every access may raise IntegrityError."""
+    """All records of one kind, accessed like a dict that maps ids to records.
+
+    A read raises IntegrityError if a damaged record could affect its result.
+    """
 
     def __init__(self, record_type: type[R]) -> None:
         super().__init__(record_type.kind)
@@ -287,11 +302,13 @@ class Table(Poisonable, Generic[R]):
     ) -> Iterator[Stored[R]]:
         """Return records sorted by name. The table's records must have names.
 
-        Only names that sort after `after` and start with `prefix` are included. `scopes` filters by
-        label: `[{"team": "a"}, {"team": "b"}]` selects the records of either team. A record must
-        have all labels of at least one scope. With several scopes, names must be unique.
+        Only names that sort after `after` and start with `prefix` are included.
 
-        Consume the iterator before any record changes.
+        `scopes` is a list of label filters, and a record must match at least one. For example,
+        `[{"team": "a"}, {"team": "b"}]` selects the records of both teams. A filter with several
+        labels requires them all. Pass several filters only if the table's names are unique.
+
+        Do not use the iterator after any record has changed.
         """
         self.check()
 
@@ -344,8 +361,8 @@ class SealedRow(msgspec.Struct, frozen=True, gc=False):
 class SealedValues(Poisonable):
     """The view's table of secret values, which stay encrypted in memory.
 
-    A value's id is inside the ciphertext, so the table is keyed by engine key. The constructor's
-    `blind` function converts an id to its engine key.
+    Each value's id is encrypted with it, so the table finds values by their engine key (a keyed
+    hash of the id). The constructor's argument `blind` is the function that computes this hash.
     """
 
     def __init__(self, blind: Callable[[str], bytes]) -> None:

@@ -99,9 +99,10 @@ log = structlog.get_logger(__name__)
 
 
 Term = tuple[str, str]
-"""A lookup key of the form `(index name, value)`, such as `("task.node", node_id)`.
+"""A search term for the view's indexes: a pair of an index name and a value.
 
-An index that is just a set of records, such as "rollout.open", uses the empty string as its value.
+For example, `("task.node", node_id)` finds the tasks on a node. Some indexes need no value:
+`("rollout.open", "")` finds all unfinished rollouts.
 """
 
 _WITH_RECEIPTS: Final = (Kind.RECEIPT, Kind.DELIVERY)
@@ -211,7 +212,8 @@ def _receipt_terms(receipt: ReceiptRecord) -> Iterable[Term]:
 def _secret_terms(secret: SecretRecord) -> Iterable[Term]:
     """Yield the `(index name, value)` pairs under which the view indexes `secret`.
 
-    Background jobs and `strongroom status` use these indexes. Most secrets are in none of them.
+    These indexes list the few secrets that need special handling, such as those with a rotation
+    schedule. They save background jobs and `strongroom status` from scanning all secrets.
     """
     if secret.schedule is not None:
         yield "secret.scheduled", ""
@@ -296,9 +298,9 @@ class View:
     ) -> None:
         """Create an empty view.
 
-        `blind_value(id)` returns the engine key of a secret value. `engine_key(kind, id)` returns
-        the engine key of any record. If `engine_key` is None, one damaged record makes its whole
-        table unreadable.
+        Both arguments are functions that compute a record's engine key. `blind_value(id)` is used
+        to look up secret values. `engine_key(kind, id)` is used to tell whether a requested record
+        is marked as damaged. Without it, one damaged record makes its whole table unreadable.
         """
         self._engine_key = engine_key
         self.cluster = Table(ClusterRecord)
@@ -347,7 +349,10 @@ class View:
         """Which node was sent which version; derived from `receipt_records` and `deliveries`."""
         self.receipt_ages = ReceiptAges()
         self._reported: set[str] = set()
-        """Tasks whose status or receipts changed since the last revision."""
+        """The ids of the tasks that `_update_mounted_versions` must process next.
+
+        A task is added when its status or one of its receipts changes.
+        """
         self._indexes = Indexes()
         self._holds = RolloutHolds()
         self.project_use = ProjectUse()
@@ -422,7 +427,11 @@ class View:
         return self.configs.get(self._owner_of(Kind.CONFIG, name))
 
     def source(self, secret_id: SecretId) -> Stored[VersionedRecord] | None:
-        """Return the secret or config with `secret_id`, or None. Their ids never collide."""
+        """Return the secret or config with `secret_id`, or None.
+
+        Either can be the *source* of a service's file. A secret and a config never have the same
+        id.
+        """
         return self.secrets.get(secret_id) or self.configs.get(secret_id)
 
     def service_by_name(self, name: str) -> Stored[ServiceRecord] | None:
@@ -442,11 +451,14 @@ class View:
         return self.tasks.pick(self._indexes.get("task.service", service_id))
 
     def has_former_tasks_concerning(self, node_id: NodeId) -> bool:
-        """Return whether any former task might matter to the node with `node_id`.
+        """Check quickly whether any former task could affect the node with `node_id`.
 
-        A *former task* is a task that was moved away while its node was down. The result is true if
-        this node has such a task. It is also true if any reconnected node still keeps the files of
-        such a task, because this node might run the replacement.
+        A *former task* is a task that was moved away while its node was down. Returns True in two
+        cases:
+
+        - The given node has a former task.
+        - Any node has reconnected and still keeps a former task's files. That task might have moved
+          to the given node.
         """
         own = self._indexes.get("history.former-task", node_id)
         return bool(own or self._indexes.get("history.retained", ""))
@@ -454,18 +466,20 @@ class View:
     def histories_with_former_task_of(
         self, node_id: NodeId
     ) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Return the task history of each service that has a former task on the given node.
+        """Find the services whose task was moved off the given node while the node was down.
 
-        A *former task* was moved away while the node was down, and the node may still need its
-        files. Damaged records are skipped.
+        A service counts only while the node may still need the task's files. Returns each service's
+        list of ended tasks, skipping damaged records.
         """
         return self.task_histories.intact(self._indexes.get("history.former-task", node_id))
 
     def histories_with_retained_files(self) -> tuple[Stored[TaskHistoryRecord], ...]:
-        """Return the task history of each service whose files remain on a previous node.
+        """Find the services whose files are still on a node that no longer has their task.
 
         This happens when a task is moved while its node is down. After reconnecting, the node keeps
-        the files if a program may still use them. Damaged records are skipped.
+        the files if a program may still use them.
+
+        Returns each service's list of ended tasks, skipping damaged records.
         """
         return self.task_histories.intact(self._indexes.get("history.retained", ""))
 
@@ -492,10 +506,10 @@ class View:
         return self.receipts.pick(self._indexes.get("receipt.secret", secret_id))
 
     def services_referring_to(self, secret_id: SecretId) -> tuple[Stored[ServiceRecord], ...]:
-        """Return the services that refer to a secret.
+        """Return the services whose current or older settings refer to a secret.
 
-        The reference may be in the current spec, in `previous_spec`, or in an earlier spec that
-        tasks still use during a rollout.
+        Older settings count if they are saved for a rollback (`previous_spec`), or if tasks still
+        use them during a rollout.
         """
         return self.services.pick(self.service_ids_with_secret(secret_id))
 
@@ -520,7 +534,7 @@ class View:
 
     @property
     def holds(self) -> RolloutHolds:
-        """The earlier versions and specs that tasks use until their rollout reaches them."""
+        """The index of tasks that a rollout holds back on an old secret version or old settings."""
         self.rollouts.check()
         return self._holds
 
@@ -534,14 +548,22 @@ class View:
         return self.secrets.intact(self._indexes.get("secret.scheduled", ""))
 
     def secrets_owing(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the undamaged secrets that have a pending revocation or a queued rotation."""
+        """Return the secrets for which a revocation or a queued rotation is still to be done.
+
+        Damaged records are skipped.
+        """
         return self.secrets.intact(self._indexes.get("secret.owing", ""))
 
     def secrets_with_deadlines(self) -> tuple[Stored[SecretRecord], ...]:
-        """Return the secrets whose versions need a periodic check, skipping damaged records.
+        """Return the secrets with a version that will retire, expire or be destroyed.
 
-        A secret needs the check if it has a version in the state `active`, a primary version with
-        an expiry date, or more retired values than its `keep` setting allows.
+        Such a secret has at least one of these:
+
+        - A replaced version that is still active.
+        - A primary version with an expiry date.
+        - More retired values than its `keep` setting allows.
+
+        Damaged records are skipped.
         """
         return self.secrets.intact(self._indexes.get("secret.passing", ""))
 
@@ -570,7 +592,11 @@ class View:
         )
 
     def gives_rights(self, label: tuple[str, str]) -> bool:
-        """Return whether `label` is used in a team's grant, a deployer's labels or a project."""
+        """Return whether putting `label` on an object affects access rights or quotas.
+
+        It does if a team has a grant for the label, a deployer is limited to it, or a project is
+        defined by it.
+        """
         for table in (self.teams, self.operators, self.projects):
             table.check()
         known = self._indexes.get("label", "=".join(label))
@@ -679,7 +705,10 @@ class View:
     def _move_receipts(
         self, before: Stored[Record] | None, after: Stored[Record] | None
     ) -> tuple[RecordChange, ...]:
-        """Update the receipt indexes for a changed record, and return one change per receipt."""
+        """Update the receipt indexes after a stored record changed from `before` to `after`.
+
+        The record may contain many receipts. Returns a `RecordChange` for each affected receipt.
+        """
         self.receipt_ages.move(before, after)
         changes = []
         for receipt_id, was, now in self.receipts.move(before, after):
@@ -690,10 +719,10 @@ class View:
         return tuple(changes)
 
     def _update_mounted_versions(self) -> Iterator[RecordChange]:
-        """Recompute `mounted` in the tasks' statuses from their receipts, and yield the changes.
+        """Update the tasks' status records to show which secret versions are mounted.
 
-        Because the field is derived in memory, rotating a secret need not rewrite every task's
-        status.
+        The versions are taken from the receipts. Only the records in memory change, which saves a
+        store write per task at each rotation. Yields a `RecordChange` for each updated status.
         """
         for task in self._reported:
             stored = self.task_statuses.rows.get(task)
@@ -711,7 +740,11 @@ class View:
         self._reported.clear()
 
     def _advance_rollouts(self) -> Iterator[RecordChange]:
-        """Merge new `RolloutStepRecord`s into their rollouts, and yield the resulting changes."""
+        """Bring the rollouts in the view up to date, and yield the resulting changes.
+
+        A large rollout stores its progress in separate `RolloutStepRecord`s. This method merges the
+        new ones into the rollout.
+        """
         for before, after in self.rollout_steps.apply():
             self._holds.put(after)
             yield RecordChange(Kind.ROLLOUT, after.id, before, after)
