@@ -1,11 +1,11 @@
 """Builds *findings*, the problems that `strongroom status` reports. Pure.
 
-A finding's `objects` field may name only objects that the message also names, so that the field
-reveals nothing extra.
+A finding has a message, and lists the affected secrets, nodes or other objects in `objects`. List
+only objects that the message names, so that the list discloses nothing extra.
 
-The `why` field is one sentence made of the problem, the suggested action, and a command that shows
-details. Earlier releases read that sentence, and `status` prints it when the output is piped. So
-put any new advice in the separate `fixes` field.
+The message is in the field `why`. It joins the problem, the suggested action, and a command that
+shows details. Older clients and piped output rely on that text, so put new advice in the field
+`fixes` instead.
 """
 
 import shlex
@@ -15,13 +15,13 @@ from strongroom.cluster.protocol.api.status import Finding, FindingObject, Fix
 from strongroom.cluster.protocol.finding_codes import Code
 
 ASK_AN_ADMIN: Final = "an admin sees which"
-"""The text that `status` prints when the operator is not allowed to see the objects' names."""
+"""The hint that `status` prints when a problem affects objects that the operator cannot see."""
 
 
 def about(kind: str, name: str = "") -> FindingObject:
-    """Return a reference to the object that a `status` finding is about.
+    """Return an entry for a finding's `objects` field, such as `about("node", "web-1")`.
 
-    Without `name`, the reference is to the list of all objects of type `kind`.
+    Omit `name` to refer to the whole list of objects of that kind.
     """
     return {"kind": kind, "name": name}
 
@@ -52,12 +52,18 @@ def unhealthy(
 def weak(
     code: Code, problem: str, *objects: FindingObject, step: str = "", see: str = ""
 ) -> Finding:
-    """Return a `status` finding for something that works but is at risk."""
+    """Return a finding of the level "weak": something works, but is at risk.
+
+    The arguments are the same as for `unhealthy`.
+    """
     return {**unhealthy(code, problem, *objects, step=step, see=see), "level": "weak"}
 
 
 def fix(when: str, *words: str) -> Fix:
-    """Return a suggested `strongroom` command; `when` tells the reader when to use it."""
+    """Build a suggestion to run `strongroom` with the arguments in `words`.
+
+    `when` is the sentence that introduces the command, such as "If the node is gone, remove it".
+    """
     return {"when": when, "command": shlex.join(("strongroom", *words))}
 
 

@@ -50,15 +50,18 @@ MAX_RELOAD_TIME_S: Final = 60.0
 Agents retain replaced files for the same time.
 """
 _RELOAD_FRACTION: Final = 0.2
-"""How long a CA rotation waits for programs to reload, relative to a certificate's lifetime.
+"""The pause between the steps of a CA rotation, as a fraction of a certificate's lifetime.
 
-After an ordinary renewal, a program may have no more than this time to load its new certificate. So
-a program that copes with renewals also copes with a CA rotation.
+Programs need the pause to load their new certificates. An ordinary renewal can leave them just as
+little time, so the rotation demands nothing more of them.
 """
 
 
 def list_for_role(view: View, role: str) -> list[Stored[AuthorityRecord]]:
-    """Return the trusted CAs that have `role`. The list starts with the current signing CA."""
+    """Return the trusted CAs for a `role`: "root", "control" or "workload".
+
+    A role can have two CAs during a rotation. The CA that currently signs is listed first.
+    """
     found = (stored for stored in view.authorities.values() if stored.record.role == role)
     return sorted(found, key=lambda stored: (not stored.record.active, stored.record.id))
 
@@ -70,9 +73,10 @@ def find_rotation(view: View, role: str) -> Stored[AuthorityRecord] | None:
 
 
 def step_mark(view: View, role: str) -> str:
-    """Return a string that identifies the current step of a CA rotation, or "" if none runs.
+    """Return an id for the current step in the rotation of the CA with `role`, or "".
 
-    The string is recorded at each certificate renewal, to show who has renewed during the step.
+    The result is "" if that CA is not being rotated. Whoever renews a certificate is marked with
+    this id, which shows who has already renewed during the step.
     """
     found = find_rotation(view, role)
     return "" if found is None else f"{found.record.step.value} {found.record.id[-16:]}"
@@ -85,7 +89,10 @@ def first_steps(old: Stored[AuthorityRecord], new: AuthorityRecord, now_s: float
 
 
 def next_steps(view: View, new: Stored[AuthorityRecord], now_s: float) -> list[Step]:
-    """Return the writes that advance a CA rotation to its next step, or finish the rotation."""
+    """Return the writes that advance a CA rotation by one step, or finish it.
+
+    `new` is the record of the new CA, which stores the rotation's progress.
+    """
     others = [other for other in list_for_role(view, new.record.role) if other is not new]
     match new.record.step:
         case AuthorityStep.TRUST:
@@ -136,10 +143,11 @@ def nodes_awaiting_admission(view: View) -> list[NodeRecord]:
 def members_to_renew(
     view: View, now_s: float, alive: Collection[str]
 ) -> list[ManagerRecord | NodeRecord | OperatorRecord]:
-    """Return the managers, nodes and operators that hold up the control authority's rotation.
+    """Return the managers, nodes and operators for which a CA rotation is waiting.
 
-    They have yet to renew their certificates in the rotation's current step. `alive` has the ids of
-    the running managers. Stopped managers are ignored, because they renew when they start.
+    In each step of the control authority's rotation, all of them must renew their certificates.
+    `alive` holds the ids of the running managers. The rotation does not wait for a stopped manager,
+    which renews when it starts.
     """
     mark = step_mark(view, CONTROL)
     if not mark:

@@ -19,10 +19,10 @@ from strongroom.cluster.store.records.members import JoinTokenRecord
 
 
 def spend(token: JoinTokenRecord, now_s: float, name: str, address: str) -> JoinTokenRecord:
-    """Check that a machine may join with `token`, and return a copy with one use fewer.
+    """Use `token` for one join, and return its record with `uses_left` decremented.
 
-    Raises TokenRefused with the same message whatever the reason, so that an attacker learns
-    nothing.
+    `name` and `address` are the joining machine's name and IP address. Raises TokenRefused if the
+    token does not allow the join. The error gives no reason, so that an attacker learns nothing.
     """
     if (
         now_s >= token.expires_at

@@ -15,17 +15,18 @@ REPEATED_S: Final = 3_600.0
 def repeats_last_rotation(cluster: ClusterRecord, now_s: float) -> bool:
     """Return whether a request to rotate the root key should be treated as a retry.
 
-    This is the case if the last rotation is recent, and no unlock key, operator or manager was
-    removed since it began. Store formats before 3 do not track such removals, so there the result
-    is always False.
+    A request soon after the last rotation counts as a retry, unless there is a new reason to
+    rotate. The removal of an unlock key, an operator or a manager is such a reason. Store formats
+    before 3 do not track these removals, so with them no request counts as a retry.
     """
     return cluster.root_key_fresh and now_s - cluster.root_key_at < REPEATED_S
 
 
 def expose_root_key(view: View) -> list[Replace]:
-    """Return the write steps that record that the root key may be known outside the cluster.
+    """Return write steps to flag the root key as possibly known to an outsider.
 
-    Use them when removing a manager, an operator, or a key that gives access to the root key.
+    Use this when removing a manager, an operator, or a key that unlocks the root key. With the flag
+    set, a request to rotate the root key is never mistaken for a retry.
     """
     stored = view.cluster.get_intact(CLUSTER_ID)
     if stored is None or not stored.record.root_key_fresh:

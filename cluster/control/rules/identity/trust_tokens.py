@@ -5,11 +5,11 @@ from typing import Final
 from strongroom.cluster.store.records.members import JoinTokenRecord
 
 TRUST_PREFIX: Final = "trust/"
-"""The prefix that marks a stored join token as a trust token (see `node_trust`).
+"""The name prefix that distinguishes a stored trust token from a join token.
 
-A join token can be limited to one node name. A trust token is stored as such a token, with the name
-`trust/<node id>`. No node can have that name, so a manager of an earlier release lets nobody join
-with the token.
+Both use the same record type, whose `name` field says which machine may join. A trust token has
+`trust/<node id>` there. That is not a valid node name, so an older manager that mistakes the record
+for a join token lets nobody join. See `node_trust`.
 """
 
 

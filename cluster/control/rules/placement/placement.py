@@ -79,10 +79,10 @@ The number is limited because diagnosing each service requires a scan of all nod
 
 
 def uid_seniority(service: ServiceRecord) -> tuple[float, float, str]:
-    """Return a sort key that decides which of two services with the same uid keeps a node.
+    """Return a sort key that puts first the service that has had its uid for longer.
 
-    The service that was updated less recently sorts first and wins. Such a conflict arises only
-    from an update and is resolved at once, so that service had the uid first.
+    If two services on a node have the same uid, the first stays. The key is the time of the last
+    update, because the service that was updated later must have caused the conflict.
     """
     return service.updated_at, service.created_at, service.id
 
@@ -104,9 +104,9 @@ def _describe_shortage(replicas: int, missing: int, taken: int) -> str:
 
 
 def _describe_left_out(taken: int) -> str:
-    """Return a message saying that a uid conflict keeps a global service off some nodes.
+    """Return the message for a global service that is missing on some suitable nodes.
 
-    `taken` is the number of those nodes.
+    `taken` is the number of nodes on which another service has already taken its uid.
     """
     return (
         f"it is missing on {taken} of the nodes that fit: another service has its uid there; give "
@@ -160,16 +160,19 @@ def shortage_reason(view: View, service: ServiceRecord) -> str:
 def _select_permitted(
     view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]
 ) -> list[NodeRecord]:
-    """Return the nodes that the delivery rules allow for a service, ignoring image checks."""
+    """Return those of `nodes` on which the delivery rules allow `service`.
+
+    This does not check whether a node's agent can verify image signatures.
+    """
     needs = needs_of(view, service)
     return [node for node in nodes if not explain_unplaceable(needs, node)]
 
 
 def _select_without_image_check(view: View, service: ServiceRecord, node_ids: set[str]) -> set[str]:
-    """Return the nodes in `node_ids` that cannot enforce the service's signing policy.
+    """Return the nodes in `node_ids` that are ruled out because they cannot verify images.
 
-    The result is empty if the service has no signing policy. All nodes in `node_ids` must be ready,
-    and otherwise allowed to run the service.
+    This matters only if the service has a signing policy. Pass only nodes that are ready and that
+    meet all other requirements of the service.
     """
     needs, pool = needs_of(view, service), NodePool()
     if not needs.has_policy:
@@ -280,9 +283,10 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
 
 
 def _propose_update(view: View, service: ServiceRecord) -> Fix | None:
-    """Suggest a `service update` that removes impossible constraints or lowers the replicas.
+    """Suggest a `service update` command for a service that has too few tasks.
 
-    Returns None if neither would help, for example because the nodes are merely down.
+    The command removes constraints that no node meets, or lowers the number of replicas. Returns
+    None if neither would help, for example because the nodes are merely down.
     """
     nodes = [stored.record for stored in view.nodes.values() if stored.record.revoked_at is None]
     if not nodes:
@@ -306,10 +310,10 @@ def _propose_update(view: View, service: ServiceRecord) -> Fix | None:
 def _find_uid_conflicts(
     view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord], with_task: set[str]
 ) -> set[str]:
-    """Return the nodes that `service` cannot use because another service there has its uid.
+    """Return the nodes that `service` cannot use because its uid is taken there.
 
-    `with_task` are the nodes on which `service` already has a task. Such a node is returned only if
-    the other service had the uid first.
+    `with_task` holds the nodes on which `service` already runs. It loses such a node only if the
+    other service had the uid first.
     """
     earlier_uids = view.holds.earlier_uids()
     uids = {service.spec.uid, *earlier_uids.get(service.id, ())}
@@ -333,7 +337,10 @@ def _find_uid_conflicts(
 
 _GLOBAL: Final = "global: the node fits"
 _RANKED_PER_LOOK: Final = 16
-"""How many nodes can be sorted by load in about the time needed to examine one task."""
+"""Ranking this many nodes by load takes about as long as one look at a task.
+
+`Plan.steps` uses this ratio to estimate how much work it has done.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -408,10 +415,10 @@ class Part:
     """
 
     whole: Collection[str]
-    """The ids of the services to plan across all nodes.
+    """The ids of the services to plan in full, on all nodes.
 
-    These are the services that have changed or have a task to move. Any service that shares a uid
-    with one of them is included too.
+    A service is included if it has changed or has a task to move. So is every other service with
+    the same uid.
     """
     node_ids: Collection[str]
     """The ids of the nodes that have changed since the last placement round."""
@@ -420,7 +427,7 @@ class Part:
     competing: Collection[str]
     """The ids of the services that share a uid with another service."""
     short: Collection[str]
-    """The ids of the services that had more replicas than suitable nodes when last planned."""
+    """The ids of the services that were short of suitable nodes when last planned."""
     load: Counter[str]
     """The total number of tasks on each node, keyed by node id."""
     pool: NodePool
@@ -438,7 +445,7 @@ class _ExistingTasks:
     unhealthy: list[TaskRecord] = field(default_factory=list)
     """The tasks that should move because their health check fails."""
     left: list[task_history.Ending] = field(default_factory=list)
-    """Tasks that ended and are to be replaced."""
+    """The tasks that have left their nodes in this plan and need a replacement."""
     elsewhere: int = 0
     """The number of the service's tasks on nodes that this partial plan does not examine."""
 
@@ -475,7 +482,7 @@ class Plan:
         for task in sorted(tasks, key=lambda task: task.id):
             self._tasks.setdefault(task.service_id, []).append(task)
         self._load: Counter[str] = Counter()
-        """The number of tasks on each node. If a `Part` is set, add `Part.load` for the total."""
+        """The number of tasks on each node; in a partial plan, the change from `Part.load`."""
         self._all_loads: dict[str, int] | None = None
         """A cache of the total number of tasks on each node, or None until it is first needed."""
         self._uid_owners = defaultdict[int, dict[str, str]](dict)
@@ -501,10 +508,10 @@ class Plan:
         """
 
     def steps(self) -> Iterator[int]:
-        """Compute the plan, one service at a time.
+        """Compute the plan step by step, as a generator that handles one service at a time.
 
-        After each service, yields how many tasks and nodes were examined, so that the caller can
-        pause a long plan.
+        Each step yields the amount of work done, as a count of tasks and nodes examined. The caller
+        can use this to decide when to pause.
         """
         self._remove_orphans({service.id for service in self._services})
         # First pass. Of two services with one uid, the first to be judged keeps the node.
@@ -540,7 +547,7 @@ class Plan:
     def set_health(
         self, unhealthy: Mapping[str, str], avoided: Mapping[str, Collection[str]]
     ) -> None:
-        """Set the unhealthy tasks to move, and the nodes that each service should avoid."""
+        """Tell the plan which tasks are unhealthy. See `place` for the two arguments."""
         self._unhealthy, self._avoided = unhealthy, avoided
 
     def set_returned_nodes(self, returned: Mapping[str, Collection[str]]) -> None:
@@ -650,11 +657,10 @@ class Plan:
             )
 
     def _add_on_changed_nodes(self, service: ServiceRecord, part: Part) -> None:
-        """Place new tasks of a service, considering only the changed nodes in `part`.
+        """Add tasks of a service on the nodes that have changed (`part.node_ids`).
 
-        Use this only for a service that takes every suitable node: a global service, or a service
-        with more replicas than nodes. It already has a task on each suitable node that did not
-        change.
+        This shortcut is only for a service that wants every suitable node: a global service, or one
+        with more replicas than nodes. Such a service already runs on all suitable unchanged nodes.
         """
         if self._part_pool is None:
             self._part_pool = self._pool_of(part.node_ids)
@@ -672,9 +678,9 @@ class Plan:
                 self._place_task(service, node, self._explain_choice(service, existing, number))
 
     def _explain_hindrance(self, service: ServiceRecord, task: TaskRecord) -> str:
-        """Return why `task` must end even though its node meets the service's constraints.
+        """Return why `task` cannot stay on its node, such as a uid conflict, or "" if it can.
 
-        Returns "" if the task may stay.
+        The service's constraints are not checked here.
         """
         if task.state is not TaskState.RUNNING:
             return "it was shut down"
@@ -702,7 +708,8 @@ class Plan:
     ) -> list[NodeRecord]:
         """Choose at most `number` of the `candidates` for a service's new tasks.
 
-        Nodes that lost a task of this service while they were down are chosen first.
+        A node that ran the service before an outage is preferred, since it may still run the
+        program.
         """
         avoided = self._avoided.get(service.id, ())
         occupied = [self._nodes[task.node_id] for task in (*existing.steady, *existing.unhealthy)]
@@ -771,9 +778,9 @@ class Plan:
             self._all_loads[node_id] += tasks
 
     def _explain_choice(self, service: ServiceRecord, existing: _ExistingTasks, number: int) -> str:
-        """Return the reason to show to operators for the placement of a new task.
+        """Return a message for operators that says why a new task was placed on its node.
 
-        `number` is the task's zero-based index among the service's new tasks.
+        `number` says which of the service's new tasks is meant, counting from 0.
         """
         if number < len(existing.left):
             ending = existing.left[number]
@@ -850,7 +857,7 @@ class Plan:
     def _drop_task(
         self, service: ServiceRecord, existing: _ExistingTasks, ending: task_history.Ending
     ) -> None:
-        """End a task that was first planned to stay, and update its node's load and uids."""
+        """End a task that the first pass had retained, and free its load and uids on its node."""
         task = ending.task
         self._end_task(existing, ending)
         self._add_load(task.node_id, -1)

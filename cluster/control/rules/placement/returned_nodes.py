@@ -79,10 +79,10 @@ def list_reported(view: View) -> list[FormerTask]:
 
 
 def list_retained_tasks(view: View) -> list[services.TaskRecord]:
-    """Return a task record for each moved task whose files are still on a reconnected node.
+    """Return the result of `list_reported` in the form of ordinary task records.
 
-    Reserving the node or confining a secret can remove those files, so a preview of either change
-    must include these tasks.
+    These tasks have moved, but their old nodes still retain the files. Reserving a node or
+    confining a secret can remove those files, so a preview of either change must include the tasks.
     """
     return [former.as_task() for former in list_reported(view)]
 
@@ -123,9 +123,9 @@ def _former_tasks_in(
 
 
 def find_replacements(view: View, former: FormerTask) -> list[services.TaskRecord]:
-    """Return a list with the task that replaced `former` on another node.
+    """Return the tasks that may have replaced `former` while its node was down.
 
-    If the replacement cannot be identified, the list has all tasks that might be the replacement.
+    Usually the replacement can be identified, and the list has just that task.
     """
     ended = former.ended
     tasks = [stored.record for stored in view.tasks_of_service(ServiceId(former.service.id))]
@@ -169,10 +169,11 @@ def _is_uid_taken(view: View, service: services.ServiceRecord, node_id: NodeId) 
 def decide_at_replacement(
     view: View, former: FormerTask, node_id: NodeId, use: Use, now_s: float
 ) -> list[Step]:
-    """Return the write steps that move `former` back to its node, or make the move final.
+    """Decide whether a task that moved during an outage should return to its old node.
 
-    `node_id` is the replacement node, and `use` is its report of whether a program uses the
-    service's files. The list is empty if no decision is possible yet.
+    `node_id` is the node that took over, and `use` says whether a program there uses the files. If
+    so, the move becomes final. If the program runs only on the old node, the task moves back.
+    Returns the write steps for the decision, or an empty list if none is possible yet.
     """
     replacements = {task.node_id: task for task in find_replacements(view, former)}
     if (
