@@ -18,7 +18,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 class HookAction(StrEnum):
-    """What a hook must do at the third party."""
+    """The step of a rotation that a hook is asked to perform.
+
+    The hook acts on the third party: the system that checks the credential, such as a database.
+    """
 
     PREPARE = "prepare"
     """Make the third party accept the new credential, if possible alongside the old credential."""
@@ -50,17 +53,18 @@ class HookCall:
     operation: str
     """The id of the secret rotation that this call belongs to.
 
-    A hook that has already performed the same action for this id must report success.
+    A call can be repeated. If the hook has already performed this action for this rotation, it must
+    report success again.
     """
     action: HookAction
     secret: str
     new: Credential
     previous: Credential
     active: tuple[Credential, ...] = ()
-    """Further versions of the secret that the database must continue to accept.
+    """The versions, other than `new` and `previous`, that the database must still accept.
 
-    These versions are pinned by a service, or are still in their overlap period. The versions in
-    the fields `new` and `previous` are not included. Only database hooks receive this field.
+    Either a service pins such a version, or its overlap period has not ended. Only the built-in
+    database hooks receive this field.
     """
 
     @property
@@ -70,12 +74,15 @@ class HookCall:
 
     @property
     def revoked(self) -> Credential:
-        """The secret version that this `retire` or `rollback` call revokes."""
+        """The credential that must stop working: `previous` for `retire`, `new` for `rollback`."""
         return self.previous if self.action is HookAction.RETIRE else self.new
 
     @property
     def retained(self) -> tuple[Credential, ...]:
-        """The versions that stay valid after `retire` or `rollback`, the primary one first."""
+        """The credentials that must still work after a `retire` or `rollback` call.
+
+        The first is `new` for `retire`, and `previous` for `rollback`. Those in `active` follow.
+        """
         return (self.new if self.action is HookAction.RETIRE else self.previous, *self.active)
 
     def encode(self) -> bytes:
@@ -97,10 +104,11 @@ class HookCall:
 
 @dataclass(frozen=True, slots=True)
 class HookResult:
-    """The result of a successful hook call. No field contains a secret value or its hash.
+    """The details that a successful hook call reports. They never include a secret or its hash.
 
-    Program hooks and HTTPS hooks report only success or failure, and are expected to verify their
-    own work. For these hooks, every field has its default value.
+    Only the built-in database hooks fill in the fields. An operator's own program or web service
+    reports just success or failure, and is trusted to have verified its work. Its result has the
+    default values.
     """
 
     checked: bool = True

@@ -14,7 +14,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 class RoleServer(Protocol):
-    """A database server on which each version of a secret has its own login role."""
+    """A database server that has a separate user account for each version of a secret.
+
+    PostgreSQL calls such an account a role.
+    """
 
     secret: str
     account: str
@@ -26,18 +29,27 @@ class RoleServer(Protocol):
         """
 
     async def revoke_role(self, role: str, timeout_s: float) -> int:
-        """Revoke a role, and return the number of its open sessions. Raises HookFailed."""
+        """Stop the database account `role` from logging in.
+
+        Returns the number of sessions that the account still has open. Raises HookFailed on
+        failure.
+        """
 
     def find_role(self, value: SecretBytes) -> str:
-        """Return the name of the database role for the password `value`, or "" if none."""
+        """Return the name of the database role that goes with the password in `value`.
+
+        The name is derived from the password, without asking the server. Returns "" if `value` does
+        not look like a generated password.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class DatabaseHook:
-    """A hook that changes a database password, built from a validated TOML configuration file.
+    """A built-in hook that changes a database password, as configured by a TOML file.
 
-    The functions `change` and `test` take a call and a timeout in seconds. They raise HookFailed on
-    failure.
+    `change` performs one step of a rotation, and `test` checks the setup without changing anything.
+    Both take a `HookCall` and a timeout in seconds, and raise HookFailed on failure. `role_server`
+    is set only if each version of the secret has its own database account.
     """
 
     secret: str
@@ -55,8 +67,9 @@ The function raises HookFailed if a field is invalid.
 
 
 def describe_stray_role(role: str) -> str:
-    """Return a warning about a database role that belongs to no active version of the secret.
+    """Return a warning about a database account (`role`) that should have been disabled.
 
-    The warning is meant for `HookResult.other_passwords`.
+    The account belongs to no active version of the secret. The warning includes the SQL that
+    disables it, and goes into `HookResult.other_passwords`.
     """
     return f'role {role} belongs to no active version; `ALTER ROLE "{role}" NOLOGIN` disables it'

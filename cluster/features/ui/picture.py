@@ -68,7 +68,10 @@ def _topology(client: PageClient, chosen: str, *, not_given: bool) -> Topology:
 
 
 def _list_known_managers(endpoints: Sequence[str]) -> list[Manager]:
-    """Return a placeholder `Manager` for each address, to show until a manager has responded."""
+    """Return managers to draw when only their addresses (`endpoints`) are known.
+
+    Each manager is named after its address, and is marked as down or locked.
+    """
     return [Manager(endpoint, endpoint, drawing.LOCKED) for endpoint in endpoints]
 
 
@@ -87,7 +90,10 @@ def _probe_manager(manager: Manager) -> Manager:
 
 
 def _without_connections(topology: Topology) -> Topology:
-    """Return a copy of a cached `topology` in which no node is connected to a manager."""
+    """Return a copy of the last known `topology`, for display while no manager responds.
+
+    Facts that may be outdated are removed, such as which manager each node is connected to.
+    """
     known: Topology = {
         **topology,
         "nodes": [{**node, "manager": None} for node in topology["nodes"]],

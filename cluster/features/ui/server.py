@@ -91,7 +91,10 @@ def _resolve_addresses(name: str) -> list[tuple[socket.AddressFamily, str]]:
 
 
 def _add(sockets: list[socket.socket], family: int, address: str, port: int) -> None:
-    """Add a listening socket, unless the machine lacks the address family."""
+    """Open a socket that listens on `address` and `port`, and append it to `sockets`.
+
+    Does nothing if this machine lacks the address, as it lacks ::1 when IPv6 is disabled.
+    """
     try:
         listener = socket.socket(family, socket.SOCK_STREAM)
     except OSError as error:
@@ -121,13 +124,13 @@ A browser uses six connections, plus one for each open page that receives live u
 
 
 class Addition(NamedTuple):
-    """A start page that another package, such as the lab, adds to the web UI.
+    """An extra page that another package, such as the lab, adds to the web UI.
 
-    With such a page, the web UI can start before a cluster exists.
+    The browser opens this page first. A UI with such a page can run before a cluster exists.
     """
 
     path: str
-    """The start page's path. Paths below it accept POST."""
+    """The URL path of the extra page. POST requests are allowed for the paths below it."""
     routes: Callable[[Pages], list[Route]]
 
 
@@ -139,7 +142,9 @@ class Server:
     ) -> None:
         """Build the web application and open the listening sockets.
 
-        Unless `addition` is given, an error is raised if the operator has no usable context.
+        `is_default_port` means that the user gave no `--port`; it only affects the advice if the
+        port is busy. `addition` is an optional extra page. Without one, the operator must have a
+        usable context, or an error is raised.
         """
         first, posts = "/picture" if args.picture else "/", [FORMS] if args.edit else []
         entropy = Entropy()

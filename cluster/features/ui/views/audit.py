@@ -12,9 +12,9 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 FILTERS: Final = ("request_id", "caller", "action", "resource")
 READINGS: Final = 5
-"""The maximum number of audit log requests made to render one web page.
+"""The maximum number of chunks of the audit log to search for one web page.
 
-If none of these requests finds a matching entry, the page offers to continue the search.
+Each chunk takes one API request. If no entry matches, the page offers to search further.
 """
 
 

@@ -14,7 +14,7 @@ from strongroom.cluster.protocol.api.status import Finding, FindingObject, read_
 from strongroom.cluster.protocol.errors import NotFound
 
 _WITH_STATE: Final = frozenset({"secret", "service", "node", "rollout"})
-"""The kinds of objects whose list has a "needs attention" filter."""
+"""The kinds of objects that can be in a bad state, and can be filtered by "needs attention"."""
 _FOR_ALL: Final = frozenset({"cluster", "secret", "config", "service", "rollout", "team"})
 _RESTRICTED: Final = frozenset({"node", "operator"})
 
@@ -23,11 +23,14 @@ class ShownFinding(NamedTuple):
     """A problem from `strongroom status`, with hyperlinks and suggested commands for the web UI."""
 
     parts: list[tuple[str, str]]
-    """The problem's message as (text, URL path) segments. The path is "" for plain text."""
+    """The problem's message, split into pieces so that names can be hyperlinks.
+
+    Each piece is `(text, URL path)`. The path is "" for a piece that is not a hyperlink.
+    """
     links: list[tuple[str, str]]
     """Hyperlinks, as (title, URL path), to affected objects that the message does not mention."""
     commands: list[tuple[str, str]]
-    """The suggested commands, each with the condition under which it applies."""
+    """Commands that may fix the problem, as `(command line, when to use it or "")`."""
     rotate: str | None
     """The name of the exposed secret that the page should offer to rotate, if any.
 
@@ -88,11 +91,13 @@ def _present_finding(finding: Finding, client: PageClient, commands: Commands) -
 
 
 def _link_name(parts: list[tuple[str, str]], named: FindingObject) -> bool:
-    """Turn a mention of the object `named` in a message into a hyperlink.
+    """Find an object's name in a message, and make it a hyperlink. Return whether found.
 
-    `parts` holds the message as (text, URL path) segments, and is modified in place. Returns
-    whether a mention was found. A name can also be an ordinary word, so it is recognised only after
-    the object's type (as in "secret db") or inside a list.
+    `named` gives the object's type and name. `parts` is the message as `(text, URL path)` pieces,
+    and is modified in place.
+
+    A name might also be an ordinary word. It is therefore matched only after the type, as in
+    "secret db", or after a comma or an opening parenthesis.
     """
     kind, name = re.escape(named["kind"]), re.escape(named["name"])
     pattern = re.compile(rf"(?:\b(?i:{kind})s? |\(|, )({name})(?=[ ,:;)]|$)")

@@ -20,5 +20,5 @@ def index(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> 
 
 
 def detail(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
-    """Return a config's metadata."""
+    """Return the template variables for a config's page, which shows only its metadata."""
     return {"config": client.send(inspect_config(query["name"]))}

@@ -75,9 +75,10 @@ class _EvictionRow(NamedTuple):
 
 
 def _eviction(exposure: exposure_api.NodeExposure) -> Sequence[_EvictionRow]:
-    """Return the secrets that `node evict --rotate` would rotate or flag for manual rotation.
+    """Return a row for each secret that would need a new value if the node were evicted.
 
-    The rows are sorted by secret name.
+    `exposure` is the manager's report of what the node has received. Each row says whether the
+    rotation would be automatic. The rows are sorted by secret name.
     """
     if (previews := exposure.get("eviction")) is not None:
         return [_EvictionRow(row["secret"], row["versions"], row["rotates"]) for row in previews]

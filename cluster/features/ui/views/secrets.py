@@ -23,7 +23,7 @@ MATRIX_ROWS: Final = 20
 NODES: Final = 25
 """The maximum number of recipient nodes listed at once on a secret's detail page."""
 SOON: Final = timedelta(days=7)
-"""How long before its expiry a secret is flagged, as in `strongroom status`."""
+"""A secret that expires within this time gets a warning, as in `strongroom status`."""
 _NEVER: Final = "9999"
 
 
