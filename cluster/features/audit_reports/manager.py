@@ -46,9 +46,10 @@ def create_archives(parts: ManagerParts) -> "AuditArchives":
 
 
 def archive_routes(archives: Callable[[], "AuditArchives"]) -> Router:
-    """Return the routes that verify and read audit export files.
+    """Return the routes that verify and read audit export files (*archives*).
 
-    Calling `archives` raises an error while the manager is locked.
+    Each request calls `archives` to get the object that reads the files. That call raises an error
+    while the manager is locked.
     """
     router = Router()
 

@@ -72,13 +72,13 @@ VERIFIERS: Final = 6
 They run one at a time, and each reads the whole store.
 """
 RESERVED: Final = 2
-"""How many of the slots for concurrent audit requests only admins can use.
+"""How many of the `READERS` slots, and of the `VERIFIERS` slots, are reserved for admins.
 
-The number applies to reads and to verifications separately.
+Other operators therefore cannot shut admins out by sending many audit requests at once.
 """
 _TERM: Final = re.compile(r"[A-Za-z0-9._:/@\[\]-]{1,200}")
 _END: Final = 2**62
-"""A position after every audit record."""
+"""A cursor beyond the end of any audit log, at which a newest-first search starts."""
 
 RECORDS_AT_ONCE: Final = 200
 Sign = Callable[[AuditStatement], bytes]
@@ -105,8 +105,11 @@ class AuditFilter:
     resource: str = ""
     """The resource to match, such as `secret/db`, or a resource type such as `secret`.
 
-    An audit entry also matches if it records that the resource was delivered to a node, compared
-    with a value, or attached to or detached from a service.
+    Entries that involve the resource indirectly match too. For a secret, these are:
+
+    - deliveries of the secret to a node;
+    - comparisons of the secret with a given value;
+    - service changes that add or remove the secret.
     """
     request_id: str = ""
     refused: bool = False
@@ -174,14 +177,14 @@ class AuditQuery:
         cursor: int | None = None,
         limit: int = MAX_ENTRIES,
     ) -> api.AuditPage:
-        """Return a page of audit entries, oldest first unless `newest` is set.
+        """Return a page of the audit entries that match the filter in `wanted`.
 
-        The page begins after the position `cursor`. In the response, `next` is the cursor for the
-        next page, or null at the end. Even an empty page may have a next page. `checkpoint` names
-        the export file with older entries, or is null.
+        The oldest entries come first, unless `newest` is true. To continue, pass the response's
+        `next` as `cursor`, until `next` is null. Even an empty page may have a next page. If older
+        entries were moved to an export file, the response's `checkpoint` names that file.
 
-        Raises PermissionDenied. Also raises the store's errors, because the read is refused unless
-        it can be audited.
+        Raises PermissionDenied if the operator is not allowed to read the log. The read is itself
+        recorded in the log, so it also fails if the store cannot be written.
         """
         busy = "too many requests read the audit on this manager; try again later"
         with self._readers.occupy(principal, busy):
@@ -219,10 +222,11 @@ class AuditQuery:
         return verdict(await self.chain_summary(principal, "verify"))
 
     async def chain_summary(self, principal: Principal, detail: str) -> ChainSummary:
-        """Return a summary of the audit chains, listing every record that contradicts them.
+        """Verify the audit chains, and return a summary that lists every problem found.
 
-        First writes an audit entry with the text `detail`. Raises PermissionDenied, and Unavailable
-        if the storage engine cannot be read.
+        The verification is itself recorded in the audit log, with `detail` as its description.
+        Raises PermissionDenied if `principal` lacks the right, and Unavailable if the storage
+        engine cannot be read.
         """
         busy = "too many requests verify the audit on this manager; try again later"
         with self._verifiers.occupy(principal, busy):
@@ -236,10 +240,10 @@ class AuditQuery:
                 return chains
 
     async def _summarize_between_trims(self) -> ChainSummary:
-        """Verify and summarize the audit chains.
+        """Verify and summarize the audit chains, starting again if a trim interferes.
 
-        If old audit records are moved to an export file meanwhile, intact chains can look damaged.
-        The verification is then repeated.
+        A trim deletes old audit records from the store. If that happens during the verification,
+        intact chains can look damaged.
         """
         store = self._requests.store
         while True:
@@ -292,7 +296,11 @@ def _page_response(
 def _matching_entries(
     placed: Placed, wanted: AuditFilter, names: DeliveryNames, *, newest: bool
 ) -> list[api.AuditLogEntry]:
-    """Return the matching entries of an audit record, each with its position in the chain."""
+    """Return the entries of one audit record that match `wanted`, in the API's format.
+
+    `placed` is the record together with its position in the log. If `newest` is true, the newest
+    entry comes first.
+    """
     matching: list[api.AuditLogEntry] = []
     for entry in placed.record.entries:
         delivery = names.delivery_of(entry)
@@ -416,7 +424,11 @@ class AuditArchives:
                     yield _entry_response(record, entry, names.delivery_of(entry))
 
     async def _find_forgery(self, name: str) -> str:
-        """Return why the export file `name` may be forged with an old root key, or "" if not."""
+        """Return why the export file called `name` may be forged, or "" if nothing suggests that.
+
+        After a theft, a restore can replace the root key. The thief can still create files with the
+        old key.
+        """
         store = self.requests.store
         keys = {former.record.id: former.record.key for former in store.view.root_keys.values()}
         formers = store.cluster.former_authorities
@@ -530,7 +542,11 @@ class AuditStatements:
         )
 
     def _list_signs_of_rollback(self, statement: AuditStatement, chains: ChainSummary) -> list[str]:
-        """Return every sign that the store is older than the signed checkpoint `statement`."""
+        """Return a message for each sign that the store was rolled back to an older state.
+
+        `statement` is a checkpoint that was signed earlier, and `chains` summarizes the store now.
+        For example, the store's revision must not be lower than the signed revision.
+        """
         present = self.store.incarnation
         number = 0 if chains.checkpoint is None else chains.checkpoint.number
         signs = []
@@ -546,7 +562,11 @@ class AuditStatements:
         return signs
 
     async def _explain_lost_records(self, head: StatedHead, chains: ChainSummary) -> str | None:
-        """Describe how an audit chain contradicts a signed checkpoint; None if the two agree."""
+        """Return a message if a chain's records were lost or changed since a checkpoint was signed.
+
+        `head` identifies the chain's last record at the time of signing, and `chains` summarizes
+        the store now. Returns None if nothing is wrong.
+        """
         heads = () if chains.checkpoint is None else chains.checkpoint.heads
         trimmed_head = next((trimmed for trimmed in heads if trimmed.stream == head.chain), None)
         last = chains.heads[head.chain].sequence if head.chain in chains.heads else 0
@@ -566,7 +586,10 @@ class AuditStatements:
         return None
 
     async def _fetch_digest(self, head: StatedHead) -> str:
-        """Return the digest of a stored audit record, or "" if it cannot be read."""
+        """Read the audit record that `head` points to, and return its SHA-256 digest in hex.
+
+        Returns "" if the record is missing or damaged.
+        """
         entry = await self.store.engine.read(
             self.store.keyring.stream_key(head.chain, head.last_link)
         )
@@ -580,11 +603,11 @@ class AuditStatements:
 
 
 def _is_forgotten(head: StatedHead, statement: AuditStatement, chains: ChainSummary) -> bool:
-    """Return whether an export of old audit records explains why a chain is missing.
+    """Return whether an audit chain is missing from the store for a harmless reason.
 
-    `head` identifies a chain in the signed checkpoint `statement`. The result is true if the store
-    no longer has that chain, and an export took place after the signing. Only an export deletes a
-    chain.
+    A trim can remove a whole chain. So a missing chain is accepted if a trim took place after
+    `statement` was signed. `head` is that statement's entry for the chain, and `chains` summarizes
+    the store now.
     """
     if chains.checkpoint is None or head.chain in chains.heads:
         return False

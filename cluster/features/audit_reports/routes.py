@@ -20,7 +20,8 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 def checkpoint_routes(edge: Edge, statements: Callable[[], operations.AuditStatements]) -> Router:
     """Return the routes that create and verify signed audit checkpoints.
 
-    `statements` raises Locked until the manager has a certificate to sign with.
+    Each request calls `statements` to get the object that does this work. That call raises Locked
+    until the manager has a certificate to sign with.
     """
     router = Router(edge)
 

@@ -29,7 +29,7 @@ BATCH_SECRETS: Final = 1000
 BATCH_BYTES: Final = 4 * 1024 * 1024
 """The maximum size of one JSON line in the output of `backup export`."""
 _FRAME_BYTES: Final = 128
-"""An upper bound on the size of an export's JSON line, excluding its list of secrets."""
+"""The bytes reserved in each JSON line for fields other than `secrets`, such as `batch`."""
 
 
 class ExportedSecret(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -32,7 +32,10 @@ class SecretExport:
 
     backup: OpenBackup
     chosen: dict[bytes, ChosenSecret]
-    """The secrets to export, by the storage key of their primary version's value."""
+    """The secrets to export.
+
+    Each dictionary key identifies the backup's entry that contains the secret's current value.
+    """
 
     @classmethod
     def choose(cls, backup: OpenBackup, names: Collection[str]) -> Self:

@@ -22,18 +22,21 @@ class StoredBackup(NamedTuple):
     at: float
     path: Path
     keys: str
-    """The digest of the cluster's cryptographic keys when the backup was made.
+    """A digest of the cryptographic keys that the cluster had when the backup was made.
 
-    It is empty if release 0.2.0 wrote the backup.
+    If two backups have different digests, a key was changed between them. The digest is empty if
+    release 0.2.0 wrote the backup.
     """
 
 
 def select_expired(
     newest: StoredBackup, others: Iterable[StoredBackup], keep: int, every_s: float
 ) -> list[StoredBackup]:
-    """Return the backups to delete, so that the newest `keep` periodic backups remain.
+    """Return the backups in `others` that are old enough to be deleted.
 
-    Extra backups made after a key change do not count towards `keep`.
+    `keep` is the number of periodic backups to retain, including `newest`. `every_s` is the
+    interval between periodic backups. It is used to recognise the extra backups that a key change
+    causes, which do not count towards `keep`.
     """
     expired = []
     counted, last = 1, newest
@@ -46,9 +49,9 @@ def select_expired(
 
 
 def load_bases(directory: Path) -> set[str]:
-    """Return the digests of the backups on which a directory's increments depend. Blocking.
+    """Return the digest of each *base*: a backup that an increment in `directory` builds on.
 
-    This includes increments that are being written.
+    Increments that are still being written count too. This function uses blocking I/O.
     """
     bases = set()
     for path in directory.iterdir():

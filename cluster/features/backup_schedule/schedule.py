@@ -91,7 +91,7 @@ class ScheduledBackups:
     backups: Backups
     requests: Requests
     own: Principal
-    """The principal as which this manager acts."""
+    """The manager's own identity and rights, which it uses to create the backups."""
     manager_id: ManagerId
     _tried_s: float | None = field(default=None, init=False)
     """When the last backup attempt began, on the monotonic clock."""
@@ -116,9 +116,10 @@ class ScheduledBackups:
         await ReconcileLoop(self.requests.store.view, changes_of(*_KEY_KINDS), reconcile).run()
 
     async def load_keys(self, schedule: Schedule) -> None:
-        """Load the digest of the cluster's cryptographic keys from the newest backup.
+        """Find out which cryptographic keys the cluster had at the time of the newest backup.
 
-        The digest reveals whether the keys changed while this manager was down.
+        Only a digest of the keys is read. If the keys changed while this manager was down, the
+        digest differs from the current digest, and an extra backup is due.
         """
         self._keys = due.digest_keys(self.requests.store)
         with suppress(OSError):  # the next attempt reports it
@@ -200,8 +201,9 @@ class ScheduledBackups:
     async def _create_and_delete_old(self, schedule: Schedule) -> retention.StoredBackup:
         """Create a backup, and delete expired backups.
 
-        While the cluster has no majority, nothing is deleted. After the first backup in that state,
-        further calls raise an error until the store changes.
+        If the cluster has no majority, the backup is still created, but nothing is deleted. A
+        second such backup would have the same content, so later calls raise an error until the
+        store changes.
         """
         view = self.requests.store.view
         require_format(view, FORMAT_2, "a schedule of backups")
@@ -269,9 +271,10 @@ class ScheduledBackups:
             made.path.unlink(missing_ok=True)
 
     def _list_own(self, schedule: Schedule, suffix: str) -> Iterator[retention.StoredBackup]:
-        """Yield this manager's backup files whose names end in `.backup` plus `suffix`.
+        """Yield the backup files that this manager wrote to the backup directory.
 
-        Other managers and clusters may share the backup directory. Their files are skipped.
+        `suffix` is the part of the file name after `.backup`, which is "" for finished backups.
+        Other managers and clusters may share the directory, and their files are skipped.
         """
         name = re.compile(rf"strongroom-{re.escape(schedule.manager)}-{_DIGITS}\.backup{suffix}")
         for path in schedule.directory.iterdir():

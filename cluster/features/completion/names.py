@@ -26,7 +26,11 @@ _SOURCE: Final = re.compile(r"(?:.*,)?(?:source|src)=")
 
 
 class Wanted(NamedTuple):
-    """The kind of name to complete, the prefix typed so far, and the context to query."""
+    """Describes the name that the user is trying to complete with the Tab key.
+
+    `kind` is the type of object, such as a secret. `prefix` is the part typed so far. `context`
+    selects the cluster to ask.
+    """
 
     kind: str
     prefix: str
@@ -35,7 +39,11 @@ class Wanted(NamedTuple):
 
 class _ReadOnlyConnection(Connection):
     def _renew(self) -> None:
-        """Do nothing: a renewal that is cut off could leave the operator without a certificate."""
+        """Skip the automatic renewal of the operator's certificate.
+
+        The shell may kill this process during a renewal, which could leave the operator without a
+        valid certificate.
+        """
 
     def _remember(self, seen: Seen) -> None:
         self._seen = seen
