@@ -17,9 +17,10 @@ from strongroom.cluster.protocol.errors import StorageFull
 
 
 def reduce_service(mount: ServiceMount, service: wire.ServiceAssignment, *, complete: bool) -> None:
-    """Remove every file from `mount` that `service` does not list.
+    """Reduce the files in `mount` to the ones that `service` lists, and erase the rest.
 
-    All files that `service` lists must already exist in `mount`.
+    The listed files must already exist. Pass `complete=False` if the service still needs a removed
+    file. That stops its programs from starting.
     """
     targets, earlier = detached.list_targets(service), load_contents(mount)
     texts = tuple(text for text in earlier.templates if text.target in targets) if earlier else ()
@@ -28,9 +29,12 @@ def reduce_service(mount: ServiceMount, service: wire.ServiceAssignment, *, comp
 
 
 def reduce_set(mount: ServiceMount, file_set: file_sets.FileSet, *, complete: bool) -> None:
-    """Remove every file from `mount` that is not named in `file_set.carried`.
+    """Reduce the files in `mount` to the ones named in `file_set.carried`, and erase the rest.
 
     The change is atomic, unless the tmpfs is full. Then the files are erased one by one.
+
+    Pass `complete=False` if the service still needs a removed file. That stops its programs from
+    starting.
     """
     try:
         file_sets.write_set(mount, file_set, complete=complete)
@@ -41,14 +45,15 @@ def reduce_set(mount: ServiceMount, file_set: file_sets.FileSet, *, complete: bo
 def erase_detached(
     mount: ServiceMount, service: wire.ServiceAssignment
 ) -> dict[wire.FileSpec, str]:
-    """Erase the old copies in `mount` of secrets that were removed from `service`.
+    """Erase the old copies in `mount` of secrets that were detached (removed) from `service`.
 
-    After an update, the previous files normally stay in their subdirectory for a minute. A removed
-    secret must go at once. A secret does not count as removed if its file was renamed, or if
-    another secret took over its file name.
+    After an update, the previous files normally stay in their subdirectory for a minute. A detached
+    secret must go at once. Two similar changes do not count as detaching:
 
-    Returns the old files that stay for one of these two reasons. Each maps to the newest
-    subdirectory that contains it.
+    - The secret's file was renamed.
+    - The file has the same name, but now holds another secret.
+
+    Returns the old files that stay for these two reasons, as {file: newest subdirectory with it}.
     """
     references = {(file.secret_id, file.target) for file in service.files}
     remaining: dict[tuple[str, str], tuple[wire.FileSpec, str]] = {}
@@ -66,12 +71,13 @@ def erase_detached(
 def find_detached(
     earlier: wire.ServiceAssignment | None, held: set[str], service: wire.ServiceAssignment
 ) -> set[str]:
-    """Return the names of the files that contain a secret that was removed from `service`.
+    """Return the file names in `held` whose secret was detached (removed) from `service`.
 
-    `held` names the files to examine. `earlier` describes the service when they were written.
+    `earlier` describes the service at the time when those files were written.
 
-    `earlier` is None for a volume that an older release wrote. It is then unknown which secrets a
-    template contains. So if any file was removed, all templates are returned too.
+    Older releases did not save that description in Docker volumes, so `earlier` can be None. A
+    rendered template could then contain any secret. To be safe, all templates are included in the
+    result whenever any file was removed.
     """
     if earlier is not None:
         return held - detached.list_targets(detached.select_remaining(earlier, service))

@@ -40,7 +40,11 @@ class Shortages:
             self.forget(service_id)
 
     def take_relieved(self) -> list[str]:
-        """Remove and return the ids of the waiting services whose files may now fit in memory."""
+        """Return the ids of the services whose shortage of space seems to be over.
+
+        These services are no longer tracked afterwards, so the caller must retry writing their
+        files.
+        """
         relieved = [
             service_id
             for service_id, (path, before) in self._full_mounts.items()

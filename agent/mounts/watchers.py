@@ -27,7 +27,10 @@ The delay gives the watching program time to renew its inotify watch.
 
 
 class Watchers:
-    """Triggers inotify events on replaced files. `directory` is the tmpfs's file descriptor."""
+    """Notifies programs that watch a service's files with inotify when a file is replaced.
+
+    `directory` is a file descriptor of the service's tmpfs.
+    """
 
     def __init__(self, directory: int) -> None:
         self._directory = directory

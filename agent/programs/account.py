@@ -58,9 +58,10 @@ class AccountEntries:
         self._add_missing()
 
     def look(self, _child: int, /) -> None:
-        """Restore the service's entries in /etc/passwd and /etc/group if they are missing.
+        """Look at /etc/passwd and /etc/group, and add the service's entries again if missing.
 
-        Errors are ignored. They occur while the tmpfs with the service's home directory is full.
+        This is called repeatedly while the program runs. Errors are ignored. They can occur if the
+        program has filled the tmpfs that holds its home directory.
         """
         with suppress(OSError):
             self._add_missing()

@@ -27,10 +27,12 @@ class DirectoryEvents:
         self._directories: list[int] = []
 
     def subscribe(self) -> bool:
-        """Request a SIGCHLD for the next change to the service's files.
+        """Ask the kernel to signal this process when the service's files next change.
 
         Returns False if that fails, in which case the caller must poll. Read the files after this
         call, so that no change is missed.
+
+        The signal is SIGCHLD, because it is harmless and is never forwarded to the program.
         """
         self.close()
         changes = fcntl.DN_CREATE | fcntl.DN_DELETE | fcntl.DN_MODIFY | fcntl.DN_ATTRIB
