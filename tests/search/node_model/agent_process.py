@@ -118,10 +118,10 @@ class _PipeConnections(ManagerConnections):
 
 
 def serve(config: AgentConfig, clock: Clock, calls: int, pipe: Connection) -> None:
-    """Run the agent on the events that arrive on `pipe`.
+    """Run the agent, and feed it the events that the test sends through `pipe`.
 
-    `calls` simulates a crash. For example, 3 kills the agent just before its third system call, not
-    counting those in `_WITHOUT_EFFECT`. With 0, the agent is not killed.
+    A nonzero `calls` makes the agent crash just before the system call with that number, counting
+    from 1. Calls listed in `_WITHOUT_EFFECT` are not counted.
     """
     os.umask(0o077)  # as under its unit
     countdown = _Countdown()

@@ -58,7 +58,11 @@ def _judge_readable(
 
 
 def _explain(node: Node, place: Place, name: str, text: str, is_current: bool) -> str:
-    """Return the name of the violation for a readable file that the model does not allow."""
+    """Classify a file that is readable but should not be; return the kind of violation.
+
+    An example is "lapsed-readable". `name` and `text` are the file's name and content. `is_current`
+    is true if it was found among the current files of `place`, rather than in an old generation.
+    """
     model = place.model
     ended = [file for file in model.ended if (file.target, file.content) == (name, text)]
     if not ended or any((file.target, file.content) == (name, text) for file in model.allowed):
@@ -122,10 +126,12 @@ def _judge_socket(node: Node, place: Place, account: str) -> Iterator[Violation]
 def _judge_descriptors(
     node: Node, place: Place, contents: dict[Inode, bytes]
 ) -> Iterator[Violation]:
-    """Check the content of the files that test programs hold open; yield any violations.
+    """Check what test programs can read through the secret files that they hold open.
 
-    Each file's content is also added to `contents`, for other checks. Those checks cannot open a
-    file while a program has a write lease (F_SETLEASE) on it.
+    Yield a violation if a removed file was not emptied, or if a current file lost its content.
+
+    Each file's content is also stored in `contents`, by inode. Other checks need it there, because
+    a program's write lease (F_SETLEASE) can stop them from opening the file.
     """
     for held in place.descriptors:
         content, inode, names = node.run_as(held.account, witnesses.read_descriptor, held.fd)

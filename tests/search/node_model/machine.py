@@ -125,10 +125,10 @@ class NodeMachine(stateful.RuleBasedStateMachine):
             self._lose_the_managers()
 
     def _change_and_disturb(self, service: str, *repair: str) -> None:
-        """Make a random change to `service`, followed by a random event such as an outage.
+        """Make a random change to `service`, and then cause a random event such as an outage.
 
-        `repair` lists test steps that undo a problem, such as a full tmpfs. They run last, with a
-        probability of 75%.
+        The caller may have set up a problem first, such as a full tmpfs. It then passes the steps
+        that fix the problem in `repair`. Three times out of four, they are run at the end.
         """
         if self._pick(True, False, False, False):
             self._hold_file(service)

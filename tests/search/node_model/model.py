@@ -57,12 +57,16 @@ class Model:
     replaced: dict[File, float] = field(default_factory=dict)
     """Maps each replaced file to the time until which it must remain readable."""
     leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """Maps (secret name, file name) to the file's possible lease durations, in seconds.
+    """The lease durations, in seconds, that the agent might be applying to each file.
 
-    There are several durations if the model cannot know which the agent uses.
+    The key is (secret name, file name). After an interrupted update, for example, both the old and
+    the new duration are possible.
     """
     swapped_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """For each replaced file, a copy of its entry in `leases` at the time of replacement."""
+    """The lease durations that each old file had when an update swapped it for a new file.
+
+    The key is (secret name, file name).
+    """
     ended: dict[File, str] = field(default_factory=dict)
     """Maps each file that must no longer be readable to the reason, such as "detached"."""
 
@@ -80,17 +84,20 @@ class Model:
         return (account in self.members or is_named) and is_permitted
 
     def may_lapse(self, file: File, silence_s: float) -> bool:
-        """Return whether the lease of `file` may expire within `silence_s` without a renewal."""
+        """Return whether `file` might have been erased because its lease expired.
+
+        `silence_s` is the time since a manager last renewed the node's leases.
+        """
         return any(silence_s >= min(self.leases[part.reference]) for part in file.parts)
 
     def must_lapse(self, file: File, silence_s: float) -> bool:
         return any(silence_s >= max(self.leases[part.reference]) for part in file.parts)
 
     def assign(self, files: Collection[File]) -> None:
-        """Record that `files` are now assigned to the service.
+        """Record that the agent was told to give `files` to the service.
 
-        Removals of secrets and changes of leases take effect at once, even if the agent fails to
-        write the new files.
+        The new files are not expected until `update` is called. Two things apply at once, however:
+        removed secrets must disappear, and changed leases take effect.
         """
         staying = {file.source for file in self.current() if _is_continued(file, files)}
         detached = {file.source for file in self.current() if not file.inserts} - staying
@@ -110,7 +117,11 @@ class Model:
             self.leases[file.reference] = {file.lease_s}
 
     def update(self, now_s: float, silence_s: float) -> None:
-        """Record that the assigned files are in place; replaced files stay for one minute."""
+        """Record that the agent has written the assigned files.
+
+        The old files stay readable for one more minute. `silence_s` is the time since the last
+        lease renewal; files whose leases have expired by then are not expected.
+        """
         files = [file for file in self.assigned if not self.must_lapse(file, silence_s)]
         old = [file for file in self.current() if file not in files]
         certain = [f for f in old if f.target in self.owed and self.current(f.target) == [f]]
@@ -129,11 +140,10 @@ class Model:
         self._offer_leases(files)
 
     def release_swapped(self) -> None:
-        """Stop requiring files that the current assignment removes or replaces.
+        """Allow a file to be missing if the service is no longer assigned its secret there.
 
-        For example, the file `db` holds secret A, but is now assigned secret B. If the agent cannot
-        write B to a volume, it is still allowed to erase A. A new version of the same secret does
-        not count as a replacement here.
+        Suppose that the file `db` holds secret A, and is now assigned secret B. The agent may erase
+        A even if it then fails to write B. This does not apply to a new version of the same secret.
         """
         references = {file.reference for file in self.assigned}
         for file in self.allowed:
@@ -146,11 +156,10 @@ class Model:
         self._offer_swapped_leases(unless=self.current())
 
     def pass_time(self, now_s: float, silence_s: float) -> None:
-        """Advance the model to `now_s`, and stop requiring files that may have expired.
+        """Advance the model to `now_s`, and allow files that might have expired to be missing.
 
-        `silence_s` is the time since the last lease renewal. After an update, the old files must
-        normally stay readable for a minute. That requirement ends as soon as any lease might have
-        expired.
+        `silence_s` is the time since the last lease renewal. If any lease might have expired, all
+        replaced files may be missing too, although they normally stay for a minute.
         """
         self.replaced = {file: end_s for file, end_s in self.replaced.items() if now_s < end_s}
         files = *self.current(), *self.assigned  # a new lease counts for the name at once
@@ -159,7 +168,10 @@ class Model:
             self.replaced.clear()
 
     def sweep(self, now_s: float, silence_s: float) -> None:
-        """Record that the agent has run, so that expired files must now be gone."""
+        """Record that the agent has had a chance to erase expired files, so they must be gone.
+
+        `silence_s` is the time since the last lease renewal.
+        """
         for file, until_s in list(self.allowed.items()):
             if self.must_lapse(file, silence_s):
                 self._end(file, "lapsed")
@@ -167,11 +179,12 @@ class Model:
                 self._end(file, "replaced")
 
     def _offer_leases(self, files: Collection[File]) -> None:
-        """Add the lease durations of `files` to the possible durations in `self.leases`.
+        """Record that the agent might now apply the lease durations of the new `files`.
 
-        A new file's lease might also apply to older files of the same secret. If the new file
-        replaces a different secret, its lease can shorten the old file's lease, but never extend
-        it.
+        Each new file's duration becomes possible for:
+
+        - every file of the same secret;
+        - an old file with the same name but another secret, if this would shorten its lease.
         """
         for file in files:
             self.leases.setdefault(file.reference, set())
@@ -180,11 +193,11 @@ class Model:
                     leases.add(file.lease_s)
 
     def _offer_swapped_leases(self, unless: Collection[File]) -> None:
-        """Allow each replaced file to expire according to its original lease again.
+        """Record that replaced files might again be subject to their original lease durations.
 
-        After an update, the old file stays readable for a minute. While its secret is still
-        assigned, the old file follows that secret's current lease. `unless` lists the assigned
-        files, so old files with the same secrets are skipped.
+        A replaced file stays readable for a minute. As long as the service still uses the file's
+        secret, the secret's current lease applies instead. So pass the files in use as `unless`,
+        and their secrets are skipped.
         """
         sources = {file.source for file in unless}
         for reference in self.swapped_leases.keys() - {file.reference for file in self.current()}:
@@ -213,5 +226,5 @@ class Model:
 
 
 def _is_continued(file: File, files: Collection[File]) -> bool:
-    """Return whether any of `files` has the same secret or the same file name as `file`."""
+    """Return whether `file` has a successor in `files`, with the same secret or file name."""
     return any(file.source == new.source or file.target == new.target for new in files)

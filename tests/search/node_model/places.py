@@ -21,15 +21,18 @@ class Descriptor:
     target: str
     inode: Inode
     unchanged: File | None
-    """The model's `File` for this descriptor, or None if the file may since have been replaced."""
+    """The file whose content the program must still be able to read through this descriptor.
+
+    It becomes None once the agent might have replaced or erased that file.
+    """
     is_busy: bool = False
     """Whether a program held a lease (F_SETLEASE) on the file when the agent last ran."""
     is_orphaned: bool = False
-    """Whether the agent was killed after deleting this file, but before it could empty it.
+    """Whether the agent has lost track of this deleted file, and so can never empty it.
 
-    The agent empties deleted files, so that open descriptors reveal nothing. It has to wait while a
-    program has a kernel lease (F_SETLEASE) on the file. If it is killed meanwhile, it cannot find
-    the file again.
+    The agent empties the files that it deletes, so that open descriptors reveal nothing. A
+    program's kernel lease (F_SETLEASE) delays this. If the agent is killed during the delay, the
+    file keeps its content.
     """
 
 
@@ -50,9 +53,10 @@ class Place:
     descriptors: list[Descriptor] = field(default_factory=list)
     is_full: bool = False
     saved_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """All lease durations that each file has had since the tmpfs became full.
+    """The lease durations that the agent might have saved for each (secret name, file name).
 
-    A restarted agent may apply any of these durations.
+    While the tmpfs is full, saving a changed lease can fail. After a restart, the agent may
+    therefore apply any duration that the file has had since the tmpfs filled up.
     """
     retry_at_s: float = 0.0
     """The deadline for the agent to retry a failed update, after the cause has been removed."""
@@ -63,14 +67,14 @@ class Place:
         return any(descriptor.grip == "write-lease" for descriptor in self.descriptors)
 
     def is_hindered(self, now_s: float) -> bool:
-        """Return whether the agent might be unable to update this mount or volume at `now_s`.
+        """Return whether the agent has an excuse for not updating this mount or volume.
 
-        An update can fail if the tmpfs is full, or if a program has a write lease (F_SETLEASE) on a
-        certificate file. After the cause is removed, the result stays True until the agent's next
-        retry is due.
+        There are three excuses:
 
-        A write lease stops the agent from reading the file. This is harmless for ordinary secrets,
-        because a manager can send them again.
+        - The tmpfs is full.
+        - A program's write lease (F_SETLEASE) stops the agent from reading a certificate file.
+          Ordinary secrets do not count, because a manager can send them again.
+        - Such a problem has ended, but the agent's next retry is not yet due at `now_s`.
         """
         busy = {held.target for held in self.descriptors if held.grip == "write-lease"}
         return self.is_full or not busy.isdisjoint(CERTIFICATE_MODES) or now_s < self.retry_at_s
@@ -98,7 +102,10 @@ class Place:
         ]
 
     def fill(self, resource: str, spare: int) -> None:
-        """Shrink the tmpfs until only `spare` pages or inodes are free."""
+        """Make the tmpfs almost full, by shrinking it.
+
+        `resource` is "pages" or "inodes", and `spare` is how many of them stay free.
+        """
         if self.path.is_mount():
             usage, self.is_full = os.statvfs(self.path), True
             pages = max(usage.f_blocks - usage.f_bfree + spare, 1)

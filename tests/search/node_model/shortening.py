@@ -12,7 +12,11 @@ from tests.search.node_model.violations import Violation
 def shorten(
     steps: list[str], violation: Violation, kinds: Collection[str], replays: int
 ) -> tuple[list[str], Violation]:
-    """Remove actions, starting at the end, as long as the same kind of violation still occurs."""
+    """Shorten `steps`, which caused `violation`; return the shorter steps and their violation.
+
+    Actions are removed, starting at the end, if the same kind of violation occurs without them.
+    `kinds` lists the kinds of violation to check for. `replays` is the maximum number of attempts.
+    """
     for size in (16, 6, 2, 1, 1):
         end = len(list(_list_actions(steps)))
         while end > 0 and replays > 0:

@@ -92,9 +92,9 @@ class Story:
                 self._raise_first([Violation("wrong-content", f"{place.path.name}/tls.crt is old")])
 
     def die(self, call: str) -> None:
-        """Arrange for the agent to be killed just before its `call`-th system call in this step.
+        """Make the agent crash during this step, just before a chosen system call.
 
-        The agent survives if it makes fewer system calls.
+        For example, `call` is "3" for the third call. If the agent makes fewer calls, it survives.
         """
         self.node.calls_left = int(call)
 
@@ -107,11 +107,11 @@ class Story:
             self.node.start_agent()
 
     def hold(self, name: str, target: str, grip: str) -> None:
-        """Open a secret file and keep it open, as a program would.
+        """Have a test program open the file `target` in the mount or volume `name`, and keep it.
 
-        `name` identifies the mount or volume, and `target` is the file name. `grip` is "open",
-        "lock", "read-lease" or "write-lease". The file is opened with the service's account or, if
-        that fails, with the test account "owner".
+        `grip` says how firmly the program holds the file: "open", "lock", "read-lease" or
+        "write-lease". The program runs as the service's account, or as the account "owner" if the
+        service cannot open the file.
         """
         place = self.node.places[name]
         for account in (place.service, "owner"):

@@ -121,9 +121,11 @@ class Churn:
     def _longest_behind_s(
         self, rollout: str | None, taken: Mapping[str, Latency], started_s: float
     ) -> float:
-        """Return the longest time that any agent took to acknowledge a newly assigned version.
+        """Return how long the slowest agent lagged behind a rotation, in seconds.
 
-        `started_s` is the Unix time at which the rotation was requested.
+        The rotation was requested at the Unix time `started_s`, and `taken` has each agent's
+        latency since then. If `rollout` names a staged rollout, an agent's lag starts only when the
+        rollout reaches its node.
         """
         shown = self._cluster.ok("GET", f"/v1/rollouts/{rollout}")["targets"] if rollout else []
         released_s = {target["node"]: _unix_s(target["released_at"]) for target in shown}
