@@ -38,11 +38,12 @@ def is_out_of_time(error: Exception) -> bool:
 
 
 def fetch_dates(endpoint: str, refusing: ssl.SSLContext) -> str:
-    """Fetch a manager's expired or not yet valid certificate, and describe its dates.
+    """Return a text with the validity dates of the certificate of the manager at `endpoint`.
 
-    `refusing` is the TLS context that rejected the certificate. A failed handshake does not return
-    the certificate. So this function makes another handshake with `endpoint`, trusting the same CAs
-    but ignoring dates. It sends no client certificate and no request.
+    Call this after a handshake has failed because of these dates, and pass that handshake's TLS
+    context as `refusing`. A failed handshake does not reveal the certificate. So this function
+    connects again, trusting the same CAs but ignoring dates. It sends no client certificate and no
+    request.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

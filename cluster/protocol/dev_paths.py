@@ -13,9 +13,10 @@ import sys
 
 VARIABLE = "STRONGROOM_DEV"
 SERVICE_VARIABLE = "STRONGROOM_DEV_SERVICE"
-"""The environment variable with the name of the service that a program runs under.
+"""The environment variable that tells a program which service it belongs to.
 
-It is used in a dev cluster when `exec` cannot create a mount namespace.
+`exec` normally mounts the service's socket at a fixed path. If it cannot do so in a dev cluster, it
+sets this variable, and commands find the socket by the service's name.
 """
 # The name of the dev cluster's context, and then paths below its directory.
 CONTEXT = "strongroom-dev"
@@ -27,12 +28,16 @@ SECRETS = "secrets"
 # What the node can give a service, as it tells `strongroom dev`.
 FULL_ISOLATION = "full"
 PATHS_ONLY = "paths"
-"""The isolation level at which `exec` provides /run/secrets, but does not isolate services."""
+"""The isolation level at which services get the usual paths, but no protection.
+
+Each service sees its own files in /run/secrets, but can also read the files of other services.
+"""
 NO_ISOLATION = "none"
 SWAP = "swap"
-"""The word that a dev node prints at startup if swap is why it cannot isolate services.
+"""The word by which the agent tells `strongroom dev` that swap prevents isolation.
 
-This happens if swap is active and tmpfs lacks the `noswap` mount option.
+To isolate services, the agent mounts a tmpfs that must never be swapped to disk. It cannot do so if
+swap is active and the mount option `noswap` is unavailable.
 """
 
 
@@ -43,10 +48,11 @@ def get_dev_directory() -> str:
 
 
 def find_directory_of_command() -> str:
-    """Return the directory of the dev cluster whose `bin` contains this program, or "".
+    """Return the dev cluster's directory, judging by the path of the running command.
 
-    Tools such as tox remove STRONGROOM_DEV from the environment but pass on PATH. Commands that
-    such tools start must still use the dev cluster.
+    A dev cluster has its own commands in `DIRECTORY/bin`. The result is "" if this command was
+    started from anywhere else. This is needed because tools such as tox remove STRONGROOM_DEV from
+    the environment, but keep PATH.
     """
     directory, separator, _ = "".join(sys.argv[:1]).rpartition(f"/{PROGRAMS}/")
     is_dev = separator and directory.startswith("/") and os.access(f"{directory}/{MARKER}", os.F_OK)
@@ -54,5 +60,8 @@ def find_directory_of_command() -> str:
 
 
 def get_default_path(path: str) -> str:
-    """Return the absolute `path`, prefixed with the dev cluster's directory in a dev shell."""
+    """Return the default location of a file that is normally at the absolute `path`.
+
+    In a dev shell, `/run/x` becomes `$STRONGROOM_DEV/run/x`. Elsewhere, `path` is unchanged.
+    """
     return get_dev_directory() + path

@@ -55,7 +55,10 @@ class InvalidName(InvalidRequest):
 
 
 class InvalidReference(InvalidRequest):
-    """A service refers to an unknown secret or config, or has a bad or duplicate file name."""
+    """A service's entry for a secret or config is invalid.
+
+    For example, the secret does not exist, or two entries have the same file name.
+    """
 
     code = "invalid_reference"
     default_message = "the reference is not valid; check its name, version and target"
@@ -403,7 +406,7 @@ class OpenFailed(IntegrityError):
 
 
 class StoreRolledBack(IntegrityError):
-    """The store went back in time: a record or revision is older than at an earlier read."""
+    """The store returned older data than it had returned before: it went back in time."""
 
     code = "store_rolled_back"
     default_message = (

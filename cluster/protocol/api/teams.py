@@ -9,10 +9,10 @@ LevelName = Literal["none", "view", "use", "control"]
 
 
 class TeamUpdate(Body):
-    """A request to set the access levels of a team's members, sign-on groups and grants.
+    """A request to change a team's members, sign-on groups and grants.
 
-    The level `none` removes the member, group or grant. The keys of `grants` are labels in the form
-    `KEY=VALUE`.
+    `members` and `groups` map each name to an access level. `grants` maps a label (`KEY=VALUE`) to
+    the team's level of access to objects with that label. The level `none` removes the entry.
     """
 
     members: Mapping[str, LevelName] = {}
@@ -50,7 +50,10 @@ class TeamList(TypedDict):
 
 
 class ReachedObject(TypedDict):
-    """A secret, config or service that is still accessible after a team lost a grant for it."""
+    """A secret, config or service that a team's members can still reach (access).
+
+    The team has just lost a grant that covered the object, but other access remains.
+    """
 
     kind: str
     name: str
@@ -59,15 +62,19 @@ class ReachedObject(TypedDict):
     through: dict[str, str]
     """The object's labels that still give the access shown in `level`."""
     operators: list[str]
-    """The team's members who can still access the object, although the team cannot.
+    """The members of the team who can still access the object in another way.
 
-    They have access through another team, or as deployers. Empty if the team itself still has
-    access.
+    They belong to a second team that has access, or they are deployers. The list is empty if the
+    team itself still has access.
     """
 
 
 class RemainingReach(TypedDict):
-    """The objects that remain accessible through other labels after a team lost a grant."""
+    """Response fields with a warning: removing a team's grant did not end all access.
+
+    An object can have several labels, and each label can give access. `still_reached` lists the
+    objects that the team's members can still access.
+    """
 
     still_reached: NotRequired[list[ReachedObject]]
     still_reached_more: NotRequired[int]
@@ -79,7 +86,10 @@ class UpdatedTeam(Team, RemainingReach):
 
 
 class RemovedTeam(Written, RemainingReach):
-    """A removed team, and how many signing policies still require the team's signature."""
+    """The response to removing a team.
+
+    `signing_policies` counts the policies that still require this team to sign container images.
+    """
 
     name: str
     signing_policies: NotRequired[int]

@@ -55,9 +55,9 @@ class Token(Written):
     tagged_services: NotRequired[list[str]]
     """Other teams' services that could run on the nodes that join with this token.
 
-    The nodes accept every service with a label in `reserved_for`. These services already have such
-    a label, although an operator who controls them has no rights to it. Present only in the
-    response to creating the token.
+    Those nodes accept every service that has a label in `reserved_for`. But until now, anyone could
+    use such a label as a mere tag. Each listed service has the label, and is controlled by someone
+    who has no rights to the label. The field appears only when the token is created.
     """
     uses_left: int
     expires_at: str

@@ -28,26 +28,30 @@ class PlacedService(TypedDict):
 
 
 class NotGiven(TypedDict):
-    """The secrets that, according to the delivery records, were never sent to a node.
+    """The secrets that a node has never been sent, as far as the receipts show.
 
-    A secret that the node received and later deleted counts as sent.
+    `found` is their total number. A secret that the node received and later deleted is not
+    included.
     """
 
     names: list[str]
-    """The names of some of the secrets that were never sent.
+    """The names of some of the secrets that were never sent, in alphabetical order.
 
-    The secret named by the request's `secret` parameter comes first. The rest are sorted by name.
+    If the secret in the request's `secret` parameter is among them, it is moved to the front.
     """
     found: int
     incomplete: bool
-    """Whether a restore or recovery may have lost records of deliveries."""
+    """True if a restore or quorum recovery may have lost receipts.
+
+    A secret that is listed here may then have been sent after all.
+    """
 
 
 class TopologyNode(TypedDict):
-    """A node in the cluster diagram, with a limited number of its services.
+    """A node in the cluster diagram, with some or all of its services.
 
-    Failing services are chosen first, then services that use the secret named in the request, then
-    other services in name order.
+    If the node has too many services to show, failing services have priority. Next come services
+    that use the secret named in the request. The remaining places are filled in name order.
     """
 
     name: str
@@ -61,20 +65,27 @@ class TopologyNode(TypedDict):
 
 
 class NodeGroup(TypedDict):
-    """The counts that summarise all nodes connected to one manager."""
+    """A summary of all nodes that are connected to one manager.
+
+    The diagram of a large cluster shows these groups instead of single nodes.
+    """
 
     manager: str | None
     nodes: int
     wanted: int
-    """How many of the group's nodes should get the secret version in `Topology.change`."""
+    """How many of the group's nodes should get the version whose delivery the diagram shows.
+
+    The response's `change` field identifies that version.
+    """
     reached: int
 
 
 class NewestChange(TypedDict):
-    """The delivery progress of the most recently added secret version.
+    """How far one version of a secret has been delivered.
 
-    If the request names a secret, that secret's primary version is described instead. `wanted` is
-    the number of nodes that should get the version, and `reached` the number that have it.
+    By default, this is the newest version in the whole cluster. If the request names a secret, it
+    is that secret's primary version. `wanted` counts the nodes that should get the version, and
+    `reached` counts the nodes that have it.
     """
 
     secret: str
@@ -101,8 +112,9 @@ class SecretSpread(TypedDict):
 class Topology(TypedDict):
     """The data for a diagram of the cluster's nodes, their managers and their secrets.
 
-    With few nodes, `nodes` lists all of them. A large cluster is summarised instead, in fields
-    such as `groups`, `away`, `change` and `failing`.
+    In a small cluster, the field `nodes` lists every node. A large cluster gets a summary instead:
+    node counts for each manager (`groups`), disconnected nodes (`away`), the progress of the latest
+    delivery (`change`), and failing tasks (`failing`).
     """
 
     found: int
