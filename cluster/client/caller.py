@@ -34,11 +34,11 @@ def find_caller() -> pwd.struct_passwd:
 def find_home_owner(directory: Path) -> pwd.struct_passwd | None:
     """Return the user whose home contains `directory`, so that root can write as that user.
 
-    Returns None if there is no need to switch users:
+    Returns None, meaning that there is no need to switch users, in any of these cases:
 
     - This process does not run as root.
-    - The directory is not in an ordinary user's home.
-    - Root owns the directory, and no symbolic link lies between the home and the directory.
+    - `directory` is not in an ordinary user's home.
+    - Root owns `directory`, and its path below the home contains no symbolic link.
     """
     if os.getuid() != 0:
         return None

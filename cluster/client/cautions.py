@@ -38,7 +38,11 @@ def of_skipped_hook(response: secrets.SecretRotated) -> Iterator[str]:
 
 
 def of_private_key(name: str, generator: str) -> Iterator[str]:
-    """Yield advice on the required file mode if `generator` produces a private key."""
+    """Yield advice on the file mode if a generated secret is a private key.
+
+    Programs such as ssh refuse a key file with the default mode. `name` is the secret's name, and
+    `generator` is the kind of value, such as "rsa".
+    """
     if generator in {"rsa", "ed25519", "ssh-ed25519"}:
         yield (
             "ssh and PostgreSQL refuse a private key with the default file mode; give it to a "
@@ -47,9 +51,10 @@ def of_private_key(name: str, generator: str) -> Iterator[str]:
 
 
 def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[str]:
-    """Yield a warning if an application still depends on the old value of a rotated secret.
+    """Yield a warning if a rotated secret belongs to an application that reads it only once.
 
-    For example, a database reads its password only when the database is created.
+    For example, a database reads its password only when the database is created. It still expects
+    the old password after the rotation.
     """
     name = response.get("name")
     undo = f"run `strongroom secret rollback {name}`; see docs/how-to/adopt.md#change-a-credential"
@@ -72,7 +77,10 @@ def of_read_once(response: secrets.SecretRotated | RotationStarted) -> Iterator[
 
 
 def of_lockouts(response: LockoutWarnings) -> Iterator[str]:
-    """Warn about logins that will fail when a hook rotates the secret."""
+    """Yield a warning for each service that a rotation may lock out of a third party.
+
+    Such a service would still log in with the old password after the hook has changed it.
+    """
     yield from map(describe_lockout, response.get("lockouts") or ())
     if more := response.get("more_lockouts"):
         yield f"other services that a rotation may lock out: {more}; an admin sees which"
@@ -128,7 +136,10 @@ def of_damage(report: EvictionReport) -> Iterator[str]:
 
 
 def of_lost_records(node: NodeExposure | EvictionReport) -> Iterator[str]:
-    """Warn if a restore or recovery may have lost the records of what a node received."""
+    """Yield a warning if the list of secrets that a node received may be incomplete.
+
+    That can happen after a restore or quorum recovery, which may lose the newest receipts.
+    """
     if node.get("incomplete"):
         yield (
             "it is not known what else the node received: a restore or recovery may have lost "
@@ -140,8 +151,8 @@ def of_lost_records(node: NodeExposure | EvictionReport) -> Iterator[str]:
 def has_wiped(exposure: NodeExposure) -> bool:
     """Return whether an evicted node has reported that it deleted its files.
 
-    The result is False for a node that had no files, because a deletion is recorded only in the
-    receipt for each file.
+    The deletion of a file is recorded in that file's receipt. A node that had no files has no such
+    record, so the result is False for it.
     """
     evicted_at = exposure.get("evicted_at")
     if evicted_at is None or exposure.get("held", 0):

@@ -101,7 +101,10 @@ def for_each(names: Sequence[str], act: Callable[[str], object]) -> int:
 def change_labels(
     args: Namespace, noun: str, request_for: Callable[[LabelChange], ApiRequest[LabelsChanged]]
 ) -> int:
-    """Change the labels of a secret or config."""
+    """Change the labels of a secret or config as the flags specify; return the exit code.
+
+    `noun` is "secret" or "config". `request_for` builds the API request for the change.
+    """
     change = LabelChange(add=dict([*args.labels, *args.label_add]), remove=args.remove)
     if args.keep_services:  # sent only if given: a manager of 0.1.0 refuses the field
         change = LabelChange(keep_services=True).over(change)
@@ -130,6 +133,9 @@ def remove_each(
     after_removal: Callable[[Named], None] = lambda _response: None,
 ) -> int:
     """Remove the secrets or configs in `args.names`, with one request for each name.
+
+    `noun` is "secret" or "config". `request_for` builds the API request for a name, and
+    `after_removal` is called with each response. Returns the exit code.
 
     With `--format json` and several names, the responses are printed as a single list.
     """
@@ -174,10 +180,11 @@ def list_users(usage: Usage) -> list[str]:
 
 
 def with_others(names: Sequence[str], others: int | None) -> list[str]:
-    """Return `names`, with a first entry such as "3 of others" if some names are hidden.
+    """Return `names`, preceded by a count of the objects that belong to other teams.
 
-    `others` is the number of names that the operator is not allowed to see. The entry comes first,
-    so that it remains visible if the list is truncated.
+    `others` is the number of objects that the operator is not allowed to see. Unless it is 0 or
+    None, it becomes an entry such as "3 of others". That entry comes first, so that it remains
+    visible if the list is truncated.
     """
     return [f"{others} of others", *names] if others else list(names)
 

@@ -61,7 +61,11 @@ def _compare_kind(
 
 
 def _format_entry(kind: str, name: str, *values: Value) -> str:
-    """Format a setting for display, such as `env=prod`, or `env=dev -> prod` for two values."""
+    """Format a setting for display, such as `env=prod` or `env=dev -> prod`.
+
+    `kind` is the setting's category, such as "label". `values` holds either a single value, or the
+    old value and the new value.
+    """
     texts = [value for value in values if isinstance(value, str)]
     if not any(texts):
         return name
@@ -73,9 +77,10 @@ def _format_entry(kind: str, name: str, *values: Value) -> str:
 def describe(differences: Sequence[Difference], replaced: Collection[str] = ()) -> list[str]:
     """Return a line of text for each difference.
 
-    A flag such as `--label` replaces a whole list, which may remove entries by surprise. `replaced`
-    names such flags that the user gave. If they removed entries, the line suggests the flag that
-    extends the list, such as `--label-add`.
+    A flag such as `--label` replaces a whole list, so it may remove entries by surprise. `replaced`
+    holds the categories, such as "label", for which the user gave such a flag. A line about
+    removals in these categories also suggests the flag that extends the list, such as
+    `--label-add`.
     """
     lines = []
     for difference in differences:

@@ -102,10 +102,11 @@ HABITS: Final = {typed: advice for advice, habits in _ADVICE.items() for typed i
 
 
 def advise_on_habit(command: str, word: str, following: str = "") -> str:
-    """Return a hint for an error message if `word` is a command or flag from another tool.
+    """Return a hint for a user who typed a Docker or Vault command out of habit, or else "".
 
-    `command` is the command that precedes `word`, and `following` is the next argument. Returns ""
-    if there is no hint.
+    `word` is the unknown subcommand or flag. `command` is the command before that word, and
+    `following` is the next argument. The hint begins with "; ", so it can be appended to an error
+    message.
     """
     typed = " ".join([*command.split()[1:], word])
     advice = HABITS.get(f"{typed} {following}") or HABITS.get(typed)

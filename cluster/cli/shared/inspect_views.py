@@ -92,7 +92,11 @@ def _with_command_line(action: Mapping[str, Any] | None) -> dict[str, object] | 
 
 
 def _describe_reference(reference: Reference, noun: str) -> dict[str, object]:
-    """Return a reference as a table row, with default values left empty."""
+    """Return the table row for one of a service's secrets or configs.
+
+    `noun` is "secret" or "config", and is the heading of the first column. Options that have their
+    default value are left empty.
+    """
     usual = {"target": reference["source"], "version": "primary", "on_lease_loss": "keep"}
     rest = _without(reference, "source", "config")
     chosen = {key: None if value == usual.get(key) else value for key, value in rest.items()}

@@ -15,7 +15,11 @@ from strongroom.cluster.protocol.api.declaration import ApiRequest
 def inspect_each(
     args: Namespace, names: Sequence[str], request_for: Callable[[str], ApiRequest[Named]]
 ) -> int:
-    """Fetch and print each named object; in JSON, several objects are printed as one list."""
+    """Fetch and print the object for each name in `names`, and return the exit code.
+
+    `request_for` builds the API request for a name. With `--format json`, several objects are
+    printed as one list.
+    """
     connection = connect(args)
     found: list[Named] = []
     code = for_each(names, lambda name: found.append(connection.send(request_for(name))))
