@@ -13,7 +13,7 @@ TASK_WORDS = {
     "solution": "show the commands that solve the exercise",
     "text": "show the exercise's text again",
 }
-"""The help text of each command that a learner can type in an exercise's shell.
+"""The one-word commands that a learner can type during an exercise, with their help texts.
 
 Each command is also a flag of `strongroom lab task`, such as `--hint`.
 """

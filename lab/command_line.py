@@ -38,7 +38,10 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _advise_on_checkout(error: Exception, checkout: Path | None) -> str:
-    """Return a hint to append if `error` was caused by a read-only Git checkout, or else ""."""
+    """Return advice to add to the error message if the lab could not write to its Git checkout.
+
+    The advice names the flag that selects another location. For other errors, returns "".
+    """
     refused = error.filename if isinstance(error, PermissionError) else None
     if checkout is None or refused is None or Path(refused).parent != checkout:
         return ""
@@ -48,11 +51,14 @@ def _advise_on_checkout(error: Exception, checkout: Path | None) -> str:
 
 
 def _find_sourced_lab(arguments: argparse.Namespace, checkout: Path | None) -> Layout | None:
-    """Return the layout of the running lab whose `env` file the user's shell has sourced.
+    """Find the running lab that the shell's environment variables point to.
 
-    Returns None if there is no such lab, or if `--directory` or `--runtime` selects a different
-    lab. Only commands that attach to a running lab, such as `lab shell`, use the sourced variables.
-    For commands that start or remove a lab, the result is always None.
+    A user sets these variables by sourcing the lab's `env` file. Returns that lab's paths and
+    ports, or None in these cases:
+
+    - The variables are not set, or that lab is not running.
+    - `--directory` or `--runtime` selects a different lab.
+    - The command is neither `lab shell` nor an exercise command such as `--hint`.
     """
     if not (arguments.verb == "shell" or (arguments.verb == "task" and arguments.word)):
         return None

@@ -26,7 +26,11 @@ TIMEOUT_S = 10.0
 
 
 class Certificate:
-    """The service's TLS context, reloaded whenever the agent replaces the certificate files."""
+    """The service's TLS context, reloaded whenever the agent replaces the certificate files.
+
+    `purpose` says which side to verify: a server passes `CLIENT_AUTH`, and a client passes
+    `SERVER_AUTH`.
+    """
 
     def __init__(self, purpose: ssl.Purpose) -> None:
         self._purpose = purpose
@@ -52,7 +56,7 @@ def identity(peer: dict[str, Any]) -> str:
 
 
 def print_outcome(peer: dict[str, Any], outcome: str) -> None:
-    """Print the peer's identity, its certificate's serial number and the outcome."""
+    """Print the SPIFFE id and shortened serial number of the peer's certificate, and `outcome`."""
     print_line(f"{identity(peer)} {peer['serialNumber'][-8:]} {outcome}")
 
 
@@ -83,7 +87,10 @@ def listen(port: int, who: str) -> None:
 
 
 def call(port: int, who: str, times: int) -> int:
-    """Send `times` requests to the server (0 means for ever), and return how many failed."""
+    """Send requests to the server with the SPIFFE id `who`, and return how many failed.
+
+    `times` is the number of requests. If it is 0, the function never returns.
+    """
     own, failed, asked = Certificate(ssl.Purpose.SERVER_AUTH), 0, 0
     while not times or asked < times:
         asked += 1
@@ -98,7 +105,11 @@ def call(port: int, who: str, times: int) -> int:
 
 
 def send_request(own: Certificate, plain: socket.socket, who: str) -> bool:
-    """Send one request; return whether the server has the SPIFFE id `who` and responded."""
+    """Start TLS on the TCP connection in `plain`, and send one request.
+
+    `own` provides the client's certificate. Returns True if the server has the SPIFFE id `who` and
+    echoes the request.
+    """
     # The host name is the service's own: a certificate of another does not match it.
     with own.context().wrap_socket(plain, server_hostname=who.rpartition("/")[2]) as connection:
         peer: Any = connection.getpeercert()

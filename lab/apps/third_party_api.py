@@ -1,7 +1,8 @@
-"""The third party: an API somewhere else that takes credentials and can revoke them.
+"""The third party: a simulated external API that requires a credential for each call.
 
-It issues credentials, and adopts those a customer brings, as such parties do. Its staff uses a unix
-socket, which stands for the provider's console:
+It can issue credentials, register credentials that a customer generated, and revoke them. `serve`
+runs the API. The other commands manage it through the Unix socket SOCKET, much as you would use a
+real provider's web console:
     third_party_api.py serve PORT SOCKET [HOST]
     third_party_api.py issue SOCKET FILE     a new credential, into a new file of mode 0600
     third_party_api.py revoke SOCKET [NUMBER]    without a number: all but the newest
@@ -84,7 +85,10 @@ class Ledger:
             self._revoked |= {n for n, known in enumerate(self._digests, 1) if known == digest}
 
     def knows(self, credential: str) -> bool:
-        """Return whether `credential` is valid, without changing the usage counters."""
+        """Return whether `credential` is registered and not revoked.
+
+        Unlike `accepts`, this check is not counted as an API call.
+        """
         digest = _digest(credential)
         with self._lock:
             numbers = {n for n, known in enumerate(self._digests, 1) if known == digest}
@@ -129,8 +133,9 @@ class Ledger:
     def credentials(self) -> list[dict[str, object]]:
         """Return a dictionary for each credential, with its state and usage counters.
 
-        The counter `refused_since` starts when the credential is issued. It counts every refused
-        API call, whichever credential the call used.
+        `calls` counts the accepted calls with that credential. `refused_since` counts all calls
+        that the API has refused since the credential was issued, including calls with other
+        credentials.
         """
         with self._lock:
             return [
@@ -221,7 +226,11 @@ def ask(path: str, **request: object) -> dict[str, Any]:
 
 
 def rotate(path: str, call: dict[str, Any]) -> bool:
-    """Handle one call of the rotation hook, idempotently; return whether it succeeded."""
+    """Act as a rotation hook: perform one step of replacing a credential at the API.
+
+    `call` is the manager's request, with an action such as "prepare" or "retire". `path` is the
+    API's administrative socket. Returns whether the step succeeded. Repeating a step is harmless.
+    """
     new, old = _credential(call), _credential(call["previous"])
     match call["action"]:
         case "prepare":
@@ -243,12 +252,15 @@ def _credential(version: dict[str, Any]) -> str:
 
 
 def report(sentence: str, counts: dict[str, Any]) -> None:
-    """Print `sentence` if standard output is a terminal, and otherwise `counts` as JSON."""
+    """Print a command's result: `sentence` on a terminal, or `counts` as JSON for a script."""
     sys.stdout.write(f"{sentence if sys.stdout.isatty() else json.dumps(counts)}\n")
 
 
 def issue(path: str, file: str) -> None:
-    """Write a new credential to a new file."""
+    """Get a new credential from the API's administrative socket at `path`; save it in `file`.
+
+    Raises ValueError if `file` already exists.
+    """
     # The file comes first: a credential that cannot be written would be valid and nobody's.
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -267,7 +279,11 @@ def issue(path: str, file: str) -> None:
 
 
 def revoke(path: str, number: str) -> None:
-    """Revoke a credential."""
+    """Revoke a credential through the API's administrative socket at `path`.
+
+    `number` is the credential's number as the `list` command shows it. Raises ValueError if there
+    is no such number.
+    """
     # A number that is not given out yet would revoke a later credential.
     issued = len(ask(path, do="list")["credentials"])
     if not number.isdecimal() or not 1 <= int(number) <= issued:

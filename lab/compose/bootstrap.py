@@ -31,8 +31,8 @@ UNLOCK_KEY = Path("/run/unlock/key")
 SAVED_KEY = Path("/var/lib/strongroom-operator/demo-unlock.key")
 """The file in which demo.py saves the unlock key on disk.
 
-The file is in the volume of the `operator` container, so that `docker compose down --volumes`
-deletes it. That command would miss a separate volume for the demo.
+It is in the volume of the `operator` container, so that `docker compose down --volumes` deletes the
+key. If the demo had its own volume, that command would leave it behind.
 """
 CONTEXT = "lab"
 FIRST_ADMIN = "admin"
@@ -47,7 +47,7 @@ SAVE_KEY = (
 )
 START_OVER = f"docker compose --profile page down --volumes; rm -f {LAB_KEY}"
 SIDES = ("left", "right")
-"""The values of the node label `side` for the first and the second node."""
+"""The first node gets the label `side=left`, and the second node gets `side=right`."""
 PERIOD_S = 0.5
 COMMAND_TIMEOUT_S = 120.0
 TOKEN_MODE = 0o440
@@ -152,10 +152,10 @@ class Cluster:
         run(*words)
 
     def token_of(self, manager: str) -> Path:
-        """Return the path of the file that holds a manager's join token during its join.
+        """Return the path of the file in which the join token for `manager` is saved.
 
-        An interrupted join can resume only with the same token. So if `is_demo` is set, the file is
-        in a directory that outlives the container.
+        If joining is interrupted, the retry needs the same token. The demo therefore saves it in a
+        volume, which survives when the container is removed.
         """
         directory = SAVED_KEY.parent if self.is_demo else Path(tempfile.gettempdir())
         return directory / f"{manager}.token"
@@ -185,7 +185,11 @@ def wait_for_stable_states(cluster: Cluster) -> dict[str, str]:
 
 
 def create_cluster(cluster: Cluster, states: Mapping[str, str]) -> None:
-    """Create the cluster on the first manager, if no manager holds data."""
+    """Create the cluster on the first manager, unless that manager already has data.
+
+    `states` maps each manager's name to its state, such as "empty". Raises BootstrapError if the
+    first manager is empty but another has data.
+    """
     first = cluster.managers[0]
     with_data = [name for name in cluster.managers if states[name] != "empty"]
     if states[first] != "empty":
@@ -217,9 +221,10 @@ def remove_context() -> None:
 
 
 def ensure_context(cluster: Cluster) -> None:
-    """Issue a new certificate and CLI context for the first admin, unless the context works.
+    """Make sure that `strongroom` commands can log in as the cluster's first admin.
 
-    The context fails if its certificate is missing, has expired, or was issued before a restore.
+    If a test command fails, the admin gets a new certificate and CLI context. That is needed if the
+    old certificate is missing, has expired, or was issued before a restore.
     """
     try:
         known_nodes()
@@ -267,7 +272,11 @@ def is_ready(node: str) -> bool:
 
 
 def has_identity(cluster: Cluster, node: str) -> bool:
-    """Return whether a node's agent has joined before, as join_and_run.sh reports it."""
+    """Return whether the agent of `node` already has a certificate from an earlier join.
+
+    The script join_and_run.sh in the node's container writes this to a file. Raises BootstrapError
+    if the file does not appear in time.
+    """
     report = JOIN / node / "agent-state"
     wait_until(
         lambda: report.exists() and report.read_text().endswith("\n"),
@@ -280,10 +289,12 @@ def has_identity(cluster: Cluster, node: str) -> bool:
 def admit_nodes(cluster: Cluster) -> None:
     """Give a join token to each node that has not joined, and wait until the nodes are ready.
 
-    If the cluster was restored from a backup, it may already list a node. If that node's agent is
-    new, the listed node is removed and the agent joins in its place. If the agent has joined
-    before, its files may be newer than the backup. The node is then skipped, and an operator must
-    admit it.
+    A cluster that was restored from a backup may already list a node of the same name. What happens
+    then depends on the agent in the node's container:
+
+    - If the agent has never joined, the old node is removed, and the agent joins as a new node.
+    - If the agent has joined before, it may have secrets that the backup lacks. The node is left
+      for an operator to check and admit.
     """
     known = known_nodes()
     labels: dict[str, dict[str, str]] = {}

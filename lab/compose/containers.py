@@ -28,7 +28,10 @@ BUILD_TIMEOUT_S = 900.0
 
 @dataclass(frozen=True, slots=True)
 class _MainProcess:
-    """A stand-in for `Popen` that has only `pid`, the only attribute that the lab's steps use."""
+    """Represents a container's main process where the lab expects a `Popen` object.
+
+    The lab's steps read only `pid`, so no other attribute is needed.
+    """
 
     pid: int
 
@@ -133,13 +136,19 @@ class Containers(Processes):
         return self.engine.pid(name) != 0
 
     def start(self, name: str, command: Sequence[str]) -> Process:  # noqa: ARG002  # the file says how
-        """Start a service's container, unless it is already running."""
+        """Start the container of the compose service called `name`, unless it is running.
+
+        `command` is ignored, because the compose file defines what the container runs.
+        """
         if name not in self:
             self.engine.run("docker", "start", self.engine.container(name))
         return self[name]
 
     def identities(self) -> dict[str, str]:
-        """Return the pid and start time of each running container, by service."""
+        """Map each running compose service to a string that identifies its main process.
+
+        The string has the pid and the start time, so it changes when the container restarts.
+        """
         pids = {name: self.engine.pid(name) for name in SERVICES}
         return {name: f"{pid} {identity_of(pid)}" for name, pid in pids.items() if pid}
 
