@@ -32,7 +32,11 @@ def read_fields(description: Path) -> dict[str, str]:
 def check_fields(
     description: Path, fields: dict[str, str], needed: frozenset[str], optional: frozenset[str]
 ) -> None:
-    """Raise HookFailed if a hook's TOML file lacks a `needed` field or has an unknown field."""
+    """Check the names in `fields`, which were read from the TOML file at `description`.
+
+    Raises HookFailed if a name in `needed` is missing, or if a name is in neither `needed` nor
+    `optional`.
+    """
     missing, unknown = sorted(needed - fields.keys()), fields.keys() - needed - optional
     if missing or unknown:
         wrong = f"lacks {missing[0]}" if missing else "has a field that hooks do not know"
@@ -45,10 +49,11 @@ def check_fields(
 
 
 def read_file(path: Path, what: str, *, private: bool = False, limit: int = _FILE_BYTES) -> bytes:
-    """Read a file that a hook uses, after checking the file's permissions and size.
+    """Return the content of a file that a hook needs, such as a key.
 
-    Only root and the manager's user may have write access. If `private` is true, the same applies
-    to read access. Raises HookFailed if a check fails. `what` names the file in errors.
+    Raises HookFailed if the file exceeds `limit` bytes, or if anybody but root and the manager's
+    user can write it. With `private`, others must not be able to read it either. `what` describes
+    the file in error messages.
     """
     found = check_owned(path, what)
     if private and found.st_mode & _OTHERS:

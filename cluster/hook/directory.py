@@ -50,7 +50,10 @@ class FoundHook:
 
 @dataclass(slots=True)
 class HookDirectory:
-    """Finds and calls this manager's hooks. There are none if `path` is None."""
+    """Finds and calls the hooks that are installed in the directory at `path`.
+
+    If `path` is None, the manager has no hooks.
+    """
 
     path: Path | None = None
     timeout_s: float = 30.0
@@ -81,9 +84,9 @@ class HookDirectory:
         return ""
 
     def find_role_servers(self) -> dict[str, RoleServer]:
-        """Return the PostgreSQL servers that use one role per secret version, by hook name.
+        """Find the hooks that create a separate PostgreSQL account (role) for each version.
 
-        Invalid hooks are skipped.
+        The result maps each hook's name to its database server. Invalid hooks are skipped.
         """
         names: list[str] = []
         with suppress(HookFailed):  # the directory is not installed yet
@@ -120,11 +123,13 @@ class HookDirectory:
     async def test(
         self, name: str, operation: str, secret: str, current: Credential | None = None
     ) -> HookResult:
-        """Test the hook `name` without changing any credential. Raises HookFailed on failure.
+        """Test the hook called `name` without changing any credential. Raises HookFailed.
 
-        A database hook tries to log in with `current`, the primary version of the hook's secret.
-        Program hooks and HTTPS hooks receive the action `test` with no secret values, so even a
-        hook that does not recognise this action cannot set a password by mistake.
+        `operation` is a random id for this test. A database hook tries to log in with `current`,
+        the primary version of its secret.
+
+        Any other hook is called with the action `test` and the secret name in `secret`. It gets no
+        values, so it cannot set a password even if it mistakes the test for a rotation.
         """
         found = self._find(name)
         described = self.read_description(found.path) if found.kind == "description" else None
@@ -221,7 +226,11 @@ def _describe_kind(found: FoundHook) -> str:
 
 
 def _list_referenced_files(directory: Path, entries: Sequence[str]) -> set[str]:
-    """Return the certificate, key and password files that the hooks' TOML files refer to."""
+    """Return the paths of the certificates, keys and passwords that hooks are set up to use.
+
+    `entries` lists the file names in `directory`. The paths are read from the TOML files among
+    them.
+    """
     named: set[str] = set()
     for entry in entries:
         if entry.endswith(DESCRIPTION):

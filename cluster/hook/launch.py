@@ -14,7 +14,10 @@ PR_SET_PDEATHSIG = 1
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """The search path, which is the only variable in a hook's environment."""
 NOT_STARTED = 126
-"""The hook launcher's exit status if the hook cannot be executed or the manager has exited."""
+"""The exit status by which this script reports that it did not start the hook.
+
+Either the hook could not be executed, or the manager had already exited.
+"""
 
 
 def main() -> None:

@@ -30,7 +30,7 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 _END_S: Final = 5.0
 _HOOK: Final = "the hook"
 OUTPUT_BYTES: Final = 2_000
-"""How many bytes from the end of a program's output `run_on_file` retains."""
+"""The maximum amount of a program's output that `run_on_file` saves. It saves the end."""
 
 
 async def run_program(path: Path, message: bytes, timeout_s: float) -> None:
@@ -48,9 +48,10 @@ async def run_client(
 ) -> tuple[int, str]:
     """Run a database client such as `psql`, and return its exit status and output.
 
-    `message` is the client's standard input. `files` maps names to the contents of temporary
-    in-memory files. Each `{NAME}` in `arguments` is replaced with the path of the file NAME. Raises
-    HookFailed if the client cannot start, is killed or times out.
+    `message` is the client's standard input. `files` supplies files that exist only in memory:
+    `{"ca": data}` creates a file with that data, and replaces `{ca}` in `arguments` with its path.
+
+    Raises HookFailed if the client cannot start, is killed or times out.
     """
     path = shutil.which(program, path=launch.PATH)
     if path is None:
@@ -240,13 +241,19 @@ def check_owned(path: Path, what: str) -> os.stat_result:
 
 
 def check_mode(found: os.stat_result, what: str) -> None:
-    """Raise HookFailed if anyone but root and this user can write to a file."""
+    """Raise HookFailed if anybody but root and the current user can write to a file.
+
+    `found` is the file's `stat` result, and `what` describes the file in the error message.
+    """
     check_owner(found, what)
     if found.st_mode & _WRITABLE_BY_OTHERS:
         raise HookFailed(f"{what} is writable by others; run `chmod go-w` on it")
 
 
 def check_owner(found: os.stat_result, what: str) -> None:
-    """Raise HookFailed unless a file belongs to root or to this user."""
+    """Raise HookFailed unless a file is owned by root or by the current user.
+
+    `found` is the file's `stat` result, and `what` describes the file in the error message.
+    """
     if found.st_uid not in {0, os.geteuid()}:
         raise HookFailed(f"{what} belongs neither to root nor to the manager's user")

@@ -41,9 +41,9 @@ def weakest(checks: Iterable[Check]) -> Strength:
 def check_if(
     name: str, *, good: bool, yes: str, no: str, otherwise: Strength = Strength.WEAK
 ) -> Check:
-    """Return the result of a pass-or-fail security check.
+    """Build the result of the security check called `name`, which passed if `good` is true.
 
-    If `good` is true, the result is SECURE with the message `yes`. If not, the result has the
-    strength `otherwise` and the message `no`.
+    `yes` is the message for a pass, and `no` is the message for a failure. A pass is graded SECURE.
+    `otherwise` gives the grade for a failure.
     """
     return Check(name, Strength.SECURE, yes) if good else Check(name, otherwise, no)

@@ -71,7 +71,10 @@ def flush_directory(directory: Path) -> None:
 
 
 class NewFile:
-    """A file whose name ends in `.part` until it is complete."""
+    """A file that is written in pieces, and appears at its path only when it is complete.
+
+    Write to `content`, then call `finish`. Until then, the file's name has the suffix `.part`.
+    """
 
     def __init__(self, path: Path) -> None:
         """Create the `.part` file. Raises FileExistsError if it exists, or another OSError."""

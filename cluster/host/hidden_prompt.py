@@ -59,7 +59,10 @@ def read_lines(prompts: Sequence[str], advice: str) -> list[SecretBytes]:
 
 
 def read_rest_of_paste() -> bytes:
-    """Return the rest of a paste whose first line the caller has already read."""
+    """Read and return any pasted text that is still waiting at the terminal.
+
+    Call this after reading a line, in case the user pasted several lines.
+    """
     with _open_keyboard() as keyboard:
         return keyboard.read_rest()
 

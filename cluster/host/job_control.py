@@ -17,13 +17,17 @@ from typing import Final
 
 CATCHABLE: Final = frozenset(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
 SENT_BY_KERNEL: Final = 0x80
-"""SI_KERNEL, the `si_code` of a signal sent by the kernel.
+"""The `si_code` of a signal that the kernel sent, for example after Ctrl-C (SI_KERNEL).
 
-Smaller positive `si_code` values report events on child processes and file descriptors
-(sigaction(2)).
+A signal's `si_code` tells where it came from. Codes from 1 to 0x7F mean an event on a child process
+or a file descriptor. Source: sigaction(2).
 """
 _SENT_FOR_DESCRIPTOR: Final = -5
-"""SI_SIGIO, the `si_code` of a SIGCHLD that reports I/O on a file descriptor (F_SETSIG)."""
+"""The `si_code` of a signal that announces activity on a file descriptor (SI_SIGIO).
+
+The pipe in `StopReports` is set up to raise SIGCHLD when data arrives. This code distinguishes
+those signals from a real SIGCHLD.
+"""
 INTERRUPTED: Final = 128 + signal.SIGINT
 _STOPPING: Final = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
 _TO_FOREGROUND: Final = _STOPPING | {signal.SIGINT, signal.SIGQUIT, signal.SIGWINCH}
@@ -46,14 +50,14 @@ def should_forward(number: int, code: int, sender: int) -> bool:
 
 
 def suspend(number: int, reports: int | None = None) -> None:
-    """Suspend this process until SIGCONT arrives, because the child has been suspended.
+    """Suspend this process as its child was suspended, and return after SIGCONT.
 
-    `number` is the signal that stopped the child, or 0 to do nothing. `reports` is a pipe that
-    announces changes of the child's state. If a newer report is already waiting there, this process
-    continues at once.
+    `number` is the signal that stopped the child, or 0 to do nothing. `reports` is the read end of
+    a `StopReports` pipe. If that pipe has unread data, the child may already have resumed, so the
+    function returns at once.
 
-    The process stops itself with SIGTSTP, SIGTTIN or SIGTTOU. Unlike SIGSTOP, these signals are
-    ignored when there is no shell to resume the job, so the process cannot stay suspended forever.
+    The process never stops itself with SIGSTOP, which could leave it suspended forever. It uses
+    SIGTSTP, SIGTTIN or SIGTTOU, which the kernel ignores if no shell exists to resume the job.
     """
     if number == signal.SIGSTOP and os.isatty(0):
         number = signal.SIGTSTP  # editors react to Ctrl-Z that way
@@ -89,9 +93,10 @@ class StopReports:
             os.write(self.writer, bytes([number]))
 
     def follow(self) -> None:
-        """Suspend this process for as long as the wrapped program is reported as suspended.
+        """Read the pending reports. If the program is suspended, suspend this process too.
 
-        This process must close its copy of `self.writer` before calling this method.
+        The method returns once this process is resumed. Close this process's copy of `self.writer`
+        before calling it.
         """
         # A stop would discard a SIGCONT that is still to be forwarded.
         with suppress(BlockingIOError):
@@ -105,10 +110,10 @@ class StopReports:
 
 
 def is_called_by_shell() -> bool:
-    """Return whether the parent process, ignoring any `sudo`, is a shell.
+    """Return whether this process was started by a shell, directly or through `sudo`.
 
-    After Ctrl-C, a wrapper should end with status 130. Under a shell it can do so by dying of
-    SIGINT, because a shell reports that as 130.
+    That decides how a wrapper ends after Ctrl-C, when its parent should see exit status 130. A
+    shell translates death by SIGINT into 130. Other parents need an explicit exit with that status.
     """
     process = Path("/proc", str(os.getppid()))
     try:
@@ -121,10 +126,9 @@ def is_called_by_shell() -> bool:
 
 
 def die_of_interrupt() -> None:
-    """Terminate this process with SIGINT.
+    """Terminate this process with SIGINT, so that a calling shell script stops too.
 
-    After Ctrl-C, a shell aborts a loop or script only if the command was killed by the signal, not
-    if the command exited normally.
+    If the process exited normally after Ctrl-C, the shell would continue with the next command.
     """
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.raise_signal(signal.SIGINT)

@@ -39,9 +39,10 @@ class _LibraryFormatter(logging.Formatter):
 
 
 def _is_no_cancellation(record: logging.LogRecord) -> bool:
-    """Return False for a log record about a cancelled request, so that it is dropped.
+    """Return True unless the log record reports a CancelledError. This is a logging filter.
 
-    A stopping manager cancels requests, and uvicorn logs each as an error of the application.
+    A manager cancels its open requests when it shuts down. That is normal, but uvicorn logs each
+    cancellation as an error.
     """
     kind = record.exc_info[0] if record.exc_info else None
     return kind is None or not issubclass(kind, CancelledError)

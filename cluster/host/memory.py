@@ -19,7 +19,10 @@ from pathlib import Path
 
 _CAP_IPC_LOCK = 14
 _INITIAL_USER_NAMESPACE = 0xEFFFFFFD
-"""The inode number of the first user namespace, the same on every kernel (linux/proc_ns.h)."""
+"""The inode number of the host's own user namespace, as opposed to a container's.
+
+The kernel uses this fixed number on every machine (linux/proc_ns.h).
+"""
 _MCL_CURRENT, _MCL_FUTURE, _MCL_ONFAULT = 1, 2, 4
 _TMPFS_MAGIC = 0x01021994
 
@@ -41,10 +44,10 @@ def is_tmpfs(path: Path) -> bool:
 
 
 def usable_memory(root: Path = Path("/")) -> int:
-    """Return the memory available to this process: physical RAM or a lower cgroup limit.
+    """Return how many bytes of memory this process may use at most.
 
-    The result is in bytes. The limits of all ancestor cgroups are considered too. Source:
-    cgroups(7).
+    That is the machine's RAM, unless the process's cgroup or a parent cgroup sets a lower limit.
+    `root` is the directory under which /proc and /sys are found. Source: cgroups(7).
     """
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     groups, own_groups = root / "sys/fs/cgroup", root / "proc/self/cgroup"
@@ -93,10 +96,10 @@ def lock_memory() -> None:
 
 
 def keep_without_root() -> None:
-    """Prepare a process with locked memory for dropping root privileges.
+    """Try to keep this process's memory locked after it drops root. Call this beforehand.
 
-    Root is exempt from RLIMIT_MEMLOCK, but for any other user the limit would make allocations
-    fail. This function removes the limit or, if that is not permitted, unlocks the memory.
+    Other users can lock only RLIMIT_MEMLOCK bytes, and allocations beyond that would fail. This
+    function therefore removes the limit. If that is not permitted, it unlocks the memory instead.
     """
     no_limit = (resource.RLIM_INFINITY, resource.RLIM_INFINITY)
     try:
@@ -115,7 +118,10 @@ def _in_initial_user_namespace() -> bool:
 
 
 def has_capability(number: int) -> bool:
-    """Return whether this process holds a capability in its effective set."""
+    """Return whether this process can currently use the Linux capability with this `number`.
+
+    For example, 14 is CAP_IPC_LOCK.
+    """
     for line in Path("/proc/self/status").read_text().splitlines():
         if line.startswith("CapEff:"):
             return bool(int(line.split()[1], 16) >> number & 1)
