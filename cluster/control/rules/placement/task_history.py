@@ -23,9 +23,10 @@ from strongroom.cluster.store.view import View
 MAX_ENDED_TASKS: Final = 20
 """The maximum number of ended tasks in a service's history."""
 MAX_FORMER_TASKS: Final = 200
-"""The extra entries that a service's task history may have beyond `MAX_ENDED_TASKS`.
+"""The maximum number of former tasks in a history, in addition to `MAX_ENDED_TASKS`.
 
-They are reserved for moved tasks whose original nodes may still be running the program.
+A former task was moved while its node was down. Its entry is still needed, because the program may
+still be running on that node.
 """
 AVOID_S: Final = 3600.0
 """How long placement avoids a node where a service was unhealthy."""
@@ -130,11 +131,12 @@ def ended_tasks_response(view: View, service_id: ServiceId) -> list[Task]:
 def _trim_history(
     ended: Sequence[services.EndedTask], former_tasks: Container[services.EndedTask], now_s: float
 ) -> tuple[services.EndedTask, ...]:
-    """Trim a service's list of ended tasks to `MAX_ENDED_TASKS` entries.
+    """Shorten a service's list of ended tasks to its size limit, `MAX_ENDED_TASKS`.
 
-    Tasks that were recently unhealthy are retained first, and then the newest tasks. `former_tasks`
-    holds moved tasks whose old nodes may still need the files. Up to `MAX_FORMER_TASKS` of those
-    are retained beyond the limit.
+    Tasks that were recently unhealthy have priority, followed by the newest tasks.
+
+    The entries in `former_tasks` may exceed the limit, by up to `MAX_FORMER_TASKS`. Those tasks
+    were moved during an outage, and their old nodes may still need the files.
     """
     by_worth = sorted(
         range(len(ended)), key=lambda place: not _is_recently_unhealthy(ended[place], now_s)

@@ -53,7 +53,12 @@ def admitted_node(node: NodeRecord, certificate: NodeCertificate) -> NodeRecord:
 def accept_report(
     view: View, node: NodeRecord, now_s: float, draw_id: Callable[[], str]
 ) -> list[Step]:
-    """Return the extra steps for admitting a node that has seen writes which the store lacks."""
+    """Return write steps to accept a node's report that the store has lost writes.
+
+    Use this when an admin admits the node. The steps mark the report as accepted, and start a new
+    incarnation of the store if necessary. `draw_id` generates the incarnation's random id. The list
+    is empty if the node has no pending report.
+    """
     report, replace = nodes_ahead.get_open_report(view, node), msgspec.structs.replace
     if report is None:
         return []
@@ -98,9 +103,10 @@ def trust_advice(name: str) -> str:
 
 
 def with_current_outage(cluster: ClusterRecord, now_s: float) -> ClusterRecord:
-    """Return the cluster record, including any outage of the managers that is not recorded yet.
+    """Return the cluster record, with an outage added if the managers were down until now.
 
-    An outage is added if the cluster's last heartbeat is at least `MIN_OUTAGE` old.
+    Running managers regularly write a heartbeat to the record. If the last heartbeat is at least
+    `MIN_OUTAGE` old, the time since then counts as an outage.
     """
     if not cluster.alive_at or now_s - cluster.alive_at < MIN_OUTAGE.total_seconds():
         return cluster
@@ -109,7 +115,10 @@ def with_current_outage(cluster: ClusterRecord, now_s: float) -> ClusterRecord:
 
 
 def is_within_grace(cluster: ClusterRecord, not_after_s: float, now: datetime) -> bool:
-    """Return whether a node's certificate is unexpired, or within the grace period for renewal."""
+    """Return whether a node may still renew a certificate with the expiry `not_after_s`.
+
+    Renewal stays possible for a grace period after the expiry.
+    """
     # After a restore or a correction of the clock, only the next heartbeat records the outage.
     outages = [
         (

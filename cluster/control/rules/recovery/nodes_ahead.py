@@ -30,7 +30,7 @@ _REVERT_ID: Final = name_id(Kind.CLUSTER, "went-back")
 
 
 class Evidence(StrEnum):
-    """The kind of proof that the store has lost writes, such as an unrecorded certificate."""
+    """What a node has that the store has no record of: a version, revision or certificate."""
 
     VERSION = "version"
     REVISION = "revision"
@@ -44,21 +44,26 @@ class Ahead(msgspec.Struct, frozen=True):
     incarnation: str
     """The incarnation of the store that lost the writes."""
     shared_until_s: float
-    """The time up to which the node and the store are known to agree on all secret versions.
+    """A time shortly before the node's last recorded connection, and so before any lost write.
 
-    It is earlier than the snapshot to which the store was reverted.
+    A secret version created up to this time has the same value on the node and in the store.
     """
     first_version: int = 0
-    """The version number from which the node and the store agree again; 0 until admission.
+    """A copy of the cluster's `first_version`, made when the node is admitted; 0 until then.
 
-    After lost writes, version numbers jump ahead so that none is reused. This is the number that
-    they had jumped to when the node was admitted.
+    After writes were lost, new secret versions are numbered from `first_version`, which is above
+    all lost numbers. From that number on, the node and the store mean the same value by the same
+    number.
     """
     admitted_at: float = 0.0
 
 
 class Revert(msgspec.Struct, frozen=True):
-    """Records that a new incarnation of the store began because of a revert to a snapshot."""
+    """A stored note that the store was reverted to a snapshot.
+
+    `incarnation` is the incarnation that was started in response. `former_first_version` is the
+    number at which the previous incarnation began numbering new secret versions.
+    """
 
     incarnation: str
     former_first_version: int
@@ -82,9 +87,9 @@ def get_open_report(view: View, node: NodeRecord) -> Ahead | None:
 def needs_incarnation(view: View, node: NodeRecord) -> bool:
     """Return whether admitting `node` must start a new incarnation of the store.
 
-    That is so if the node reports writes that the current incarnation has lost. Until the new
-    incarnation starts, version numbers are unreliable: the store may have given a lost version's
-    number to a different value.
+    It must if the node has reported lost writes, and no new incarnation has been started for that
+    loss yet. A new incarnation makes version numbers skip ahead. Until then, the store can reuse a
+    lost version's number for a different value.
     """
     report = get_open_report(view, node)
     return report is not None and report.incarnation == str(
@@ -98,7 +103,10 @@ def is_revert_reported(view: View) -> bool:
 
 
 def get_revert(view: View) -> Revert | None:
-    """Return the `Revert` if the store's incarnation began with a snapshot revert, or None."""
+    """Return the note about the store's last revert to a snapshot, or None.
+
+    The result is also None if a later event, such as a restore, has started another incarnation.
+    """
     stored = view.names.get_intact(_REVERT_ID)
     revert = None if stored is None else msgspec.json.decode(stored.record.owner, type=Revert)
     present = str(view.cluster[CLUSTER_ID].record.incarnation)
@@ -106,9 +114,10 @@ def get_revert(view: View) -> Revert | None:
 
 
 def may_differ(view: View, node_id: str, version: SecretVersion) -> bool:
-    """Return whether a node and the store may have different values for `version`.
+    """Return whether a node and the store might have different values under one number.
 
-    This can happen when the store reuses version numbers after a revert to a snapshot.
+    Suppose that the node received version 3, and the store was then reverted to version 2. The next
+    rotation creates another version 3, with a different value.
     """
     report = get_report(view, node_id)
     if report is None or version.number == 1:  # the first version has a random id of its own
@@ -118,10 +127,10 @@ def may_differ(view: View, node_id: str, version: SecretVersion) -> bool:
 
 
 def predates_admission(view: View, node_id: str, version: SecretVersion) -> bool:
-    """Return whether `version` was created before an admin admitted the node again.
+    """Return whether `version` was created before a node that was ahead was admitted.
 
-    Returns False unless the node has reported lost writes. Such a node may have versions that the
-    store lacks, and the creator of `version` might not have known about them.
+    If so, whoever created `version` might not have known that the node has versions missing from
+    the store. Returns False for a node that has never been ahead of the store.
     """
     report = get_report(view, node_id)
     return report is not None and (
@@ -143,7 +152,7 @@ def write_report(view: View, node_id: str, report: Ahead) -> Step:
 
 
 def write_revert(view: View, revert: Revert) -> Step:
-    """Return the write step that records that a snapshot revert began a new incarnation."""
+    """Return the write step for saving `revert`, the note about a revert to a snapshot."""
     return _write(view, _REVERT_ID, revert)
 
 

@@ -30,9 +30,17 @@ The record's `owner` field holds the time of the restore, in Unix seconds. A `Na
 because this record type exists in every store format.
 """
 DISCARDED: Final = ServiceId("a" * 26)
-"""A dummy service id. A receipt with it records that an operator discarded a lost version."""
+"""The placeholder service id in the receipt for a discarded lost version.
+
+A version on a node counts as lost while the store has no receipt for it. When an operator discards
+the version, a receipt with this id is written, and the node then deletes the file.
+"""
 REPORTED: Final = ServiceId("b" + "a" * 25)
-"""A dummy service id. A receipt with it records that an evicted node had a lost version."""
+"""The placeholder service id in a receipt that was reconstructed from a node's report.
+
+When a node is evicted, such a receipt is stored for each version that the node has but a restored
+backup lacks.
+"""
 
 _PAUSED: Final = "rotations are paused after a restore; see `strongroom backup lost`"
 _AWAITED: Final = "a node that has the secret has not returned after the restore or recovery"
@@ -40,19 +48,22 @@ _UNDECIDED: Final = "a node has a version that the store lacks; see `strongroom 
 
 
 def is_copy(view: View) -> bool:
-    """Return whether the store was ever restored, recovered, migrated or reverted to a snapshot."""
+    """Return whether this store began as a copy of the cluster's original store.
+
+    That is the case after a restore, a quorum recovery, a migration, or a revert to a snapshot.
+    """
     stored = view.cluster.get_intact(CLUSTER_ID)
     return stored is not None and stored.record.incarnation_counter > stored.record.created_at
 
 
 def after_lost(view: View, now_s: float) -> int:
-    """Return a version number higher than any used so far, even by versions lost in a restore.
+    """Return a version number that is higher than those of all versions lost in a restore.
 
     Numbers must not be reused: a node that has a lost version 3 would not fetch a new version 3.
 
-    So this takes the first number that no stored secret has reached, and adds the cluster's age in
-    seconds. That is enough, because no secret gets more than one version per second. Restoring the
-    same backup twice also gives two different numbers.
+    The lost numbers are unknown, but a secret is assumed to get at most one version per second. So
+    the cluster's age in seconds is added to the next unused number. As a result, restoring the same
+    backup twice also gives two different numbers.
     """
     cluster = view.cluster.rows[CLUSTER_ID].record
     known = max((stored.record.next_number for stored in view.secrets.values()), default=1)
@@ -61,9 +72,9 @@ def after_lost(view: View, now_s: float) -> int:
 
 
 def is_inherited(view: View, at_s: float) -> bool:
-    """Return whether `at_s` is before the store's last restore, recovery, migration or revert.
+    """Return whether data written at `at_s` was inherited from an earlier incarnation.
 
-    The time of that event is stored in the cluster's `incarnation_counter`.
+    That means that it predates the store's last restore, recovery, migration or revert.
     """
     return is_copy(view) and at_s <= _get_cluster(view).incarnation_counter
 
@@ -80,19 +91,21 @@ def is_new_version(view: View, version: secrets.SecretVersion) -> bool:
 
 
 def is_replaced(view: View, secret: secrets.SecretRecord, lost_number: int) -> bool:
-    """Return whether `secret` has been rotated since its version `lost_number` was lost.
+    """Return whether a rotation has superseded a version that was lost in a restore.
 
-    New versions get higher numbers than all lost versions, so the check still works after a second
-    restore.
+    `lost_number` is the lost version's number. A rotation after the restore always produces a
+    higher number, so it can be recognised even after a second restore.
     """
     return is_new_version(view, secret.primary) or secret.primary.number > lost_number
 
 
 def is_awaited(view: View, node_id: str) -> bool:
-    """Return whether a node still has to be admitted or to reconnect after a restore or recovery.
+    """Return whether the cluster is still waiting for a node after a restore or recovery.
 
-    A node also needs admission when it claims that the store has lost writes (see `nodes_ahead`).
-    Such a node does not count here, or any node could stall the cluster by lying.
+    It waits for the node to be admitted, and then to reconnect.
+
+    The cluster does not wait for a node that was suspended because of its own claim that writes
+    were lost (see `nodes_ahead`). Otherwise any node could stall the cluster by lying.
     """
     node = view.nodes.get_intact(node_id)
     if node is None or node.record.revoked_at is not None or get_open_report(view, node.record):
@@ -102,7 +115,10 @@ def is_awaited(view: View, node_id: str) -> bool:
 
 
 def has_former_certificate(view: View, node: NodeRecord) -> bool:
-    """Return whether a node's certificate predates `backup restore --new-authorities`."""
+    """Return whether a node's certificate is from a CA that was replaced during a restore.
+
+    `backup restore --new-authorities` replaces the CAs.
+    """
     return not node.not_after and bool(_get_cluster(view).former_authorities)
 
 
@@ -156,7 +172,7 @@ def is_discarded(view: View, node_id: str, secret_id: str, version: int) -> bool
 
 
 def list_retained(view: View, node_id: NodeId, service_id: ServiceId) -> list[LostVersion]:
-    """Return the lost versions that a node still holds in the files of a service."""
+    """Return the versions that a node keeps for a service although a restore lost them."""
     status = view.node_statuses.get_intact(node_id)
     service = view.services.get_intact(service_id)
     if status is None or service is None:
@@ -178,7 +194,11 @@ def retains_lost_version(view: View, task: TaskRecord, secret: secrets.Versioned
 
 
 def explain_automatic_wait(view: View, secret: secrets.SecretRecord) -> str:
-    """Return why a secret's automatic rotations and revocations wait after a restore, or ""."""
+    """Return why a secret must not be rotated or revoked automatically yet, or "".
+
+    This applies only after a restore or a similar event. For example, a node that uses the secret
+    might not have reconnected yet.
+    """
     if not is_copy(view):
         return ""
     # Format 1 does not record which versions are lost.

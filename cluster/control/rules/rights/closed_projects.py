@@ -17,8 +17,8 @@ from strongroom.cluster.store.view import View
 def check_projects_open(view: View, principal: Principal, steps: Sequence[Step]) -> list[Require]:
     """Raise PermissionDenied if a deployer adds an object to another team's closed project.
 
-    Returns steps that make the transaction fail if one of the affected projects is closed
-    concurrently.
+    `steps` is the deployer's planned write. An object joins a project by getting its label. Returns
+    extra steps, which abort the write if an admin closes such a project meanwhile.
     """
     if principal.role is not Role.DEPLOYER:
         return []

@@ -55,8 +55,8 @@ class _Creation(NamedTuple):
     command: tuple[str, ...]
     """The arguments of the `strongroom` command that removes this object.
 
-    Empty if the object is an operator who is already removed or suspended. The objects that this
-    operator created are still listed.
+    This is empty for an operator who is already removed or suspended. Such an entry exists only so
+    that the search reaches the objects created by that operator.
     """
 
 
@@ -75,13 +75,13 @@ def describe_origin(view: View, created_by: str, created_at: float = 0.0) -> str
 
 
 def choose_creator(view: View, created_by: str, through: str = "") -> str:
-    """Return the value for a new record's `created_by` field: normally `created_by` itself.
+    """Return whom to record as the creator of a new object: `created_by`, or "" for nobody.
 
-    `through` identifies the token or identity provider that let the new machine or operator in.
-    Suppose that Bob created a token and was then removed, and an admin accepted the token. A node
-    that joins with it must not be listed as Bob's leftover, so the result is "".
+    Suppose that Bob created a join token and was removed, and that an admin then accepted the
+    token. Nodes that join with it should not be listed as Bob's leftovers, so they get no creator.
+    For this check, `through` names the token or identity provider that was used.
 
-    The result is also "" before store format 3, which added the field.
+    Store formats before 3 cannot record a creator, so with them the result is always "".
     """
     departure = view.departures.get_intact(get_operator_name(created_by))
     is_accepted = departure is not None and through in departure.record.accepted
@@ -110,11 +110,11 @@ def write_departure(view: View, departure: members.DepartureRecord) -> list[Step
 
 
 def retain_departure(view: View, name: str, now_s: float) -> list[Step]:
-    """Return the write steps to run before a removed operator's name is given to someone else.
+    """Return write steps to preserve the fact that the operator `name` was removed.
 
-    The new operator's record overwrites the old record, which may be the only evidence of the
-    removal. The steps store that evidence separately, so that the old operator's leftovers are
-    still listed.
+    Use this before giving the name to a new operator, whose record overwrites the old record.
+    Otherwise the removal could be forgotten, and the old operator's leftovers would no longer be
+    listed.
     """
     departure = get_departure(view, name)
     if departure is None:
@@ -151,11 +151,11 @@ def find_leftovers(
 ) -> list[Leftover]:
     """Return the leftovers of one removed operator, each with a command that removes it.
 
-    `caller` names the operator who will run the commands. That operator may be a leftover too, and
-    then gets a command to accept their own account instead of removing it.
+    `departure` is the record of the removal. `caller` names the operator who will run the commands.
+    If the caller's own account is a leftover, its command accepts the account instead.
 
-    Some old records do not say who added an operator. `creators` supplies that, keyed by operator
-    name. Damaged records are skipped, because they give no access.
+    `creators` maps an operator's name to whoever added that operator, for old records that lack
+    this information. Damaged records are skipped, because they give no access.
     """
     by_operator = _group_by_operator(view, now_s, creators or {})
     return _order_for_removal(
@@ -168,7 +168,10 @@ def find_leftovers(
 
 
 def find_unknown_origins(view: View, removed: members.OperatorRecord) -> list[str]:
-    """Return the operators with no recorded creator whom a removed admin might have added."""
+    """Return the names of operators who may or may not have been added by a removed admin.
+
+    These operators are newer than the admin in `removed`, and their creator was not recorded.
+    """
     if removed.role is not members.OperatorRole.ADMIN:
         return []
     return sorted(
@@ -184,8 +187,8 @@ def find_unknown_origins(view: View, removed: members.OperatorRecord) -> list[st
 def is_retained_token(view: View, token: members.JoinTokenRecord) -> bool:
     """Return whether a used token must stay in the store as evidence.
 
-    That applies to a token that gave an existing operator a new certificate. It shows who could
-    have taken over the account.
+    A token stays if it gave an existing operator a new certificate. Whoever created such a token
+    could have used it to take over that operator's account.
     """
     return not token.uses_left and _enrols_again(view, token)
 
@@ -251,10 +254,13 @@ def _collect_leftovers(
 
 
 def _is_from_before(view: View, creation: _Creation, departure: members.DepartureRecord) -> bool:
-    """Return whether an object came from a removed operator, not a successor of the same name.
+    """Return whether an object dates from before a removed operator's name was reused.
 
-    The object can be newer than the removal: for example, a node may join later with the operator's
-    token. So objects count until the name is reused. Unlock keys count only until the removal.
+    Objects record their creator only by name, so later objects belong to the new operator.
+
+    An object can appear after the removal and still count. For example, a node may join with a
+    token that the removed operator created. Unlock keys are the exception: they count only if they
+    predate the removal.
     """
     if creation.created_at <= departure.removed_at:
         return True
@@ -284,7 +290,11 @@ def _group_by_operator(
 
 
 def _describe_creation(made_id: str, by: str, at: float, what: str, *command: str) -> _Creation:
-    """Return a `_Creation` whose description is `what`, followed by the creator's name."""
+    """Build a `_Creation` for the object with the id `made_id`.
+
+    `by` is the creator's SPIFFE id, and `at` is the time of creation. The description is the text
+    in `what` followed by the creator's name. `command` removes the object.
+    """
     name = get_operator_name(by)
     return _Creation(made_id, name, at, f"{what} {name}", command)
 
