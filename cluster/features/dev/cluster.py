@@ -64,7 +64,7 @@ class DevCluster:
         self.isolation = ""
         """How well the agent can isolate services: one of the constants in `dev_paths`."""
         self.obstacle = ""
-        """Why the agent cannot isolate services: `dev_paths.SWAP` for active swap, or empty."""
+        """`dev_paths.SWAP` if the agent cannot isolate services because swap is on, or else ""."""
         self.is_swappable = True
         """Whether the kernel may swap the cluster's store and key files to disk."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -164,7 +164,7 @@ class DevCluster:
                 pipe.write(content)
 
     def _read_line(self, name: str) -> str:
-        """Return the first line that a process prints."""
+        """Wait for the first line of output from a process, such as "agent", and return it."""
         pipe, line = self.processes[name].stdout, bytearray()
 
         def has_line() -> bool:

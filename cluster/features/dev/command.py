@@ -117,7 +117,10 @@ def _announce(cluster: "DevCluster", args: Namespace) -> None:
 
 
 def describe_other_port(address: str, environment: Mapping[str, str]) -> str:
-    """Return a warning if the web page is not on the port in STRONGROOM_UI_PORT, or else ""."""
+    """Return a warning if the web page did not get the port that STRONGROOM_UI_PORT asks for.
+
+    `address` is the page's actual URL. Returns "" if the port is right, or if none was requested.
+    """
     port = environment.get("STRONGROOM_UI_PORT", "").lstrip("0")
     if not port or f":{port}/" in address:
         return ""
@@ -128,7 +131,12 @@ def describe_other_port(address: str, environment: Mapping[str, str]) -> str:
 
 
 def describe_missing_isolation(isolation: str, obstacle: str = "", *, is_swapped: bool) -> str:
-    """Return a warning if services are not isolated or secrets may be swapped, or else ""."""
+    """Return a warning about the protections that this dev cluster lacks, or "" if it has all.
+
+    `isolation` says how well services are shielded from each other, and `obstacle` says what
+    prevents full isolation. Both are constants in `dev_paths`. `is_swapped` says whether keys and
+    files could be swapped to disk.
+    """
     if isolation == dev_paths.FULL_ISOLATION:
         return "Swap is active, and the cluster's keys may be written to it." if is_swapped else ""
     reason, advice = "without root's right to mount", ""

@@ -69,11 +69,11 @@ def prepare_child() -> Callable[[], None]:
 
 
 def end_descendants() -> None:
-    """Terminate the remaining descendants of this process, including adopted orphans.
+    """Terminate the processes that this process started, directly or indirectly.
 
-    A program that has started its own process session, such as tmux or ssh-agent, continues to run.
-    Strongroom's own commands are terminated even then, because `strongroom-agent exec` holds a
-    service's secret files.
+    Daemons that have detached with `setsid`, such as tmux or ssh-agent, are spared. Strongroom's
+    own commands are never spared, because a running `strongroom-agent exec` would keep a service's
+    secret files alive.
     """
     clock = Clock()
     deadline_s = clock.monotonic_s() + STOP_TIMEOUT_S

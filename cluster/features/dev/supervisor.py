@@ -37,10 +37,10 @@ _SIGNALLED: Final = 128
 _ENDING: Final = frozenset({signal.SIGTERM, signal.SIGHUP})
 _FROM_KEYBOARD: Final = frozenset({signal.SIGINT, signal.SIGQUIT})
 _OTHERS: Final = job_control.CATCHABLE - _ENDING
-"""The catchable signals other than SIGTERM and SIGHUP.
+"""The signals that are simply forwarded to the user's command.
 
-They are forwarded to the user's command even if `strongroom dev` was started with them ignored,
-because the command may install its own handlers.
+These are all catchable signals except SIGTERM and SIGHUP. A signal is forwarded even if `strongroom
+dev` inherited it as ignored, because the command may install its own handler.
 """
 
 
@@ -180,9 +180,13 @@ def _wait_for_command(
     *,
     is_shell: bool,
 ) -> int:
-    """Forward signals to the process `pid` until it exits, and return its exit code.
+    """Forward signals to the user's command until it exits, and return its exit code.
 
-    After SIGTERM or SIGHUP, the process is killed unless it exits within `STOP_TIMEOUT_S`.
+    `pid` is the command's process id, and `parent` is the process id of `strongroom dev`. The
+    signals in `watched` and `_OTHERS` are handled. If the command is suspended, the parent is
+    notified through `stops`.
+
+    After SIGTERM or SIGHUP, the command is killed unless it exits within `STOP_TIMEOUT_S`.
     """
     is_ending = False
     while pid not in (ended := _reap_children()):
@@ -212,9 +216,9 @@ def _choose_shell_signal(parent: int) -> int:
 
     Such a shell ignores SIGTERM, so the signal is normally SIGHUP.
 
-    If `strongroom dev` was killed, the signal is SIGKILL. By then the user's own shell has the
-    terminal again. A dev shell that exits cleanly would take the terminal away, and so end the
-    user's shell too.
+    The signal is SIGKILL if `strongroom dev` (whose pid is `parent`) has died. The user's outer
+    shell then controls the terminal again. During a clean exit, the inner shell would take that
+    control away, which would end the outer shell too.
     """
     return signal.SIGHUP if os.getppid() == parent else signal.SIGKILL
 

@@ -31,7 +31,11 @@ class Filters:
     """
 
     def __init__(self, text: str, known: Collection[str]) -> None:
-        """Parse the JSON `text`. Raises InvalidRequest for a malformed or unknown filter."""
+        """Parse `text`, the JSON value of the `filters` parameter.
+
+        `known` lists the filter names that the route supports. Raises InvalidRequest for any other
+        name, and for malformed filters.
+        """
         try:
             sent = msgspec.json.decode(text or "{}", type=dict[str, dict[str, bool] | list[str]])
         except UNDECODABLE:
@@ -49,12 +53,21 @@ class Filters:
         return self._wanted.get(key, ())
 
     def begins(self, key: str, *values: object) -> bool:
-        """Return whether the filter `key` is unset, or matches the start of any of `values`."""
+        """Return whether an object passes the filter named `key`, comparing by prefix.
+
+        `values` are the object's attributes, and one match is enough. For example, the filter
+        `name=db` accepts the value `db-password`. If the client did not send this filter, every
+        object passes.
+        """
         wanted = self.of(key)
         return not wanted or any(str(value).startswith(wanted) for value in values)
 
     def matches(self, key: str, *values: object) -> bool:
-        """Return whether the filter `key` is unset, or matches any of `values` exactly."""
+        """Return whether an object passes the filter named `key`, comparing whole strings.
+
+        `values` are the object's attributes, and one match is enough. If the client did not send
+        this filter, every object passes.
+        """
         wanted = self.of(key)
         return not wanted or any(str(value) in wanted for value in values)
 

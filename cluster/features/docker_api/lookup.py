@@ -27,7 +27,7 @@ Without this limit, `docker secret rm db` could remove an unrelated secret whose
 `db`, if no secret has that name.
 """
 _NO_NAME: Final = "/"
-"""A prefix that matches no name."""
+"""A prefix with which no object's name can start. Listing by this prefix gives no results."""
 
 Named = Table[SecretRecord] | Table[ConfigRecord] | Table[ServiceRecord]
 E = TypeVar("E", Secret, Config, Service)
@@ -42,9 +42,10 @@ class Lister(Protocol[E]):
 
 
 def only_match(text: str, names: Mapping[str, str]) -> str | None:
-    """Resolve an id, name or id prefix to an id, or return None.
+    """Return the id of the one object that `text` identifies, or None if nothing matches.
 
-    `names` maps each candidate's id to its name. Raises InvalidRequest for an ambiguous prefix.
+    `text` is an id, a name or the start of an id. `names` maps each candidate's id to its name.
+    Raises InvalidRequest if several ids start with `text`.
     """
     if text in names:
         return text
@@ -57,9 +58,10 @@ def only_match(text: str, names: Mapping[str, str]) -> str | None:
 
 
 def name_of(principal: Principal, table: Named, text: str) -> str:
-    """Resolve an id, name or id prefix to a name.
+    """Return the name of the secret, config or service in `table` that `text` identifies.
 
-    If nothing matches, `text` is returned unchanged, so that using it later fails as not found.
+    `text` is an id, a name or the start of an id. If nothing matches, `text` is returned unchanged.
+    The operation that uses the name then reports its usual "not found" error.
     """
     if is_id(text) and (stored := table.get(text)) is not None:
         return stored.record.name
@@ -73,10 +75,13 @@ def name_of(principal: Principal, table: Named, text: str) -> str:
 
 
 def listed(principal: Principal, table: Named, list_page: Lister[E], wanted: Filters) -> list[E]:
-    """Return the objects that match the Docker filters in `wanted`, sorted by name.
+    """Return the secrets, configs or services that pass the Docker filters in `wanted`.
 
-    The filters are `id`, `name`, `names` and `label`. `list_page` is asked only for the matching
-    name prefixes, because the complete list may be too long for one response.
+    The result is sorted by name. The supported filters are `id`, `name`, `names` and `label`.
+    `table` is used to convert ids to names.
+
+    `list_page` fetches the objects. It is called once for each requested name prefix, because a
+    list of all objects may be too long for one response.
     """
     prefixes = wanted.of("names") or wanted.of("name")
     if not prefixes and wanted.of("id"):
@@ -126,6 +131,10 @@ def stale_version() -> Conflict:
 
 
 def check_version(version: int, present: int) -> None:
-    """Raise Conflict if the object changed since the client read it."""
+    """Raise Conflict if an object has changed since the Docker client read it.
+
+    `version` is the version number that the client sent with its update, and `present` is the
+    object's current version number.
+    """
     if version != present:
         raise stale_version()

@@ -38,11 +38,17 @@ class DockerRouter(Router):
         super().__init__(edge, prefix=prefix, in_schema=False)
 
     def query(self, operation: Operation[P, T]) -> Register[Principal, P, T]:
-        """Register a handler that gets the authenticated caller."""
+        """Return a decorator that registers the handler of a read-only operation.
+
+        The handler's first argument is the authenticated caller.
+        """
         return self._register(operation, self._principal, None)
 
     def change(self, operation: Operation[P, T]) -> Register[RequestContext, P, T]:
-        """Register a handler that gets the authenticated caller and the request's id."""
+        """Return a decorator that registers the handler of an operation that writes.
+
+        The handler's first argument contains the authenticated caller and the request's id.
+        """
         return self._register(operation, self._context, None)
 
     def events(

@@ -37,7 +37,10 @@ _ELSEWHERE: Final[Mapping[str, str]] = {
     "swarm": "the cluster has its own commands, such as `strongroom ca rotate root` and "
     "`strongroom unlock`; docs/how-to/swarm.md lists them",
 }
-"""The advice for unsupported Docker API requests, keyed by a regex for the path's start."""
+"""Error messages that tell the user what to use instead of an unsupported Docker request.
+
+Each key is a regular expression that matches the start of the request's path.
+"""
 _INSPECTION: Final = re.compile(r"(containers|images|plugins)/.+/json|(networks|volumes)/[^/]+")
 """The unsupported paths that must return 404 instead of 501.
 

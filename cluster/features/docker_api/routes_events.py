@@ -36,7 +36,10 @@ _OBJECTS: Final = ("secret", "config", "service", "node")
 def add_events(
     router: DockerRouter, edge: Edge, events: Events, places: FairSlots, clock: Clock
 ) -> None:
-    """Add the route for `docker events` to `router`."""
+    """Add the route for `docker events` to `router`.
+
+    `places` limits how many event streams can be open at once.
+    """
 
     @router.events(api.docker_events)
     async def follow_events(
@@ -81,16 +84,20 @@ class _Reading:
         return self.first_s is not None or self.last_s is not None
 
     async def open(self) -> AsyncGenerator[EventLine, None]:
-        """Open the stream of past events, or of new events if no time range was requested.
+        """Open the first stream of events for this request. Pass the result to `lines`.
 
-        This is a separate step so that errors are raised before the HTTP response begins.
+        The stream has past events if the client gave a time range, and new events otherwise. It is
+        opened before the HTTP response begins, so that a failure can still set the status code.
         """
         return await self.events.open(self.who, self.wanted, follow=not self._wants_past)
 
     async def lines(
         self, first: AsyncGenerator[EventLine, None]
     ) -> AsyncGenerator[EventLine, None]:
-        """Yield the events from `first`, then new events until the requested end time."""
+        """Yield the request's events, starting with `first`, the stream that `open` returned.
+
+        When that stream ends, new events follow as they happen, until the requested end time.
+        """
         reached = None
         async with contextlib.aclosing(first):
             async for line in first:

@@ -57,9 +57,11 @@ class NodeLookup:
             return found
 
     async def resolve_worker(self, principal: Principal, action: Action, text: str) -> str:
-        """Resolve `text`, a name, id or id prefix, to a worker node's name or full id.
+        """Return the name or full id of the node that `text` (a name, id or id prefix) identifies.
 
-        Raises InvalidRequest if `text` refers to a manager.
+        Docker treats managers as nodes too, and calls the others *workers*. Raises InvalidRequest
+        if `text` identifies a manager. Searching by id prefix requires permission for `action`, the
+        operation that the client requested.
         """
         requests = self.status.requests
         stored = requests.store.view.node_by_name(text) or requests.store.view.nodes.get(text)
@@ -80,9 +82,10 @@ class NodeLookup:
         ]
 
     def _list_by_tasks(self, principal: Principal) -> Sequence[api.DockerNode] | None:
-        """Return the nodes that run the services which `principal` may change.
+        """Return a reduced list of nodes, for an operator who is not allowed to list all nodes.
 
-        Returns None if there is no such service, or if the role is neither `deployer` nor `member`.
+        The list has the nodes that run a service which the operator can change. Returns None if the
+        operator can change no service, or has a role other than `deployer` or `member`.
         """
         if principal.role not in {Role.DEPLOYER, Role.MEMBER}:
             return None
