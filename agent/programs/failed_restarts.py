@@ -1,8 +1,10 @@
-"""Saves to disk which services crashed when they were restarted with new secrets.
+"""Remembers, on disk, which services crashed when they were restarted with new secrets.
 
-The record is cleared once a program of the service runs successfully. Without the record, the
-failure would be forgotten when `strongroom-agent exec` exits or the machine reboots. A rotation
-hook would then revoke the old password, which is needed for a rollback. Source:
+After such a crash, the old password must stay valid for a rollback. If the crash were forgotten
+when `strongroom-agent exec` exits or the machine reboots, the rotation would look successful. A
+rotation hook would then revoke the old password.
+
+The record is cleared once a program of the service runs successfully. Source:
 docs/design/internals.md#restarts.
 """
 
@@ -22,7 +24,7 @@ from strongroom.cluster.protocol.wire import ServiceAssignment
 
 @dataclass(slots=True)
 class _Seen:
-    """The agent's recent observations of a service that crashed after its secrets changed.
+    """What the agent has seen of a service since its restart failed, used to detect recovery.
 
     All times are CLOCK_BOOTTIME seconds.
     """
@@ -42,9 +44,10 @@ class FailedRestarts:
         self._file = file
         self._now_s = now_s
         self._failed = load_state(file, dict[str, str]) or {}
-        """The secret versions with which each service failed, keyed by service id.
+        """For each failed service's id, a hash of the secret version numbers that it had then.
 
-        Each entry is a hash of version numbers, never of secret values.
+        The hash shows whether the service has received new versions since. No secret value is
+        hashed.
         """
         self._seen: defaultdict[str, _Seen] = defaultdict(_Seen)
 
@@ -65,9 +68,10 @@ class FailedRestarts:
             save_state(self._file, self._failed)
 
     def add_crash(self, service: ServiceAssignment, mounted: Collection[str]) -> None:
-        """Record that a newly started program of `service` has crashed.
+        """Record that a service whose restart failed earlier has crashed again.
 
-        The crash is ignored unless a restart failure is already recorded for the service.
+        A crash of any other service is ignored. `mounted` has the ids of all services on this node;
+        records of services that are gone can be dropped.
         """
         if service.service_id in self._failed:
             self.add(service, mounted)
@@ -76,13 +80,15 @@ class FailedRestarts:
     def follow(self, service: ServiceAssignment, programs: frozenset[str], *, fails: bool) -> str:
         """Check whether a service has recovered from a failed restart.
 
-        Returns a status message for the managers, which is empty once the failure is cleared.
-        `programs` identifies the service's running programs and containers. `fails` says whether
-        any of them still reports the failure.
+        `programs` names the service's running programs and containers. `fails` is True if any of
+        them is still marked as failed. Returns a status message for the managers, or "" after
+        recovery.
 
-        The failure is cleared when the same programs have run for `PROOF_S` seconds. It is also
-        cleared if the service gets new secrets, and does not crash within `PROBATION_S` seconds.
-        That wait gives systemd time to start the program with the new secrets.
+        The service has recovered in either of these cases:
+
+        - Its programs have run without interruption for `PROOF_S` seconds.
+        - It got new secrets, and did not crash in the next `PROBATION_S` seconds. That wait gives
+          systemd time to start the program with the new secrets.
         """
         service_id, now_s = service.service_id, self._now_s()
         seen = self._seen[service_id]

@@ -26,9 +26,10 @@ from strongroom.cluster.protocol.printable import printable
 _FIRST_SOCKET = 3
 _LONGEST_FIRST_LINE = 256
 _NO_ACCOUNT_TO_USE = (0, 65534)
-"""The uids that error messages never suggest as a service's `--account`.
+"""The uids under which an error message must never advise running a service.
 
-They are root, and the uid that a user namespace shows for unmapped file owners.
+If a service cannot enter a directory, the usual advice is to run it as the directory's owner. That
+is bad advice for root, and for 65534, which a user namespace shows for any unmapped owner.
 """
 _INSTALL = "install it where every account may read it, such as in /opt"
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -66,8 +67,9 @@ def replace_process(
 ) -> int:
     """Replace this process with the program in `launch`. Return an exit code if that fails.
 
-    `files` is the directory with the service's secrets. `refused_cwd` is the user's working
-    directory if the service could not enter it, and is used in error messages.
+    `files` is the directory with the service's secrets. If the service could not enter the user's
+    working directory, pass that directory as `refused_cwd`. It helps to explain why the program was
+    not found.
     """
     argv, service = launch.argv, launch.mount_path.name
     try:
@@ -116,9 +118,9 @@ def _explain_not_found(
 
 
 def _explain_denied(name: str, environment: Mapping[str, str], service: str) -> str:
-    """Return why the service lacks permission to execute a program, or "" if unknown.
+    """Return text to append to "Permission denied" that says why program `name` cannot run.
 
-    For a script, the interpreter is checked too.
+    For a script, the interpreter is checked too. The result is empty if no cause is found.
     """
     places = [""] if "/" in name else os.get_exec_path(environment)
     candidates = [Path(place, name) for place in places]
@@ -136,7 +138,11 @@ def _explain_denied(name: str, environment: Mapping[str, str], service: str) -> 
 
 
 def _explain_closed(directory: Path, subject: str, service: str) -> str:
-    """Return an error message, with advice, saying that the service cannot enter `directory`."""
+    """Return an error message, with advice, saying that the service cannot enter `directory`.
+
+    `subject` describes the file that the service needs there, such as "its interpreter
+    /opt/python".
+    """
     text = (
         f"the service (uid {os.getuid()}) cannot enter {printable(str(directory))} to reach "
         f"{subject}; {_INSTALL}"

@@ -31,7 +31,10 @@ MAX_INTERVAL_S: Final = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class Basis:
-    """A health check, together with the service settings and secret versions that it tests."""
+    """What a health result is based on: the check, and the service's settings and secrets.
+
+    If any of these change, earlier results no longer count.
+    """
 
     service_id: str
     name: str
@@ -63,7 +66,10 @@ class _Watch:
 
 
 def basis_of(service: wire.ServiceAssignment) -> Basis | None:
-    """Return the service's health check with the secret versions to test, or None if no check."""
+    """Return the service's health check, with the settings and secret versions that it tests.
+
+    Returns None if the service has no health check.
+    """
     if service.health is None:
         return None
     return Basis(

@@ -118,7 +118,10 @@ class HealthChecks:
         self._watch = HealthWatch()
         self._tasks: dict[str, asyncio.Task[Finding | None]] = {}
         self._programs: dict[str, Path | None] = {}
-        """For each service id, the process that its last health check found running, or None."""
+        """The process that each service's latest health check found, keyed by service id.
+
+        A value is the process's /proc directory, or None if the service's program was not running.
+        """
 
     def follow(self, services: Iterable[ServiceAssignment]) -> None:
         """Set the services whose health is checked.
@@ -171,9 +174,10 @@ class HealthChecks:
     async def _run(
         self, commands: ServiceCommands, basis: Basis, timeout_s: float
     ) -> Finding | None:
-        """Run a health check's command, and return the result.
+        """Run the health check command in `basis`, and return the result.
 
-        Returns None if the command was stopped to make room for other services' commands.
+        Only a limited number of commands can run on a node at once. Returns None if this command
+        was stopped because of that limit, which says nothing about the service's health.
         """
         # The time limit starts with its turn: waiting for slow checks of other services is no
         # failure.

@@ -67,8 +67,8 @@ def _add_entry(fifo: int, launch: Launch) -> bool:
 def _remove_entry(fifo: int, uid: int) -> None:
     """Remove the entry for `uid` from the ACL of `fifo`.
 
-    The original ACL is not simply restored, because other services' entries may have changed
-    meanwhile.
+    Several services can read the same FIFO, each with its own entry. That is why this edits the
+    current ACL instead of restoring a saved copy.
     """
     with suppress(OSError), _locked(fifo):
         entries = acl.load(fifo)

@@ -28,7 +28,10 @@ class Watch(Protocol):
 
     @property
     def is_idle(self) -> bool:
-        """Whether this periodic check can pause until a signal arrives or a mount changes."""
+        """Whether this check needs no periodic calls to `look` for now.
+
+        The calls resume when `exec` receives a signal, or when a mount changes.
+        """
 
     def look(self, child: int, /) -> None:
         """Run the periodic check once. `child` is the pid to signal to stop the program.
@@ -70,9 +73,10 @@ class Launch(NamedTuple):
     None means only PATH, HOME and the locale, because root's environment may contain credentials.
     """
     confirm: Callable[[], None] = lambda: None
-    """A callback that checks, before the program starts, that the right mounts were opened.
+    """A callback that raises an error if the service was replaced while the sandbox was set up.
 
-    It raises an error if a new service with the same name has replaced the service.
+    A new service with the same name has the same paths, so the sandbox could have the wrong files.
+    The callback runs before the program starts.
     """
     restrict: Callable[[], None] = lambda: None
     """A callback that sets the program's resource limits.
@@ -91,7 +95,11 @@ class Launch(NamedTuple):
     Their file descriptors start at 3.
     """
     beside: int | None = None
-    """A pidfd of a running process whose pid namespace to join, or None for a new namespace."""
+    """A process to run beside, in the same pid namespace, given as a pidfd.
+
+    This lets an on-change command signal the service's program. With None, the command gets a new
+    pid namespace.
+    """
     watches: tuple[Watch, ...] = ()
     """Extra checks to repeat while the program runs. The code that creates them must close them.
 
@@ -109,9 +117,9 @@ class Launch(NamedTuple):
     is_job: bool = False
     """Whether `--job` was given. A job is ended if its output cannot be written."""
     note_loss: Callable[[int], None] = lambda _code: None
-    """A callback for when some of the program's output could not be written.
+    """A callback that is told when some of the program's output was lost, as on a full disk.
 
-    The argument is the exit code to report if the program itself succeeded.
+    The argument is an exit code. `exec` should exit with that code instead of 0.
     """
 
 

@@ -36,9 +36,10 @@ RING_LINES: Final = 5_000
 MAX_LINE: Final = 8_192
 """The length in bytes to which a log line is truncated, after secrets have been redacted."""
 MAX_PENDING: Final = 65_536
-"""The maximum length in bytes of a log line before secrets are redacted.
+"""The maximum number of bytes that are buffered while waiting for the end of a log line.
 
-A longer line is dropped entirely, because truncating it could leave part of a secret unredacted.
+A longer line is dropped entirely. Truncating it could cut a secret in two, and the first part would
+then not be recognised and redacted.
 """
 TOO_LONG: Final = b"[line too long]"
 _CUT: Final = b" [cut]"
@@ -107,7 +108,11 @@ class Ring:
         self._last_s = 0.0
 
     def add(self, stream: str, text: bytes, at_s: float, time_s: float) -> None:
-        """Append an already redacted log line, and drop the oldest lines if the buffer is full."""
+        """Append an already redacted log line, and drop the oldest lines if the buffer is full.
+
+        The line's arrival time is given twice: `at_s` in CLOCK_BOOTTIME seconds, `time_s` as Unix
+        time.
+        """
         if len(text) > MAX_LINE:
             text = text[:MAX_LINE] + _CUT
         self._last_s = max(at_s, self._last_s + _STEP_S)
@@ -125,8 +130,8 @@ class Ring:
 MAX_RESPONSE_BYTES: Final = 1_000_000
 """The maximum size of the JSON response in which the log keeper returns log lines.
 
-The limit leaves room for all lines that the agent can forward to a manager in one message, even if
-JSON escapes every character as six bytes.
+The agent forwards only a limited amount of text to a manager at a time. That amount fits within
+this limit, even if JSON needs a six-byte escape for every character.
 """
 _STREAMS: Final = {1: "stdout", 2: "stderr"}
 _CLIENT_TIMEOUT_S: Final = 1.0
@@ -231,9 +236,10 @@ class Keeper:
 
 
 def _parse_request(line: bytes) -> tuple[float, bool]:
-    """Parse a JSON log request, and return its fields `after` and `last`.
+    """Parse a JSON request for log lines, and return (after, last).
 
-    Raises ValueError if the request is malformed.
+    The client wants the lines that are newer than the timestamp `after`. If they do not all fit,
+    `last` asks for the newest ones. Raises ValueError if the request is malformed.
     """
     try:
         request = json.loads(line)
@@ -261,10 +267,10 @@ MAX_VALUE_LINES: Final = 200
 The limit bounds the time spent searching each line of output.
 """
 FORMER_VALUES: Final = 4
-"""How many previous values of each secret file are still redacted from logs.
+"""How many of a secret's previous values are still redacted from logs after rotations.
 
-The value from when the program started is always redacted too. The limit bounds the time spent
-searching each line of output.
+There is a limit because each line of output must be searched for each value. In addition, the value
+that the secret had at the program's start is always redacted.
 """
 _MAX_VALUE: Final = 1_048_576
 _FRAME: Final = b"-----"
@@ -278,11 +284,12 @@ class Redactor:
     read a file once at startup, or reload it on every change. So each file's first value and its
     most recent values are remembered.
 
-    This class cannot redact a value that it has not read. So no output is logged in these cases:
+    If the program could know a value that this class has not read, no output is logged. That
+    happens in three cases:
 
     - All of the service's files were wiped.
-    - A program has locked a file with F_SETLEASE.
-    - A file was removed, and this class may have missed its last value.
+    - A file cannot be read, because a program has locked it with F_SETLEASE.
+    - This class missed an update, and a file was removed before it could be read again.
     """
 
     def __init__(self, mount: Path) -> None:
