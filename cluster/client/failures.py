@@ -21,7 +21,7 @@ _EXIT_CODES: Final[tuple[tuple[type[errors.ClusterError], ExitCode], ...]] = (
     (errors.TooManyRequests, ExitCode.UNAVAILABLE),
 )
 _OF_STREAMS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
-"""The errno values of ordinary I/O failures, such as a full disk.
+"""The errno values for ordinary failures of reading or writing a stream, such as a full disk.
 
 These are not bugs, so the error message shows no source location.
 """

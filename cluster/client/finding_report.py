@@ -15,7 +15,7 @@ from strongroom.cluster.protocol.finding_codes import MAY_BEGIN_WITH_NAME, Code
 
 PROGRAM: Final = "strongroom "
 _ON_A_MACHINE: Final = frozenset({"doctor", "init", "join", "manager", "store", "ui", "unlock"})
-"""The commands that run locally on a manager, and so are suggested without `--context`."""
+"""The commands that work on the local machine, and so are suggested without `--context`."""
 _ORDER: Final = ("cluster", "node", "service", "rollout")
 """The object types whose problems `status` lists first, as they often cause other problems."""
 _BEGIN_WITH_WORD: Final = frozenset(Code) - MAY_BEGIN_WITH_NAME
@@ -64,7 +64,8 @@ def is_exposure(finding: Finding) -> bool:
 def describe_problem(finding: Finding) -> str:
     """Return the text of a problem that `status` has found.
 
-    The first letter is capitalised, except in texts that can begin with a name such as `web`.
+    The first letter is capitalised only for kinds of problem whose text begins with an ordinary
+    word. Other texts may begin with a name such as `web`, which must not be changed.
     """
     problem = finding.get("problem") or finding.get("why") or ""
     return capitalise(problem) if finding.get("code") in _BEGIN_WITH_WORD else problem

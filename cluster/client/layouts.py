@@ -41,8 +41,9 @@ def print_rows(
 
     `key` returns a row's name for `-q`; the default is the first column.
 
-    Two arguments apply only on a terminal. `for_people` adds columns, or replaces those with the
-    same heading. `exact` shows absolute times, and does not shorten lists.
+    Two arguments affect only a table on a terminal. `for_people` holds extra columns; an extra
+    column replaces a normal column with the same heading. If `exact` is true, times are absolute
+    instead of relative, and long lists are not shortened.
     """
     if args.quiet:
         key = key or columns[0][1]
@@ -66,7 +67,9 @@ def print_rows(
 def print_object(
     args: Namespace, content: Mapping[str, object], *, name: object, newer: Container[str] = ()
 ) -> None:
-    """Print one object with a line for each field, or as JSON; with `-q`, print only `name`.
+    """Print the fields of one object, one per line.
+
+    With `--format json`, `content` is printed as JSON. With `-q`, only `name` is printed.
 
     Nested lists of objects become tables. `newer` names fields and columns that earlier releases
     did not print. These are omitted from text output to a pipe, so that scripts keep working.

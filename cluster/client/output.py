@@ -34,10 +34,13 @@ class ExitCode(IntEnum):
 
 
 def open_streams(*, needs_output: bool) -> None:
-    """Replace closed standard streams with /dev/null, and escape unencodable output.
+    """Make sure that standard input, output and error are open and usable.
 
-    Exits instead if standard output is closed and `needs_output` is true. Otherwise the command
-    could create something, such as a token, that the user would never see.
+    A closed stream is replaced with /dev/null. Characters that standard output cannot encode will
+    be printed as escapes.
+
+    If standard output is closed and `needs_output` is true, the process exits instead. This keeps a
+    command from creating something, such as a token, that the user would never see.
     """
     if sys.stdin is None:
         sys.stdin = open(os.devnull)  # noqa: SIM115, PTH123  # stays open
