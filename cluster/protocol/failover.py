@@ -15,7 +15,10 @@ class Failover:
         self.reached = ""
         """The manager address that the current attempt connected to; empty if it has not."""
         self.passed = 0
-        """How many times this request has given up on a failing or unreachable address."""
+        """How many addresses this request has passed over, because they failed.
+
+        An address that fails twice counts twice.
+        """
 
     @property
     def untried(self) -> tuple[str, ...]:
@@ -27,10 +30,10 @@ class Failover:
         self.reached = endpoint
 
     def move_on(self, known: Sequence[str] = ()) -> None:
-        """Prepare the next attempt by moving the addresses that just failed to the end.
+        """Prepare the next attempt: move the addresses that just failed to the end of `order`.
 
-        `known` lists the managers' addresses that the caller knows by now. Any new address among
-        them is tried first.
+        The calling code may have learnt of more managers in the meantime, and can pass its current
+        list as `known`. Addresses that are new are tried first.
         """
         count = self.order.index(self.reached) + 1 if self.reached else len(self.order)
         learnt = (endpoint for endpoint in known if endpoint not in self.order)

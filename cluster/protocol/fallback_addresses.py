@@ -29,14 +29,15 @@ def has_local_manager() -> bool:
 def has_manager_settings() -> bool:
     """Return whether a manager's settings file exists at its default path.
 
-    Strongroom's container image does not have this file.
+    A manager that runs from Strongroom's container image has no such file, and is not detected.
     """
     return os.access(get_default_path(MANAGER_PATHS[0]), os.F_OK)
 
 
 def list_loopback_addresses(advertised: Sequence[str]) -> tuple[str, ...]:
-    """Return the managers' `advertised` addresses with each host replaced by loopback.
+    """Return the loopback addresses at which a manager on this machine might listen.
 
+    The ports come from the managers' addresses in `advertised`: `m1:7443` becomes `127.0.0.1:7443`.
     The result is empty if no manager is installed on this machine.
     """
     if not has_local_manager():
@@ -49,10 +50,10 @@ def list_loopback_addresses(advertised: Sequence[str]) -> tuple[str, ...]:
 
 
 def guess_api_address(reached: str, managers: Sequence[str], join_addresses: Sequence[str]) -> str:
-    """Guess the API address of the manager that responded at the join address `reached`.
+    """Guess a manager's API address from the address at which it accepts joins.
 
-    `managers` and `join_addresses` are parallel lists of the managers' advertised API addresses and
-    join addresses.
+    `reached` is the join address at which the manager responded. `managers` lists the API addresses
+    that all managers advertise, and `join_addresses` lists their join addresses in the same order.
     """
     known = dict(zip(join_addresses, managers, strict=False))
     if reached in known:

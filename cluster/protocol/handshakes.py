@@ -63,10 +63,10 @@ class Handshakes:
         self._attempts.append(_Attempt(endpoint, context, limit_s))
 
     def wait(self, timeout_s: float, for_endpoint: str = "") -> tuple[ssl.SSLSocket, str] | None:
-        """Wait until a TLS handshake completes, and return its connection and endpoint.
+        """Wait until any TLS handshake completes, and return its connection and endpoint.
 
-        Returns None if `timeout_s` passes, if the handshake with `for_endpoint` fails, or if all
-        handshakes fail.
+        Returns None after `timeout_s`, or when all handshakes have failed. If `for_endpoint` is
+        given, the wait also ends with None as soon as the handshake with that endpoint fails.
         """
         while self._attempts and timeout_s > 0 and for_endpoint not in self.failures:
             ready, waited_s = self._poll(timeout_s)

@@ -34,11 +34,12 @@ _NO_RESPONSE = "no manager answers ("
 CONNECT_TIMEOUT_S = 5.0
 """The timeout for connecting to one manager, including the TLS handshake."""
 HEAD_START_S = 2.0
-"""How long to wait for a TLS handshake before trying the next manager in parallel."""
+"""The head start that each manager gets before the client also tries the next manager."""
 IDLE_LIMIT = 32 * 1024
-"""The maximum number of consecutive response bytes that are not body content.
+"""How many bytes a server may send in a row without adding anything to the response body.
 
-This limits the size of headers, trailers and chunk framing.
+Such idle bytes are headers, trailers and chunk framing. The limit stops a server from sending them
+forever.
 """
 
 _TARGET = re.compile(r"[!-~]+")
@@ -58,10 +59,10 @@ CERTIFICATE_REFUSED = (
 
 
 class Deadline:
-    """The timeout for the socket operations of one request.
+    """The time limit for the socket operations of one request.
 
-    If the clock `monotonic_s` is given, `timeout_s` limits the total time. Otherwise `timeout_s`
-    applies to each operation separately.
+    `monotonic_s` is a clock function, or None. With a clock, `timeout_s` limits all operations
+    together. Without a clock, each operation may take `timeout_s`.
     """
 
     def __init__(self, timeout_s: float, monotonic_s: Callable[[], float] | None) -> None:
@@ -87,9 +88,9 @@ def connect_any(
 ) -> tuple[socket.socket, str]:
     """Connect to the first reachable endpoint; return the socket and the Host header's value.
 
-    If `trust_domain` is given, the server must be a manager of that cluster. Any other valid
-    certificate indicates an attack, not an outage. So this function then raises PermissionDenied,
-    and tries no further endpoint.
+    If `trust_domain` is given, the server must be a manager of that cluster. A server that passes
+    the TLS check but is not a manager is an impostor. So this function then raises PermissionDenied
+    instead of trying the next endpoint.
     """
     connection, endpoint = _connect_first(endpoints, context, wait)
     if not isinstance(connection, ssl.SSLSocket):
@@ -104,10 +105,10 @@ def connect_any(
 
 
 def cause_of(error: errors.ClusterError) -> str:
-    """Return the message of a connection error, without any mention of managers.
+    """Return only the cause from a connection error's message.
 
-    This module's messages assume that the server is a manager. Use this function for other servers,
-    such as the server of a hook.
+    This module's error messages call the server a manager, and give advice about managers. This
+    function removes those parts, so that the text suits other servers, such as a hook's server.
     """
     cause = error.message.removesuffix(f"); {LOCKED_ADVICE}")
     cause = cause.removesuffix(f"); {certificate_dates.CLOCK_ADVICE}")
@@ -410,7 +411,7 @@ def exchange_over(
 ) -> LineStream:
     """Send an HTTP request over the open `connection`, and return the streamed response.
 
-    The caller must close `connection`.
+    `wait` sets the timeout for sending and receiving. The calling code must close `connection`.
     """
     exchange = _Exchange(connection, wait, safe=method in _SAFE_METHODS)
     exchange.send(method, path, [*headers.items()], body)

@@ -27,10 +27,10 @@ ID_SIZE = 16
 """The number of random bytes in an id. In base32 they make 26 characters."""
 
 FORMER_MANAGER = "former manager"
-"""The text that is stored in place of a node's name when a restore exposes a version.
+"""The value of a version's `exposed_by` if a manager, not a node, may have leaked it.
 
-A version's field `exposed_by` normally names the evicted node that had the version. But `backup
-restore --new-authorities` marks versions as exposed without any eviction.
+`exposed_by` normally names an evicted node. But a restore with `--new-authorities` assumes that the
+old managers' keys were stolen. It marks versions as exposed, and has no node to name.
 """
 
 _BASE32 = "abcdefghijklmnopqrstuvwxyz234567"
@@ -87,9 +87,10 @@ def strip_directory(target: str) -> str:
 def qualify_target(target: str, files: Iterable[tuple[str, str]]) -> str:
     """Return an argument for `--secret-rm` or `--config-rm` that selects only the file `target`.
 
-    Usually this is `target` itself. But suppose that a service has a file named `db`, and also a
-    secret named `db` in another file. `--secret-rm db` would select that secret, so the result is
-    `/run/secrets/db`.
+    These options accept either a secret's name or a file name, which can be ambiguous. Suppose that
+    a service gets the secret `a` in the file `b`, and the secret `b` in the file `c`. `--secret-rm
+    b` would select the secret `b`, so the result for the file `b` is the full path,
+    `/run/secrets/b`. Without such a clash, the result is `target` itself.
 
     `files` has a (secret or config name, file name) pair for each file of the service.
     """
@@ -133,9 +134,9 @@ class Incarnation(NamedTuple):
         return f"{self.counter}.{self.unique}"
 
     def supersedes(self, other: "Incarnation") -> bool:
-        """Return whether this incarnation equals `other` or has a higher counter.
+        """Return whether an agent whose data came from `other` may accept this incarnation's data.
 
-        Only then may an agent that has seen `other` accept data from this incarnation.
+        This is true if the two are equal, or if this incarnation has a higher counter.
         """
         return self == other or self.counter > other.counter
 

@@ -48,13 +48,19 @@ def check_labels(labels: Mapping[str, str]) -> dict[str, str]:
 def changed_labels(
     labels: Mapping[str, str], add: Mapping[str, str], remove: Collection[str]
 ) -> dict[str, str]:
-    """Return a validated copy of `labels`, without the labels in `remove` and with `add` set."""
+    """Return a copy of `labels` after deleting the labels in `remove` and setting those in `add`.
+
+    Raises InvalidRequest if the resulting labels are invalid.
+    """
     remaining, _absent = without_labels(labels, remove)
     return check_labels({**remaining, **add})
 
 
 def carries(labels: Mapping[str, str], filters: Collection[str]) -> bool:
-    """Return whether `labels` satisfy every filter, each `KEY` or `KEY=VALUE`."""
+    """Return whether an object with `labels` carries (has) all the labels in `filters`.
+
+    The filter `KEY` matches any value. `KEY=VALUE` matches only that value.
+    """
     for text in filters:
         key, equals, value = text.partition("=")
         if key not in labels or (equals and labels[key] != value):

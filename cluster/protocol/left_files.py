@@ -8,9 +8,10 @@ from strongroom.cluster.protocol.errors import REVERTED_PAGE
 
 
 def describe_left_files(mount_root: Path) -> str:
-    """Return a warning that the agent may delete the old secret files below `mount_root`.
+    """Return a warning about secret files that an earlier agent left in `mount_root`.
 
-    Returns "" if there are no such files, or they cannot be listed.
+    The warning names the services, and says that the new agent may delete their files. Returns ""
+    if there are no such files, or if the directory cannot be read.
     """
     names: list[str] = []
     with suppress(OSError):

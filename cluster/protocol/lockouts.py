@@ -26,9 +26,11 @@ _NAME_LENGTH: Final = 128
 
 
 def limit_programs(programs: Mapping[str, tuple[str, ...]]) -> dict[str, tuple[str, ...]]:
-    """Return a copy of `programs` that is truncated to be small enough to send and store.
+    """Return a copy of `programs` that is small enough to send and store.
 
-    `programs` maps program names to file names, as in `wire.ServiceResult.fixed_programs`.
+    Each key names a program that got its secrets as environment variables. The value lists the
+    service's files that the program did not get. Long names are cut, and excess entries are
+    dropped.
     """
     return {
         name[:_NAME_LENGTH]: tuple(target[:_NAME_LENGTH] for target in lacking[:_MAX_TARGETS])

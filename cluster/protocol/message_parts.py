@@ -1,9 +1,13 @@
 """Splits large messages between managers and agents into parts that fit the size limits.
 
-These messages grow with the number of a node's services. A Snapshot or Delta is split only for an
-agent with the capability `wire.PARTS`, and the agent applies nothing until all parts have arrived.
-An Ack is split into smaller Acks, which managers of all releases accept. Source:
-docs/design/internals.md#large-assignments.
+The more services a node has, the larger these messages are:
+
+- A manager sends the node's assignments in a Snapshot or Delta. It splits the message only if the
+  agent has announced `wire.PARTS`. The agent applies nothing until all parts have arrived.
+- An agent reports its results in an Ack. Each part is an ordinary Ack, so managers of all releases
+  accept the parts.
+
+Source: docs/design/internals.md#large-assignments.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -18,12 +22,13 @@ T = TypeVar("T")
 PART_BYTES: Final = 256 * 1024
 """The maximum size of one part of a split Snapshot, Delta or Ack.
 
-A part may be larger only if it contains a single service.
+One service's data is never split. If that data alone is too large, its part exceeds the limit.
 """
 _HELD_BYTES: Final = wire.MAX_AGENT_MESSAGE_BYTES - 16 * 1024
-"""The maximum encoded size of the list of versions, files or policies in an agent's message.
+"""The maximum size of the list in a message that reports what a node holds.
 
-It is below the message size limit, to leave room for the other fields of a Hello.
+Such a list has versions, files or signing policies. It can be part of the agent's Hello message, so
+this limit leaves room for that message's other fields.
 """
 
 
@@ -37,8 +42,8 @@ def split_manifest(
 ) -> list[wire.ManifestPart | wire.Snapshot | wire.Delta]:
     """Split `manifest` into messages that are small enough to send.
 
-    The result is zero or more ManifestPart messages, followed by a copy of `manifest` that has only
-    the remaining services.
+    The services are divided into groups. Each group except the last becomes a ManifestPart. The
+    final message is a copy of `manifest` with only the last group.
     """
     services = manifest.services if isinstance(manifest, wire.Snapshot) else manifest.changed
     *first, last = _group(services, encoded_bytes, PART_BYTES)
@@ -64,10 +69,11 @@ def split_ack(ack: wire.Ack) -> list[wire.Ack]:
 
 
 def split_held(held: Iterable[wire.VersionKey], names: Mapping[str, str]) -> list[wire.Held]:
-    """Split the list of versions that a node has into one or more Held messages.
+    """Return the Held messages that tell a manager which versions a node already holds.
 
-    `names` maps secret ids to names. It is harmless if a manager gets only the first message. The
-    manager then sends some values that the node already has.
+    `held` lists these versions, and `names` maps their secret ids to names. A long list takes
+    several messages. If the manager reads only the first message, it merely sends some values
+    again.
     """
 
     def size_of(key: wire.VersionKey) -> int:
@@ -82,7 +88,10 @@ def split_held(held: Iterable[wire.VersionKey], names: Mapping[str, str]) -> lis
 def split_inventory(
     files: Iterable[wire.HeldFile], policies: Iterable[wire.HeldPolicy] = ()
 ) -> list[wire.Inventory]:
-    """Return the messages that list a node's files and signing policies."""
+    """Return the Inventory messages that list a node's files and signing policies.
+
+    Long lists are split over several messages. The final message has `is_last` set.
+    """
     *first, last = _group(files, encoded_bytes, _HELD_BYTES)
     return [
         *(
