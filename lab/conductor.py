@@ -91,9 +91,10 @@ def _advise_more_rights(scenario: Scenario) -> str:
 
 
 def explain_exit_code(narrator: Narrator, code: int, meaning: str = "") -> int:
-    """Print the meaning of a nonzero exit code if `make` started the lab, and return `code`.
+    """Tell the user what a nonzero exit code means, and return `code` unchanged.
 
-    `make` itself prints only `Error N`.
+    This prints only if `make` started the lab, because `make` shows the code as a cryptic `Error
+    N`. Pass `meaning` to replace the standard explanation.
     """
     if code and is_started_by_make():
         meaning = meaning or _MEANINGS[code]
@@ -111,9 +112,13 @@ def lab_up(
     *,
     keeps: bool = False,
 ) -> Iterator[Lab]:
-    """Yield a new lab with no running processes, and clean up afterwards.
+    """Prepare a lab for a `with` block, and remove its processes and mounts afterwards.
 
-    Raises LabError if its directories or ports cannot be used.
+    No process is started yet. `managers` has the names of the cluster's managers, and
+    `init_options` has extra flags for creating the cluster. If `keeps` is true, the lab's data
+    stays on disk.
+
+    Raises LabError if the lab's directories or ports cannot be used.
     """
     # Clean up as after Ctrl-C when the terminal closes or a supervisor stops the lab. SIGINT is
     # listed too, because a shell starts background jobs with it ignored.

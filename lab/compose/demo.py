@@ -71,8 +71,8 @@ Stop: `docker compose down`. Delete: add `--volumes`. More: docs/tutorial/compos
 def unlock_managers() -> dict[str, str]:
     """Unlock all locked managers, and return the state of every manager by name.
 
-    A state is `empty`, `serving` or `interrupted`. `interrupted` means that the manager must repeat
-    its attempt to join the cluster.
+    The state is `serving` for a working member of the cluster, and `empty` for a manager that has
+    not joined. It is `interrupted` if the manager began to join but did not finish.
     """
     states: dict[str, str] = {}
     tried: set[str] = set()
@@ -181,7 +181,11 @@ def watch_calls() -> tuple[int, int]:
 
 
 def observe_twitter() -> str:
-    """Make sure that the `twitter` service's API calls succeed, and return a summary line."""
+    """Check that the `twitter` service's API calls succeed, and return a line for the summary.
+
+    The simulated API forgets its credentials when it restarts. So if it refuses the calls, the
+    service gets a new credential. Raises BootstrapError if that does not help.
+    """
     accepted, refused = watch_calls()
     if refused:
         bootstrap.say("the third party refuses twitter's credential, as after each of its restarts")

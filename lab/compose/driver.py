@@ -22,7 +22,11 @@ EXEC = ("docker-compose", "exec", "-T")
 API = ("python3", "-I", "/app/third_party_api.py")
 CONSOLE = "/run/console/sock"
 ISOLATION = "a container is no child of its agent, which can neither signal it nor give it files"
-"""The reason why steps that need `strongroom-agent exec` are skipped in containers."""
+"""The explanation that the lab prints when it skips a step that cannot run in containers.
+
+Such steps need the agent to start and isolate the service itself. The text is the value of
+`Capabilities.isolation`.
+"""
 
 
 class ContainerShell(Shell):
@@ -61,7 +65,9 @@ class ContainerShell(Shell):
     def _rewrite_for_container(self, words: Sequence[str]) -> tuple[tuple[str, ...], Path | None]:
         """Rewrite the command in `words` so that it runs in a container.
 
-        Returns the new command, and the file to pass on its standard input (or None).
+        Containers cannot read files in the lab's private directory. If the command names such a
+        file, it is changed to read standard input instead. Returns the new command, and that file
+        or None.
         """
         source = next((Path(word) for word in words if self._is_private(word)), None)
         match tuple(words):
@@ -84,7 +90,10 @@ class ContainerShell(Shell):
         return word.startswith(f"{self._layout.private}/")
 
     def _fetch(self, container: str, name: str) -> None:
-        """Move a newly issued credential from a container to the lab's private directory."""
+        """Move the credential file at the path `name` from `container` to this machine.
+
+        The file is saved in the lab's private directory.
+        """
         target = self._layout.private / Path(name).name
         descriptor = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(descriptor, "w") as file:
@@ -130,7 +139,11 @@ class ContainerLab(Lab):
         return ["docker-compose", "start", service.name]
 
     def third_party(self, verb: str, *words: str) -> list[str]:
-        """Return the command line that runs the subcommand `verb` of third_party_api.py."""
+        """Return the command line that runs third_party_api.py in its container.
+
+        `verb` is the subcommand, such as "issue", and `words` are its arguments. Paths are replaced
+        by paths in the container. For "serve", the command starts the container.
+        """
         if verb == "serve":
             return ["docker-compose", "start", "third-party"]
         arguments = [
@@ -139,10 +152,11 @@ class ContainerLab(Lab):
         return [*EXEC, "third-party", *API, verb, CONSOLE, *arguments]
 
     def control(self, *words: str) -> Done:
-        """Run a command as root in a new container that is allowed to mount file systems.
+        """Repeat an attack with extra privileges, as a control experiment.
 
-        This is a control experiment: an attack that fails in the example service `red` must succeed
-        here. The container mounts the same secrets volume as `red`.
+        The attack has failed in the container of the service `red`. It must succeed here, to prove
+        that the attack itself works. The command in `words` runs as root in a new container, which
+        has red's secrets volume and may mount file systems.
         """
         volume = "type=volume,source=strongroom_lab-red-secrets,target=/run/secrets,readonly"
         rights = ["--cap-add", "SYS_ADMIN", "--security-opt", "seccomp=unconfined"]
@@ -152,9 +166,10 @@ class ContainerLab(Lab):
 
 
 def make_lab(repository: Path, disk: Path, runtime: Path, narrator: Narrator) -> ContainerLab:
-    """Build a `ContainerLab`.
+    """Create the object through which the tour controls the containers, without starting any.
 
-    `disk` is Docker's data directory, and `runtime` is a tmpfs for secret values.
+    `repository` is the checkout with the compose file. `disk` is Docker's data directory, and
+    `runtime` is a directory on a tmpfs for files with secret values.
     """
     layout = Layout(repository, disk, runtime, first_port=0)
     layout.private.mkdir(mode=0o700, parents=True, exist_ok=True)

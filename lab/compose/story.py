@@ -21,7 +21,7 @@ from strongroom.lab.steps import disk, failover, placing, rotation, unlocking
 from strongroom.lab.terminal.shell import Done
 
 NOT_SHOWN = {"blue was sent a signal"}
-"""The names of the tour's checks that cannot be demonstrated in containers."""
+"""The checks that the tour reports as NOT SHOWN, because they cannot run in containers."""
 _ATTACKER = ("python3", "-I", "/app/attacker.py")
 _FLAGS = {"nosuid", "nodev", "noexec", "noswap"}
 
@@ -107,9 +107,10 @@ def _show_mount(lab: ContainerLab, enter: tuple[str, ...], place: str, wanted: s
 
 
 def attack(lab: ContainerLab) -> None:
-    """Check that each attack fails when root runs it in the container of the service `red`.
+    """Check that attacks fail even for root in the container of the service `red`.
 
-    As a control, each attack is repeated with the necessary rights, and must then succeed.
+    Each attack is then repeated with enough privileges to succeed. This proves that the first
+    attempt was blocked, and did not fail because of a bug in the attack.
     """
     own, other = lab.secret_path(RED), lab.secret_path(BLUE)
     _attack_as_root(lab, "blue's file", "file", other)

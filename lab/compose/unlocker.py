@@ -29,10 +29,10 @@ MANAGER_ID: Final = 64010
 """The manager's uid and gid."""
 SOCKET: Final = Path("/run/strongroom/admin.sock")
 MARKER: Final = Path("/run/unlock/key")
-"""The path at which the manager looks for its unlock key.
+"""An empty file that this program creates where the manager expects an unlock key file.
 
-This program creates an empty file there, so that `strongroom status` reports the unlock method
-`file`.
+Its only purpose is to make `strongroom status` report that the manager is unlocked from a file. The
+real key goes over the admin socket.
 """
 HOST: Final = "/host"
 """The directory under which the host's paths are mounted in this container."""
@@ -40,14 +40,18 @@ PERIOD_S: Final = 0.25
 RETRY_S: Final = 10.0
 """How long to wait before another attempt after the manager has refused the unlock key."""
 FAILURE: Final = "cannot use the key file"
-"""The log message that `small-cluster start` searches for to detect a failure."""
+"""The start of the log message about an unusable key file.
+
+`small-cluster start` searches the log for this exact text.
+"""
 
 
 def give_up_root(uid: int, gid: int) -> None:
     """Drop root privileges, and continue as the manager's user and group.
 
-    `uid` and `gid` identify the owner of the unlock key file. They become the process's real ids,
-    so that `as_owner` can switch to them later.
+    The process must still be able to read the unlock key file, whose owner is `uid` and `gid`. So
+    it keeps these as its real uid and gid, and only its effective and saved ids become the
+    manager's. `as_owner` can then switch between the two accounts.
     """
     os.setgroups([])
     os.setresgid(gid, MANAGER_ID, MANAGER_ID)
@@ -88,7 +92,8 @@ def unlock(socket: Path, key_file: Path) -> bool:
 def watch(socket: Path, key_file: Path) -> Iterator[tuple[str, float]]:
     """Poll the manager's admin socket forever, and unlock the manager whenever it starts.
 
-    After each poll, yield a status message and the number of seconds to wait before the next poll.
+    Each poll yields a status message and a number of seconds. This generator never sleeps, so the
+    caller must wait that long before it continues.
     """
     # A manager never locks again, and each of its starts creates a new socket.
     handled_start, result = None, ""
@@ -116,7 +121,10 @@ def _identify(socket: Path) -> tuple[int, int] | None:
 
 
 def main(owner: str, key_file: str) -> None:
-    """Unlock the manager whenever it starts, until this container is stopped."""
+    """Unlock the manager whenever it starts, until this container is stopped.
+
+    `owner` is the account that owns `key_file`, in the form `UID:GID`.
+    """
     give_up_root(*map(int, owner.split(":")))
     with suppress(OSError):  # STRONGROOM_MEMLOCK may forbid it, as for the manager
         lock_memory()

@@ -24,7 +24,7 @@ _OPTIONS = "size=64k,nosuid,nodev,noexec"
 
 
 class Means(StrEnum):
-    """The kind of tmpfs that the lab's agents use."""
+    """The means by which the lab's agents get a tmpfs for the secret files."""
 
     KERNEL = "kernel mounts"
     GIVEN = "volumes of a container engine"
@@ -34,7 +34,11 @@ class Means(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """The lab features that work on this machine, with a reason for each missing feature."""
+    """Which lab features work on this machine.
+
+    `delivery` and `isolation` are error messages, not flags: an empty string means that the feature
+    works.
+    """
 
     means: Means
     delivery: str

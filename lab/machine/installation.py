@@ -67,7 +67,11 @@ def find_service_python() -> str:
 
 
 def find_manual_page(page: str) -> str:
-    """Return the path to print for a manual page such as `docs/tutorial/lab.md#take-the-tour`."""
+    """Return where the user can find `page`, a manual page such as `docs/tutorial/lab.md`.
+
+    If the manual was installed with the package, this is a full path. Otherwise it is `page`
+    unchanged.
+    """
     installed = find_programs().parent / "share" / "doc" / "strongroom"
     return f"{installed}/{page}" if find_checkout() is None and installed.is_dir() else page
 

@@ -75,7 +75,10 @@ class Layout:
 
     @property
     def lock(self) -> Path:
-        """The file that a running lab locks. It also marks the state directory as the lab's."""
+        """The lock file that stops two labs from using the same state directory.
+
+        The file also shows that the directory belongs to a lab, and may be emptied.
+        """
         return self.state / MARKER
 
     @property
@@ -118,9 +121,9 @@ class Layout:
 
     @property
     def shared_memory(self) -> Path:
-        """A symbolic link to a directory on an existing tmpfs.
+        """The directory for secret files if the lab has no permission to mount its own tmpfs.
 
-        The lab uses this directory if it has no permission to mount its own tmpfs.
+        The path is a symbolic link into a tmpfs that already exists.
         """
         return self.runtime / "memory"
 
@@ -136,7 +139,7 @@ class Layout:
 
     @property
     def agent_program(self) -> Path:
-        """The single-file build of `strongroom-agent`, which runs inside a service."""
+        """The path of a single-file copy of `strongroom-agent` that the services can run."""
         return self.apps / "strongroom-agent"
 
     @property
@@ -155,7 +158,10 @@ class Layout:
         return self.first_port + 5
 
     def story_port(self, number: int) -> int:
-        """Return one of the four spare ports for scenarios; `number` is 0 to 3."""
+        """Return a port for a program that a scenario (a *story*) starts.
+
+        Four such ports are reserved. `number` selects one, from 0 to 3.
+        """
         return self.third_party_port + 1 + number
 
     def manager_data(self, name: str) -> Path:
@@ -183,9 +189,10 @@ class Layout:
         return self.run_dir(name) / "admin.sock"
 
     def address(self, manager: str, offset: int) -> str:
-        """Return a manager's `host:port`.
+        """Return one of the addresses on which `manager` listens, as `host:port`.
 
-        `offset` selects the port: 3 for the API, 4 for join requests, 5 for etcd.
+        Each manager has a block of ports. `offset` is the position in that block: 3 for the API, 4
+        for join requests, and 5 for etcd.
         """
         port = self.first_port + PORTS_PER_MANAGER * (MANAGERS.index(manager) + 1) + offset
         return f"{HOST}:{port}"
