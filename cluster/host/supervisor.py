@@ -12,7 +12,10 @@ from collections.abc import Callable, MutableMapping
 from typing import Final
 
 _FIRST_PASSED: Final = 3
-"""The first file descriptor that systemd passes for socket activation (SD_LISTEN_FDS_START)."""
+"""The file descriptor number under which systemd passes a listening socket to a service.
+
+systemd calls it SD_LISTEN_FDS_START.
+"""
 POLL_S: Final = 1.0
 STATUS_SIZE: Final = 600
 """The maximum length of the status text sent to systemd.

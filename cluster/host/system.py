@@ -29,10 +29,11 @@ class Clock:
         return time.time()
 
     def skew_s(self) -> float:
-        """Return how many seconds the system clock is ahead of `now_s`; normally 0.
+        """Return how many seconds the system clock is ahead of `now_s()`. This class returns 0.
 
-        If a manager's system clock is wrong, `now_s` follows the other managers' clocks instead.
-        The difference matters because OpenSSL still uses the system clock.
+        A manager uses a subclass, whose `now_s()` follows the other managers if the system clock is
+        wrong. OpenSSL still uses the system clock, so code that issues certificates needs the
+        difference.
         """
         return 0.0
 

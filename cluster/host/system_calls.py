@@ -48,11 +48,11 @@ def send_pidfd_signal(pidfd: int, number: int) -> None:
 
 
 def require_memory_files() -> None:
-    """Raise InvalidRequest unless this process can create a memfd and open it through /proc.
+    """Raise InvalidRequest unless this process can create and reopen an in-memory file.
 
-    TLS private keys are loaded that way so that they need not be written to disk. Call this
-    function before redeeming a token or creating a cluster, because the resulting certificate would
-    be unusable if its key could not be loaded.
+    TLS private keys are loaded through such files (memfd), to keep them off the disk. Call this
+    function before an irreversible step, such as using up a join token or creating a cluster.
+    Otherwise that step could produce a certificate whose key cannot be loaded.
     """
     consequence = "so it cannot load a TLS key without writing it to a disk"
     try:

@@ -43,7 +43,10 @@ def request_report(error: BaseException) -> str:
 
 
 def report_uncaught(error: BaseException | None) -> None:
-    """Print a one-line description of the exception that ends a forked child."""
+    """Print a one-line summary of an uncaught exception to stderr, in a forked child.
+
+    Nothing is printed for None, SystemExit or KeyboardInterrupt.
+    """
     if isinstance(error, Exception) and sys.stderr is not None:
         sys.stderr.write(f"strongroom: unexpected {describe_failure(error)}\n")
         sys.stderr.flush()
@@ -60,9 +63,9 @@ def _name(error: BaseException) -> str:
 
 
 def _locate(error: BaseException) -> str:
-    """Format an exception's traceback as `FILE:LINE` items, innermost first.
+    """Return where an exception was raised, as `FILE:LINE < FILE:LINE`, innermost first.
 
-    Beyond the innermost few frames, only frames in Strongroom's own code are included.
+    The first few frames are always listed. After those, frames in libraries are skipped.
     """
     frames: list[tuple[str, bool]] = []
     entry = error.__traceback__

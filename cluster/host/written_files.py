@@ -58,7 +58,11 @@ def read_credential_file(file: str, what: str) -> SecretBytes:
 
 
 def read_secret_file(file: str, limit: int, what: str) -> SecretBytes:
-    """Read up to `limit` + 1 bytes of a file. The extra byte reveals an oversized file."""
+    """Return the content of a file that holds a secret, cut off after `limit` + 1 bytes.
+
+    The extra byte lets the caller detect that the file is too large. `what` describes the content
+    in error messages, such as "join token".
+    """
     with open_secret_file(file, what) as opened:
         return SecretBytes(opened.read(limit + 1))
 
@@ -84,10 +88,11 @@ def open_secret_file(file: str, what: str) -> Iterator[BufferedReader]:
 def credential(
     content: SecretBytes, what: str, if_empty: str = "check the file or the pipe"
 ) -> SecretBytes:
-    """Clean up a pasted credential, such as a join token, by removing whitespace and quotes.
+    """Return a pasted token or key without whitespace and quotes. `content` is wiped.
 
-    Typographic dashes become hyphens. Raises InvalidRequest if nothing remains, or if `content`
-    exceeds `CREDENTIAL_LIMIT` bytes.
+    Typographic dashes become hyphens. Raises InvalidRequest if the input is empty or too long. In
+    the error, `what` names the credential, such as "join token", and `if_empty` is the advice for
+    empty input.
     """
     if len(content) > CREDENTIAL_LIMIT:
         raise InvalidRequest(f"the input is too long for a {what}; check the file or the pipe")

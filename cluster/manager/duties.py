@@ -51,7 +51,10 @@ Duty = Callable[[DutyHolder], Awaitable[None]]
 
 
 DUTY: Final = "placement"
-"""The name of the election whose winner performs all duties, not only task placement."""
+"""The name of the election that chooses which manager performs the duties.
+
+Despite the name "placement", this one election covers all duties.
+"""
 DUTY_TTL_S: Final = 5.0
 ORPHAN_AFTER_S: Final = 15.0
 """The grace period in which a node whose manager died can connect to another manager.
@@ -77,7 +80,10 @@ class Duties:
     hooks: HookDirectory = field(default_factory=HookDirectory)
     entropy: Entropy = field(default_factory=Entropy)
     root_key_shares: RootKeyShares | None = None
-    """Distributes a new root key among the managers; None if the root key cannot be replaced."""
+    """The component that passes a new root key to the other managers during its rotation.
+
+    If it is None, the duty that rotates the root key does not run.
+    """
     is_able: Callable[[], bool] = lambda: True
     """Returns whether this manager is fit to perform the duties.
 
@@ -85,20 +91,22 @@ class Duties:
     damaged, and another manager has an intact copy of the store.
     """
     feature_duties: Mapping[str, Duty] = field(default_factory=dict)
-    """The duties that optional features add, keyed by the name of their asyncio task.
+    """The duties that optional features add, by name.
 
-    The duty named "directory" checks operators against LDAP. If that duty is missing, operators who
-    signed on through LDAP lose their access.
+    The sign-on feature adds "directory", which checks that operators' LDAP accounts are still
+    valid. Without that feature, nothing can check those accounts, so a fallback duty ends those
+    operators' access.
     """
     has_right_clock: Callable[[], bool] = lambda: True
     _alive: frozenset[ManagerId] = frozenset()
     _orphaned_since: dict[NodeId, float] = field(default_factory=dict)
 
     async def stay_alive(self) -> None:
-        """Hold the storage engine key that marks this manager as alive, until cancelled.
+        """Show the other managers that this manager is running, until cancelled.
 
-        After a restart, the key of the previous process is taken over at once. Waiting for that key
-        to expire would make the running manager briefly appear to be down.
+        To do so, it holds its liveness key in the storage engine. After a restart, the key may
+        still belong to the previous process. It is taken over at once, because letting it expire
+        would make this manager briefly appear to be down.
         """
         name, value = (
             f"{upgrade.ALIVE_PREFIX}{self.manager_id}",
@@ -181,14 +189,18 @@ class Duties:
         return audit, self._start("root-key", root_key.run)
 
     def _start(self, name: str, run: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
-        """Start the duty `run` as an asyncio task called `name`.
+        """Call `run`, which performs one duty, in a new asyncio task called `name`.
 
-        If the duty reads a damaged store record, it is suspended while the other duties continue.
+        If the duty hits a damaged record in the store, it is paused and retried later. The other
+        duties continue.
         """
         return asyncio.create_task(self.store.view.suspensions.repeat_if_damaged(run), name=name)
 
     async def _wait_until(self, *, able: bool) -> None:
-        """Wait until this manager can perform the duties or, if `able` is false, cannot."""
+        """Wait until this manager is fit for the duties (`able=True`) or unfit (`able=False`).
+
+        It is fit if `is_able()` is true and its clock is right.
+        """
         while (self.is_able() and self.has_right_clock()) is not able:  # noqa: ASYNC110  # changes with time, without an event
             await asyncio.sleep(ABLE_POLL_S)
         if not able:
@@ -206,7 +218,11 @@ class Duties:
                 await self._look_for_orphans(guard)
 
     async def _look_for_orphans(self, guard: interface.Compare) -> None:
-        """Mark a node as down if its manager died and it did not reconnect in time."""
+        """Find the orphans, which are nodes whose manager has died, and mark them as down.
+
+        Each node first gets `ORPHAN_AFTER_S` seconds to connect to another manager. `guard` is a
+        condition that makes the write fail if this manager is no longer the elected one.
+        """
         self._alive = await self._fetch_live_managers()
         now = self.clock.monotonic_s()
         orphans = {

@@ -33,14 +33,17 @@ class ManagerParts:
     cases: UseCases
     status: StatusSource
     local_edge: Edge
-    """Identifies the caller of each request that arrives on the admin socket."""
+    """The `Edge` for the admin socket: it authenticates requests and builds HTTP responses."""
     audit_exports: Path
     get_certificate: Callable[[], ManagerCertificate]
     """Returns the manager's TLS certificate. Raises Locked if it is not available yet."""
     _created: dict[object, object] = field(default_factory=dict)
 
     def create_once(self, create: Callable[[Self], T]) -> T:
-        """Call `create` once for this manager, and return the cached result afterwards."""
+        """Return `create(self)`, computing it only on the first call with that function.
+
+        This lets several routers of a feature share one object.
+        """
         if create not in self._created:
             self._created[create] = create(self)
         return cast("T", self._created[create])
@@ -57,9 +60,9 @@ class Routers:
 
 @dataclass(frozen=True, slots=True)
 class FeatureRoutes:
-    """The lazily loaded HTTP routes of an optional feature.
+    """Says which URL paths an optional feature serves, and how to build its routes.
 
-    The routes' code is imported when the first request for a matching URL path arrives.
+    The routes' code is imported only when the first request for such a path arrives.
     """
 
     load: Callable[[ManagerParts], Routers]
@@ -120,10 +123,11 @@ class Features:
 
     routes: Sequence[FeatureRoutes] = ()
     admin_routes: Sequence[Callable[[Callable[[], ManagerParts]], Router]] = ()
-    """Factories for the routers that serve URL paths under /admin.
+    """Functions that each build a feature's router for URL paths under /admin.
 
-    Each factory receives a getter for the `ManagerParts`. The getter raises an exception while the
-    manager is locked.
+    These routers are built while the manager is still locked, before the `ManagerParts` exist. Each
+    function therefore receives a getter for the parts. The getter raises an exception until the
+    manager is unlocked.
     """
     duties: Mapping[str, Duty] = field(default_factory=dict)
     findings: Sequence[FindingSource] = ()

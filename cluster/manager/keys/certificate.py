@@ -72,7 +72,10 @@ class ManagerCertificate:
     clock: Clock
     entropy: Entropy
     membership: EngineMembership | None = None
-    """Used to update the address of this manager's etcd member; None on SQLite."""
+    """The interface for changing etcd's member list, or None if the store is on SQLite.
+
+    It is needed when this manager's address changes.
+    """
     api_context: LiveContext = field(init=False)
     """The API's TLS context, which requires client certificates signed by a control authority."""
     join_context: LiveContext = field(init=False)
@@ -82,15 +85,15 @@ class ManagerCertificate:
     _in_force: tuple[bytes, tuple[bytes, ...]] = (b"", ())
     _woken: asyncio.Event = field(default_factory=asyncio.Event)
     on_distrust: Callable[[Collection[str]], object] = lambda _key_ids: None
-    """Called when a certificate authority is no longer trusted.
+    """A callback that closes the connections whose certificate authority has lost trust.
 
-    The argument contains the key ids of the authorities that are still trusted.
+    It is called when an authority is removed, with the key ids of the remaining authorities.
     """
     lacks_key_file: Callable[[], bool] = bool
     _skew_s: float = 0.0
-    """The error of the system clock when the certificate was last renewed.
+    """How many seconds the system clock was ahead when the certificate was last renewed.
 
-    It is positive if this machine's clock was ahead of the other managers' clocks.
+    The reference is the other managers' time. The number is negative if the clock was behind.
     """
 
     @property
@@ -103,7 +106,7 @@ class ManagerCertificate:
         return self._not_after.timestamp()
 
     def sign(self, statement: AuditStatement) -> bytes:
-        """Sign `statement` with this manager's TLS key, and return the signed file's contents."""
+        """Sign an audit checkpoint with this manager's TLS key, and return it as a file's bytes."""
         chain, _ = self._current()
         root = trust_bundle(self.store.view).roots[0]
         return sign(statement, self.contents.tls_key.reveal(), chain, root)
@@ -218,11 +221,10 @@ class ManagerCertificate:
         await renew_authorities(self.store, self.principal, self.clock, self.entropy)
 
     async def _record_addresses(self) -> None:
-        """Update this manager's record in the store if its configured addresses changed.
+        """If this manager's configured addresses have changed, save the new ones in the store.
 
-        The address of the manager's etcd member is changed first. As long as etcd rejects the new
-        address, the record keeps the old addresses, and `strongroom status` reports the mismatch.
-        Raises ClusterError on failure.
+        etcd is told first. If it rejects the new address, nothing is saved, and `strongroom status`
+        reports that the addresses differ. Raises ClusterError on failure.
         """
         stored = self.store.view.managers.get(self.contents.manager_id)
         config = self.config
@@ -239,9 +241,10 @@ class ManagerCertificate:
         log.info("manager.moved", before=stored.record.api_address, address=now.api)
 
     async def _move_member(self, membership: EngineMembership, recorded: str) -> None:
-        """Change the peer address of this manager's etcd member to the configured address.
+        """Tell etcd that the other managers now reach this manager at `config.peer_address`.
 
-        Raises Conflict if another member still uses that address.
+        `recorded` is the old address, according to the store. Raises Conflict if another etcd
+        member still uses the new address.
         """
         config = self.config
         # By name: after an interrupted move, another member may have the recorded address.
@@ -260,7 +263,10 @@ class ManagerCertificate:
             raise
 
     async def _record_key_source(self) -> None:
-        """Record the source of this manager's unlock key, if it changed. Raises ClusterError."""
+        """Save in the store how this manager gets its unlock key, such as from a person or a file.
+
+        Nothing is written if that is unchanged. Raises ClusterError if the write fails.
+        """
         stored = self.store.view.managers.get(self.contents.manager_id)
         source = key_source(self.config, lacks_file=self.lacks_key_file())
         now = "" if source is KeySource.OPERATOR else source.value
