@@ -37,7 +37,10 @@ _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC | os.O_NOF
 
 @contextmanager
 def mounted_tmpfs(path: Path) -> Iterator[MountProof]:
-    """Mount a tmpfs at `path`, verify it as the agent would, and unmount it afterwards."""
+    """Mount a tmpfs at `path` for the duration of a `with` block.
+
+    Yields a `MountProof`: the result of the agent's check that a mount is safe for secrets.
+    """
     path.mkdir(parents=True, exist_ok=True)
     try:
         made = linux.new_tmpfs("fleet", {**_OPTIONS, "noswap": None}, linux.ATTR_CLOSED)
@@ -79,7 +82,11 @@ class DirectoryMount(ServiceMount):
 
     @classmethod
     def of(cls, path: Path, service: str, proof: MountProof) -> "DirectoryMount":
-        """Return the directory `path` as the volume of `service`, creating it if necessary."""
+        """Create the directory `path` if necessary, and wrap it as the volume of `service`.
+
+        `proof` is the result of the security check on the shared tmpfs, so the check is not
+        repeated.
+        """
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         directory = os.open(path, _DIRECTORY_FLAGS)
         self = cls(MountKind.GIVEN, service, path, _Owner(None, os.fstat(directory).st_gid))
@@ -93,7 +100,11 @@ class DirectoryTable(MountTable):
     """A `MountTable` that gives each service a directory on a shared tmpfs instead of a mount."""
 
     def __init__(self, config: AgentConfig, proof: MountProof, written: Callable[[], None]) -> None:
-        """Create the table; `written` is called after files are written and before the ack."""
+        """Create the table for one simulated agent.
+
+        `proof` is the result of the security check on the shared tmpfs. The callback `written` runs
+        when the agent has written files, before it acknowledges them.
+        """
         super().__init__(config)
         self._fleet_proof = proof
         self._written = written

@@ -55,9 +55,10 @@ def fill(
 ) -> None:
     """Write `count` secrets, numbered from `first`, directly into the store of `manager`.
 
-    With SQLite, the manager must be stopped. With etcd, the manager must be running, because etcd
-    is its child process. If `teams` is not 0, each secret gets one of `teams` different labels
-    `team=tN`, and a random modification time.
+    With SQLite, stop the manager first. With etcd, leave it running, because it runs etcd.
+
+    The values derive from `seed`. A nonzero `teams` spreads the secrets over that many teams, with
+    the labels `team=t0`, `team=t1` and so on. It also randomises their modification times.
     """
     data = manager.base / "data"
     engine = engine_socket(manager) if manager.running else data / "engine" / SQLITE_FILE
@@ -114,7 +115,10 @@ async def _work(store: SealedStore, waiting: Iterator[range], seed: int, teams: 
 
 
 def _steps(number: int, seed: int, now_s: float, teams: int) -> list[Step]:
-    """Return the store writes that `Secrets.create` would make for the secret with `number`."""
+    """Return the store writes that create one test secret, as `Secrets.create` would.
+
+    `number` determines the secret's name. See `fill` for `seed` and `teams`.
+    """
     name, secret_id = name_of(number), SecretId(format_id(Entropy().token(16)))
     value = SecretBytes(value_of(seed, name, 1))
     record = SecretRecord(

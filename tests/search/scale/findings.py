@@ -7,10 +7,10 @@ from typing import Final
 
 FLAT: Final = 1.05
 FLAT_KB: Final = 8_192
-"""The amount of memory growth, in kB, that is never reported as a leak.
+"""A process's memory use still counts as flat if it grows by no more than this.
 
-Growth is measured between the middle third and the last third of a run. A leak must exceed both
-this amount and the ratio `FLAT`.
+The last third of a run is compared with the middle third. Larger growth is reported as a leak if it
+also exceeds the factor `FLAT`.
 """
 RECEIPT_KB: Final = 2
 """The memory that a manager needs for each receipt.
@@ -28,7 +28,7 @@ Files = Mapping[tuple[str, str], Mapping[str, bytes]]
 
 @dataclass(frozen=True, slots=True)
 class Rotated:
-    """The timing of one rotation across the running agents that have the secret."""
+    """Measures how long one rotation took to reach the running agents that use the secret."""
 
     at_s: float
     secret: str
@@ -49,7 +49,10 @@ class Rotated:
 
 @dataclass(frozen=True, slots=True)
 class Returned:
-    """A batch of restarted agents, and how long the slowest took to synchronise."""
+    """The measurement for a group of agents that were stopped and then started again.
+
+    `agents` is their number, and `synced_s` is the time until all had their assignments.
+    """
 
     at_s: float
     agents: int
@@ -91,10 +94,10 @@ class Findings:
 
 
 def memory_faults(samples: Sequence[Sample], rotations: Sequence[Rotated]) -> list[str]:
-    """Return a message for each process whose memory keeps growing.
+    """Check the manager and the simulator for memory leaks; return a message for each leak.
 
-    The last third of the run is compared with the middle third. The memory that the manager needs
-    for new receipts is subtracted first.
+    The last third of `samples` is compared with the middle third. The manager is expected to grow
+    by the receipts that `rotations` created, so that memory is not counted.
     """
     if len(samples) < 9 or samples[-1].at_s - samples[0].at_s < LONG_ENOUGH_S:
         return []
@@ -110,9 +113,9 @@ def memory_faults(samples: Sequence[Sample], rotations: Sequence[Rotated]) -> li
 
 
 def without_receipts_kb(sample: Sample, rotations: Sequence[Rotated]) -> int:
-    """Return the manager's memory in `sample`, minus the estimated size of its receipts.
+    """Return the manager's memory use in `sample`, excluding what its receipts need.
 
-    Only the receipts from `rotations` that began before the sample are subtracted.
+    Every rotation before the sample is assumed to have added one receipt per agent reached.
     """
     receipts = sum(rotated.agents for rotated in rotations if rotated.at_s < sample.at_s)
     return sample.manager_kb - receipts * RECEIPT_KB
@@ -124,7 +127,10 @@ def _thirds(sizes: Sequence[int]) -> tuple[float, float]:
 
 
 def late_faults(rotations: Sequence[Rotated], behind_s: float) -> list[str]:
-    """Return messages about the rotations that took over `behind_s` to reach a running agent."""
+    """Return messages about the rotations that reached some running agent too late.
+
+    `behind_s` is the longest acceptable delay.
+    """
     late = [rotation for rotation in rotations if rotation.behind_s > behind_s]
     return _truncate(
         f"{rotation.secret} {rotation.version}: one of {rotation.agents} agents was behind for "
@@ -136,14 +142,16 @@ def late_faults(rotations: Sequence[Rotated], behind_s: float) -> list[str]:
 def behind_s(
     acked_s: Mapping[str, float], released_s: Mapping[str, float | None], asked_s: float
 ) -> float:
-    """Return the longest time that any agent took to acknowledge a change.
+    """Return how many seconds the slowest agent lagged behind a change.
 
-    All times are on the same clock. `acked_s` is when each agent acknowledged the change.
-    `released_s` is when the rollout released the change to each agent. `asked_s` is when the change
-    was requested.
+    The arguments are moments on one clock:
 
-    Agents in the rollout's first (or only) group are timed from `asked_s`, so that the manager's
-    delay in starting the rollout counts too. All other agents are timed from `released_s`.
+    - `asked_s`: when the change was requested.
+    - `released_s`: when a staged rollout reached each agent.
+    - `acked_s`: when each agent acknowledged the change.
+
+    An agent's lag normally runs from its release to its acknowledgement. For the rollout's first
+    group, it runs from the request instead, so that a slow start of the rollout counts too.
     """
     first_s = min((moment for moment in released_s.values() if moment is not None), default=asked_s)
     later_s = {agent: moment for agent, moment in released_s.items() if moment and moment > first_s}

@@ -87,9 +87,11 @@ class SimulatedFleet:
     ) -> None:
         """Create a fleet that has no agents yet.
 
-        `new_token(n)` must return a join token that is valid for n nodes. If fleets run in several
-        processes, each needs a different number `part`, so that the agents' names and IP addresses
-        are unique.
+        Agents will join at the managers' `join_addresses`, and their names start with `prefix`.
+        `new_token(n)` must return a join token for n nodes.
+
+        A large fleet can be split over several processes. Give each a different `part` number, so
+        that agent names and IP addresses do not collide.
         """
         self._join_addresses = tuple(join_addresses)
         self._new_token = new_token
@@ -175,9 +177,10 @@ class SimulatedFleet:
         self.return_(resting[: max(count - len(self.running), 0)], patience_s)
 
     def return_(self, names: Collection[str], patience_s: float = PATIENCE_S) -> dict[str, float]:
-        """Start the stopped agents in `names`, and wait until they have their assignments.
+        """Bring the stopped agents in `names` back; this is the opposite of `leave`.
 
-        Returns the number of seconds that each agent took.
+        Waits until they have their assignments, with `patience_s` as the timeout. Returns the
+        seconds that each agent took.
         """
         return self._call(self._start(list(names), patience_s), patience_s * 2)
 
@@ -203,8 +206,8 @@ class SimulatedFleet:
     ) -> dict[str, Latency]:
         """Wait until every running agent that uses `secret` has acknowledged `version`.
 
-        Returns each agent's latency, measured from the `time.monotonic()` value `since_s`. After
-        `patience_s` seconds, raises an AssertionError that names the late agents.
+        Returns how long each agent took, counted from the monotonic time `since_s`. `patience_s` is
+        the timeout, after which an AssertionError names the late agents.
         """
 
         def behind() -> list[str]:
@@ -238,7 +241,7 @@ class SimulatedFleet:
             return {}
 
     def take_lags(self) -> list[float]:
-        """Return the event loop's delays, in seconds, that were measured since the last call."""
+        """Return and clear the samples of how late the agents' event loop ran, in seconds."""
         lags, self._lags_s = self._lags_s, []
         return lags
 

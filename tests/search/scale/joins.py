@@ -29,9 +29,9 @@ for more than 5 s.
 """
 _PER_ADDRESS: Final = 40
 _JOIN_ADDRESSES: Final = 2_000_000
-"""The index of the first source IP address that is used for join requests.
+"""Where the source IP addresses for join requests begin, as an index for `address_of`.
 
-`address_of` turns an index into an address. Lower indexes are reserved for the agents' sessions.
+All lower addresses are reserved for the agents' sessions.
 """
 _ADDRESSES_OF_A_CALLER: Final = 1_000
 
@@ -41,9 +41,10 @@ async def join_all(
 ) -> None:
     """Join agents to the cluster; `places` maps each agent's name to its data directory.
 
-    Several clients work in parallel. Each has its own join token from `tokens`, because concurrent
-    uses of one token would conflict in the store. The clients are numbered from `first`, and each
-    number has its own range of source IP addresses.
+    `managers` lists the addresses to join at. One client runs for each join token in `tokens`, all
+    in parallel. They cannot share a token, because concurrent uses would conflict in the store.
+
+    `first` is the first client's number. A client's number selects its source IP addresses.
     """
     token = JoinToken.parse(tokens[0])
     cluster = await asyncio.to_thread(ProvenCluster.prove, managers, token.root_digest)
@@ -69,7 +70,10 @@ class _Joiner:
         self._caller: Caller | None = None
 
     async def work(self, waiting: Iterator[tuple[str, Path]]) -> None:
-        """Add agents to the cluster until the shared iterator `waiting` is exhausted."""
+        """Take (name, data directory) pairs from `waiting`, and join an agent for each.
+
+        All clients share this iterator, as a work queue.
+        """
         for name, data_dir in waiting:
             await self._join(name, data_dir)
         if self._caller is not None:

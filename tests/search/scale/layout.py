@@ -52,9 +52,9 @@ class UnitCosts:
     delivery_ms: float = 3.8
     """A manager's CPU time for delivering a rotated secret to one agent.
 
-    It covers storing the receipt, sending the value, and handling the agent's report. It was
-    measured with three managers by `make bench ARGS=groups`. The result was then scaled up, because
-    a delivery costs more with 5,000 agents than with 500.
+    This includes storing the receipt, sending the value, and handling the agent's report. The
+    figure comes from `make bench ARGS=groups` with three managers. It is scaled up from 500 agents
+    to 5,000, because each delivery costs more in a larger cluster.
     """
 
 
@@ -81,7 +81,7 @@ class Layout:
 
     @property
     def memory_mb(self) -> float:
-        """A manager's memory use while as many managers are down as the cluster can tolerate.
+        """A manager's memory use in the worst case, when only a bare majority of managers is up.
 
         It assumes one task, one task status and one receipt for each node.
         """
@@ -103,7 +103,7 @@ class Layout:
 
     @property
     def return_s(self) -> float:
-        """A manager's CPU time for taking over its share of a dead manager's agents."""
+        """Each remaining manager's CPU time for accepting the agents of a manager that died."""
         moved = self.sessions(1) - self.sessions()
         return self.costs.first_session_ms * moved / 1_000
 
@@ -114,7 +114,7 @@ class Layout:
 
     @property
     def version_mb(self) -> tuple[float, float]:
-        """The space that receipts take when one version is delivered to every node.
+        """The megabytes of receipts that one secret version adds if it goes to every node.
 
         The result is (size in the store, size in memory).
         """
