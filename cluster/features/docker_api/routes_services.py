@@ -75,7 +75,11 @@ def add_services(router: DockerRouter, requests: Requests, services: Services) -
 def _translate(
     requests: Requests, principal: Principal, name: str, body: api.DockerServiceUpdate, version: int
 ) -> tuple[ServiceDraft, list[str]]:
-    """Convert a Docker service update to a Strongroom spec, and return it with any warnings."""
+    """Convert a Docker request to update a service into (new Strongroom spec, warnings).
+
+    First checks that `principal` may update the service called `name`. `version` is the spec number
+    that the client last read. Raises Conflict if the service has changed since then.
+    """
     view = requests.store.view
     # First, because the translation's errors say something about the present spec.
     requests.check(principal, Action.SERVICE_UPDATE, service_resource(view, name))

@@ -182,7 +182,10 @@ class _Spec(Body):
 def changed_spec(
     present: ServiceSpec, body: api.DockerServiceUpdate, find_id: FindId
 ) -> tuple[ServiceDraft, list[str]]:
-    """Apply the Docker update `body` to the spec `present`; return the new spec and warnings.
+    """Apply a Docker update request to a service's spec, and return (new spec, warnings).
+
+    `present` is the current spec, and `body` is the request. `find_id` is used to check that the
+    ids of secrets and configs in the request match their names.
 
     Raises InvalidRequest for a change that Strongroom does not support, and InvalidReference for an
     invalid secret or config entry.
@@ -217,11 +220,14 @@ def _list_files(references: Sequence[Mapping[str, object]]) -> set[tuple[object,
 
 
 def _known_fields(sent: object, hint: object, path: str) -> object:
-    """Return the JSON in `sent` with only the fields that its expected type, `hint`, declares.
+    """Return a client's JSON value (`sent`) without the fields that Strongroom does not know.
 
-    Clients differ in how they capitalise field names. So names are matched case-insensitively, as
-    in the Docker Engine, and returned in the declared spelling. Raises InvalidRequest if an
-    undeclared field is not empty.
+    `hint` is the type that declares the known fields. An unknown field is dropped if it is empty,
+    and raises InvalidRequest otherwise. `path` is the value's location in the request, for that
+    error.
+
+    As in the Docker Engine, field names are case-insensitive. The result uses the declared
+    spelling.
     """
     bodies: list[Any] = [
         candidate
@@ -293,9 +299,10 @@ def _update_policy(present: ServiceSpec, sent: _Update | None) -> Mapping[str, o
 def _references(
     present: ServiceSpec, container: _Container, find_id: FindId
 ) -> tuple[list[Mapping[str, object]], list[str]]:
-    """Convert the secrets and configs of a Docker spec to references; also return warnings.
+    """Convert the secrets and configs in a Docker container spec into (references, warnings).
 
-    The service's existing files stay in their current order, and new files come last.
+    The files in the service's current spec (`present`) stay in their order, and new files come
+    last. There is a warning for each file that does not get the mode that the client sent.
     """
     before = {reference["target"]: reference for reference in present["references"]}
     sent = [
@@ -330,9 +337,11 @@ def _references(
 
 
 def _inherited(old: Reference | None, source: str, config: bool) -> Mapping[str, object]:
-    """Return the settings that a new reference inherits from `old`, which it replaces.
+    """Return the settings that a file retains when a Docker client updates its service.
 
-    A pinned version is inherited only if both references are to the same secret.
+    `old` is the file's current reference, or None for a new file. `source` names the secret that
+    the file will contain, or the config if `config` is true. If the source changes, a pinned
+    version is reset to "primary".
     """
     if old is None:
         return {}
@@ -344,9 +353,11 @@ def _inherited(old: Reference | None, source: str, config: bool) -> Mapping[str,
 def _access(present: ServiceSpec, old: Reference | None, file: _File) -> Mapping[str, object]:
     """Return the uid, gid and mode for a secret or config file in a Docker service spec.
 
-    By default, Docker clients send owner root and mode 0444, which could expose the file to other
-    accounts on a node. So these values are treated as unset: an existing file retains its owner and
-    mode, and a new file gets Strongroom's defaults.
+    `present` is the service's current spec, and `old` is the file's current reference, if any.
+
+    By default, Docker clients send owner root and mode 0444, which would let every user read the
+    file. So these defaults are ignored. An existing file retains its owner and mode, and a new file
+    gets Strongroom's defaults.
     """
     uid = _owner("uid", file.UID, present["uid"], old["uid"] if old is not None else None)
     gid = _owner("gid", file.GID, present["gid"], old["gid"] if old is not None else None)
@@ -357,10 +368,13 @@ def _access(present: ServiceSpec, old: Reference | None, file: _File) -> Mapping
 
 
 def _owner(what: str, text: str, of_service: int, before: int | None) -> int | None:
-    """Parse a file's uid or gid from `text`, or return None to use the service's own id.
+    """Parse the uid or gid that a Docker client sent for a file.
 
-    Docker clients send 0 by default, so 0 or an empty text returns `before`, the file's current
-    setting.
+    `what` is "uid" or "gid", for the error message. A result of None means that the file uses the
+    service's uid or gid, which is `of_service`.
+
+    Docker clients send 0 when the user has specified nothing. So if `text` is "0" or empty, the
+    file's current setting (`before`) is returned.
     """
     if text in {"", "0"}:
         return before

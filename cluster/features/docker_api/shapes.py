@@ -34,7 +34,10 @@ _UPDATE_STATES: Final = {
 
 
 def index(*parts: object) -> int:
-    """Return a `Version.Index` for Docker: a hash that changes whenever `parts` change."""
+    """Return a number for Docker's `Version.Index` field, which shows if an object has changed.
+
+    The number is a hash of `parts`, the object's relevant attributes.
+    """
     digest = hashlib.sha256(msgspec.json.encode(parts, order="deterministic")).digest()
     return int.from_bytes(digest[:6], "big")
 
@@ -101,7 +104,7 @@ def manager(response: Manager, version: str) -> api.DockerNode:
 
 
 def node_of_task(response: Task) -> api.DockerNode:
-    """Build a Docker node from the few node fields that a task has."""
+    """Describe a task's node in Docker's format, with only the node's id, name and state."""
     return {
         "ID": response["node_id"],
         "Version": {"Index": 1},
@@ -136,11 +139,12 @@ def service(response: Service, source_ids: SourceIds) -> api.DockerService:
 def update_status(
     rollout: Rollout, of_service: Service, tasks: Sequence[Task]
 ) -> api.DockerUpdateStatus | None:
-    """Convert the rollout of a service's current spec to Docker's `UpdateStatus`.
+    """Describe the progress of a service's latest update as Docker's `UpdateStatus`.
 
-    `docker service update` stops waiting at the state `completed`, and fails at `paused`. A rollout
-    can finish before new tasks have their files. This function then returns None, which makes
-    Docker watch the tasks instead.
+    `docker service update` polls this status. It succeeds at `completed`, and fails at `paused`.
+
+    Returns None if the rollout has finished but some of `tasks` still lack their files. Docker then
+    keeps waiting, and watches the tasks instead.
     """
     state, message = _UPDATE_STATES.get(rollout["state"]), rollout["reason"]
     waiting = of_service.get("waiting")
@@ -180,9 +184,10 @@ def _task_state(response: Task) -> str:
 
 
 def task(response: Task, of_service: Service, slot: int) -> api.DockerTask:
-    """Convert a task to Docker's format.
+    """Convert a task (`response`) to Docker's format.
 
-    The task's state describes the delivery of its secret files, because there is no container.
+    `slot` is Docker's number for the task within its service. The task has no container, so its
+    state describes the delivery of its secret files.
     """
     # Docker's command shows the first 12 characters, so these must differ between tasks.
     digest = hashlib.sha256(f"{of_service['id']}.{response['node_id']}".encode()).digest()

@@ -148,10 +148,10 @@ def _check_private(name: str, directory: Path, owner: int) -> Check:
 
 
 def _readable_by_others(directory: Path, owner: int) -> Iterator[str]:
-    """Yield the paths that users other than `owner` and root may be able to read.
+    """Yield the paths at or under `directory` that other users might be able to read.
 
-    `directory` is yielded if it is not private. A file under it is yielded if another user owns the
-    file.
+    Only root and the user with the uid `owner` are trusted. A path is yielded if anybody else owns
+    it. `directory` itself is also yielded if its mode gives other users access.
     """
     top = directory.stat()
     if not os.access(directory, os.R_OK | os.X_OK):
@@ -172,9 +172,11 @@ def _readable_by_others(directory: Path, owner: int) -> Iterator[str]:
 
 
 def provider_check(file: Path, data_dir: Path, owner: int) -> Check:
-    """Check the permissions and location of the manager's unlock key file.
+    """Check the file that provides the unlock key when the manager starts.
 
-    The rating is never better than `WEAK`, because unlocking by hand is safer.
+    The result is `INSECURE` if the file is on the same disk as `data_dir`. The same applies if
+    anybody but root and the manager's uid (`owner`) can read it. Otherwise the result is `WEAK`,
+    because unlocking by hand is safer.
     """
     name = "unlock key file"
     try:
@@ -295,7 +297,7 @@ def homes() -> set[Path]:
 def left_behind_checks(
     places: Collection[Path], settings: Path, data_dir: Path, now_s: float
 ) -> list[Check]:
-    """Report credentials that should not remain on a manager's machine.
+    """Search for unlock keys, tokens and admins' keys that were left on a manager's machine.
 
     `places` lists the home directories to search. `settings` is the CLI's configuration directory,
     which is searched too.

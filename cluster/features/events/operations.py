@@ -99,7 +99,11 @@ class Event:
 def event_of(
     audited: record_history.AuditedChange, name_of_node: Callable[[str], str]
 ) -> Event | None:
-    """Convert a change of a stored record to an event, or return None for mere bookkeeping."""
+    """Convert a change of a stored record into an event.
+
+    Returns None if the change is of no interest to operators, such as a counter of failed
+    comparisons. `name_of_node` returns a node's name, given its id.
+    """
     if audited.entry is not None and audited.entry.action == Action.SECRET_COMPARE:
         return None  # It only counts mismatches; a dry run must not look like an update.
     change = audited.change
@@ -133,17 +137,16 @@ class Events:
         since: str | None = None,
         follow: bool = False,
     ) -> AsyncGenerator[EventLine, None]:
-        """Return a stream of the events after revision `since`.
+        """Return a stream of the events that match `wanted` and come after the revision `since`.
 
-        With `follow`, the stream is endless, and `since` defaults to the current revision. Without
-        `follow`, the stream ends at the current revision, and by default starts with the oldest
-        available event.
+        If `follow` is true, the stream keeps waiting for new events, and by default has no past
+        events. Otherwise it has only past events, by default all that are still available.
 
         `who` returns the operator's current rights. It is called again for each revision, so the
         stream ends if the rights are revoked.
 
-        Raises PermissionDenied, HistoryGone and InvalidRequest. Iterating over the stream may raise
-        HistoryGone or NoQuorum.
+        Raises PermissionDenied, InvalidRequest, or HistoryGone if `since` is too old. Iterating
+        over the stream may raise HistoryGone or NoQuorum.
         """
         store = self._requests.store
         self._requests.check(who(), Action.EVENT_LIST, RESOURCE)
@@ -274,7 +277,11 @@ def _line(revision: str, event: Event, audited: record_history.AuditedChange) ->
 async def _with_keepalive(
     revisions: AsyncGenerator[record_history.RevisionChanges, None], majority: Majority
 ) -> AsyncGenerator[record_history.RevisionChanges | None, None]:
-    """Yield the items of `revisions`, and None whenever no item arrives for `KEEPALIVE_S`."""
+    """Yield the items of `revisions`, and a None after every `KEEPALIVE_S` idle seconds.
+
+    Each None is the cue to send a keepalive to the client. `majority` ends the wait with an error
+    if this manager loses the majority.
+    """
     coming: asyncio.Task[record_history.RevisionChanges | None] | None = None
     try:
         while True:
@@ -342,7 +349,10 @@ def _labels(records: Sequence[Record]) -> tuple[Mapping[str, str], ...]:
 
 
 def _changes(before: Record | None, after: Record | None) -> Attributes:
-    """Return the changed attributes as Swarm names them: `NAME.old` and `NAME.new`."""
+    """Compare two states of a record, and return the differences as an event's attributes.
+
+    As in Docker Swarm, a changed attribute NAME gives the two keys `NAME.old` and `NAME.new`.
+    """
     old, new = _attributes(before), _attributes(after)
     changes: Attributes = {}
     for name, value in new.items():

@@ -58,7 +58,10 @@ class RecordHistory:
         self.since = 0
         """The starting revision: `revisions()` yields only later revisions."""
         self.cut = False
-        """Whether the whole history was requested, but its oldest part is no longer available."""
+        """Whether the replay lacks its beginning, because the oldest revisions are gone.
+
+        This is set only if `begin` was asked for the whole history.
+        """
 
     async def begin(self, since: int | None) -> None:
         """Load the records as of revision `since`, which is where the replay starts.
@@ -132,11 +135,10 @@ class RecordHistory:
         return key, RecordChange(kind, record.id, before, after)
 
     def _open_record(self, kind: Kind, entry: Entry) -> Record:
-        """Decrypt and decode the record in a storage entry.
+        """Decrypt and decode the record in a storage entry. Raises OpenFailed if that fails.
 
-        Raises OpenFailed if that fails. For an old entry this need not mean tampering, because its
-        encryption key may have been destroyed. Tampering with current records is reported by the
-        view.
+        A failure is not reported as tampering, because an old entry's encryption key may simply
+        have been destroyed. The manager's view checks the current records for tampering.
         """
         keyring = self._store.keyring
         opened = open_record(keyring, kind=kind.value, engine_key=entry.key, sealed=entry.value)
@@ -197,10 +199,10 @@ class RecordHistory:
         raise errors.InvariantViolation("a watch does not end by itself")
 
     async def _oldest_readable(self, retained: int) -> int:
-        """Return the oldest revision from which all watched records can still be decrypted.
+        """Return the oldest revision at which a replay can start and decrypt every record it needs.
 
-        `retained` is the oldest revision that the storage engine still has. The result is newer if
-        old records need encryption keys that have been destroyed.
+        The search starts at `retained`, the oldest revision that the storage engine still has. It
+        skips the revisions in which a record is encrypted with a key that has since been destroyed.
         """
         until = self._store.keyring_revision
         lost = {

@@ -129,7 +129,10 @@ class MemberChecks:
 
 
 def _advise_on_own_address(join_address: str) -> str:
-    """Return advice for a manager that cannot connect to its own `join_address`. Blocking."""
+    """Return advice for the operator when this manager cannot reach its own `join_address`.
+
+    The advice depends on whether the address belongs to this machine. Finding that out can block.
+    """
     host = Address.parse(join_address, JOIN_PORT).host
     if is_own_host(host):
         return "check the firewall, and the setting `join_listen`"
@@ -143,7 +146,11 @@ def _advise_on_own_address(join_address: str) -> str:
 def expiry_check(
     name: str, ends: datetime, now_s: float, soon_s: float, advice: str = OVERDUE
 ) -> Check:
-    """Check the remaining validity of a certificate."""
+    """Check whether a certificate has expired, or will expire within `soon_s` seconds.
+
+    `name` is the title of the check, and `ends` is the expiry time. `advice` is shown if the
+    certificate expires soon.
+    """
     left_s = ends.timestamp() - now_s
     if left_s <= 0:
         return Check(name, Strength.INSECURE, f"expired on {ends:%Y-%m-%d}")
