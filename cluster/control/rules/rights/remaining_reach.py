@@ -33,9 +33,10 @@ _Label = tuple[str, str]
 
 
 def record_former_labels(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step]:
-    """Return extra write steps that record the labels which `steps` remove from objects.
+    """Return extra write steps to remember the labels that an operator is removing.
 
-    Only labels for which `principal` has a team grant are recorded.
+    `steps` is the operator's planned write. A removed label is added to the object's
+    `former_labels` only if one of the operator's teams has a grant for that label.
     """
     if not principal.grants or view.format < FORMAT_3:
         return []
@@ -94,8 +95,9 @@ def _list_losses(
 ) -> Iterator[tuple[Principal, frozenset[_Label], list[str]]]:
     """Yield who loses access when a team's record changes from `before` to `after`.
 
-    Each item is (remaining rights, labels with reduced access, operator names). The item for the
-    team as a whole comes first. Members with identical rights share one item.
+    Each item describes a group of members who are affected in the same way. It holds their rights
+    after the change, the labels on which they lose access, and their names. If the team itself
+    loses a grant, the first item describes the team, and has no names.
     """
     was, now = ({label_of(k): v for k, v in team.grants.items()} for team in (before, after))
     if lost := _find_lowered_labels(was, now):
@@ -133,11 +135,11 @@ def _in_reach(view: View, rights: Principal) -> Iterator[_Labelled]:
 def _find_granting_labels(
     rights: Principal, labels: Mapping[str, str], level: Level
 ) -> dict[str, str]:
-    """Return the labels through which an operator has `level` access to an object.
+    """Return the labels that explain why an operator has `level` access to an object.
 
-    `rights` describes the operator, and `labels` are the object's labels. The access normally comes
-    from a team's grant. Otherwise the operator is a deployer, and the deployer's own labels are
-    returned.
+    `rights` describes the operator, and `labels` are the object's labels. The result holds the
+    labels for which a team grants that level. If there are none, the operator must have access as a
+    deployer, so the deployer's own labels are returned.
     """
     grants = {k: v for k, v in labels.items() if rights.grants.get((k, v)) is level}
     return grants or dict(rights.labels)

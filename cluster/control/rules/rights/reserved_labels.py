@@ -33,9 +33,10 @@ def check_given_labels(
     after: Mapping[str, str],
     now_s: float,
 ) -> None:
-    """Raise PermissionDenied if a new label would let a service use another team's nodes.
+    """Check that `principal` may add the new labels of a service.
 
-    `before` and `after` are the service's old and new labels.
+    `before` and `after` are the service's old and new labels. A label can give access to reserved
+    nodes. Adding such a label raises PermissionDenied unless `may_give` allows it.
     """
     foreign = {
         "=".join(label)
@@ -59,10 +60,10 @@ def _reserved_labels(view: View, now_s: float) -> set[str]:
 
 
 def tagged_services(view: View, labels: Iterable[str]) -> list[str]:
-    """Return other teams' services that could use nodes which are reserved for `labels`.
+    """Return the names of other teams' services that carry one of `labels` as a mere tag.
 
-    Such a service has one of the labels, but is controlled by someone with no right to that label.
-    This is possible because a label can be used freely as a tag until a node is reserved for it.
+    Until a node is reserved for a label, operators with no rights to the label can still put it on
+    their services. Those services could then run on the reserved node.
     """
     found: set[str] = set()
     for label in map(label_of, labels):
@@ -111,11 +112,10 @@ def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
 
 
 def _have_different_owners(owners: Iterable[frozenset[int]]) -> bool:
-    """Return whether any two services belong to different teams.
+    """Return whether there are two services that each have an owner whom the other lacks.
 
-    `owners` has one set of owners per service. Two sets count as different only if neither contains
-    the other. So {shop, platform} and {blog, platform} differ, but {shop, platform} and {platform}
-    do not.
+    `owners` holds one set per service, with a number for each team or deployer that controls it.
+    For example, the result is True for {1, 2} and {1, 3}, but False for {1, 2} and {1}.
     """
     seen: set[frozenset[int]] = set()
     for current in owners:

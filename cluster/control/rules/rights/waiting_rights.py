@@ -55,10 +55,10 @@ _ADMIT: Final = ("backup", "rights", "admit")
 
 
 def suspend_members(view: View, *, retains_serials: bool) -> Iterator[Step]:
-    """Yield the write steps that suspend all nodes and operators until they are admitted.
+    """Yield write steps to suspend every node and operator until an admin admits them.
 
-    If `retains_serials` is true, an operator's existing certificates become valid again on
-    admission.
+    With `retains_serials`, the serial numbers of operators' certificates stay on record, so those
+    certificates work again after admission. Otherwise each operator needs a new certificate.
     """
     for node in view.nodes.values():
         if node.record.revoked_at is None:

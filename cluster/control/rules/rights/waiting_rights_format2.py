@@ -55,7 +55,10 @@ _Parked = TypeVar("_Parked", ParkedKeys, _ParkedTeam)
 
 
 def with_parked_memberships(view: View, team: TeamRecord) -> TeamRecord:
-    """Return a copy of a team with all its suspended members and groups. Do not store the copy."""
+    """Return a copy of `team` whose waiting members and groups include the parked ones.
+
+    The copy is only for reading. Do not write it to the store.
+    """
     parked = _get_parked_team(view, team)
     return replace(
         team,
@@ -75,9 +78,10 @@ def park_memberships(
 def drop_parked_memberships(
     view: View, team: TeamRecord, members: Collection[str], groups: Collection[str] = ()
 ) -> list[Step]:
-    """Return the write steps that delete `members` and `groups` from a team's parked rights.
+    """Return write steps to delete some of a team's parked memberships.
 
-    The team's own record is not changed.
+    `members` and `groups` name the memberships to delete. They are parked in a separate record, so
+    the team's own record does not change.
     """
     parked = _read(view, _team_id(team), _ParkedTeam)
     if parked is None or not (parked.members.keys() & members or parked.groups.keys() & groups):
@@ -172,7 +176,10 @@ def _get_parked_keys(view: View) -> ParkedKeys:
 
 
 def decode_parked(record: NameRecord, content: type[_Parked]) -> _Parked:
-    """Decode the suspended rights in a name record. Raises OpenFailed if they are malformed."""
+    """Decode the JSON that is parked in `record`, as an instance of the class `content`.
+
+    Raises OpenFailed if the JSON is malformed.
+    """
     return decode_nested(record.owner, content)
 
 

@@ -46,12 +46,13 @@ def sees_project(principal: Principal, project: ProjectRecord) -> bool:
 
 
 def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step]:
-    """Raise QuotaReached if `steps` would exceed a project's quota.
+    """Check a planned write (`steps`) against project quotas, and return steps to add to it.
 
-    A write that adds nothing always passes, even if the project is over its limit.
+    Raises QuotaReached if the write would exceed a quota. A write that does not increase usage
+    always passes, even if the project is already over its quota.
 
-    Two concurrent requests could each fit the quota, but exceed it together. So this returns a
-    no-op write for each checked project, which makes such transactions conflict.
+    Two concurrent writes might each fit a quota, but exceed it together. To prevent that, the
+    returned steps rewrite each affected project's record unchanged, so that such writes conflict.
     """
     if not (view.projects.rows or view.projects.has_damage):
         return []
@@ -94,7 +95,10 @@ def limit_of(project: ProjectRecord, what: str) -> int | None:
 
 
 def list_count_changes(step: Step) -> Sequence[tuple[Record, int]]:
-    """Return the records that a write step removes, as (record, -1), and adds, as (record, 1)."""
+    """Return a write step's effect on quota usage, as pairs of (record, 1 or -1).
+
+    A created record has 1, and a deleted record has -1. A replacement gives one pair of each kind.
+    """
     match step:
         case Create(record):
             return ((record, 1),)
@@ -109,9 +113,10 @@ def list_count_changes(step: Step) -> Sequence[tuple[Record, int]]:
 def _check_limit(
     view: View, principal: Principal, project: ProjectRecord, what: str, more: int
 ) -> bool:
-    """Raise QuotaReached if adding `more` would exceed the project's quota for `what`.
+    """Raise QuotaReached if increasing a project's usage by `more` would exceed its quota.
 
-    Returns False if there was nothing to check, because nothing is added or there is no quota.
+    `what` selects the quota: "secrets", "bytes" or "services". Returns True if the increase fits.
+    Returns False if there is no increase or no such quota.
     """
     limit = limit_of(project, what)
     if more <= 0 or limit is None:

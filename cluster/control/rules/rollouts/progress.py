@@ -73,15 +73,16 @@ NO_HEALTH: Final = "its health check gave no answer"
 NOTHING_BEFORE: Final = "there is nothing before this change to go back to"
 """The error message for rolling back a rollout that has no previous version or spec."""
 LONGEST_PROOF_S: Final = 30.0
-"""The longest time that a rollout waits to see whether a restarted program keeps running.
+"""How long a rollout waits, at most, for a restarted program to prove that it works.
 
-The agent reports the program as *unproven* while an early failure is still possible. The limit is
-needed because a suspended program would stay unproven for ever.
+Shortly after a restart, the agent reports the program as *unproven*, because it may yet crash. A
+suspended process would stay unproven for ever, so the wait needs a limit.
 """
 PATIENCE_CHECK_S: Final = 1.0
-"""The polling interval while a rollout with no update policy waits for programs to restart.
+"""How often a rollout checks whether a program's restart has timed out (`patience_s`).
 
-Such a rollout has no single deadline, because each service has its own timeout.
+Only rollouts without an update policy poll like this. They have no common deadline, because each
+service has its own timeout.
 """
 
 
@@ -92,7 +93,11 @@ def with_current_state(
     now_s: float,
     followers: Collection[ServiceId] = (),
 ) -> deliveries.RolloutTarget:
-    """Return `target`, one task of a rollout, with its state updated from its agent's report."""
+    """Return `target` with its state updated from the latest report of its task's agent.
+
+    `followers` holds the ids of services whose health is ignored. Their tasks only need to receive
+    the files.
+    """
     task = facts.running.get(task_id(target.service_id, target.node_id))
     if task is None or not rollouts.affects(rollout, task, facts):
         return _with_state(target, deliveries.TargetState.GONE, now_s)
@@ -194,13 +199,13 @@ def _judge_programs(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Update a target's state according to whether its programs picked up the new files.
+    """Return `target` with a state that reflects whether its programs use the new files.
 
-    Returns the updated target. This is for rollouts without an update policy, once the files are in
-    place. The target is done when its programs have been restarted or notified. After a timeout it
-    is done anyway, unless a program has failed.
+    Call this once the files are in place, and only for a rollout without an update policy. The
+    target is done when its programs have been restarted or notified, or when the wait for that
+    times out. It fails if a restart fails.
 
-    `target.healthy_since` is reused here to store when the wait began.
+    The start of the wait is stored in `target.healthy_since`, despite that field's name.
     """
     uptake = _find_routine_uptake(rollout, facts.status[task.id], facts)
     if uptake is version_uptake.Uptake.COMPLETE or (spec := facts.spec_of(task)) is None:
@@ -230,10 +235,10 @@ def _judge_programs(
 def _find_routine_uptake(
     rollout: deliveries.RolloutRecord, status: TaskStatusRecord, facts: rollouts.Facts
 ) -> version_uptake.Uptake:
-    """Return the progress of a task's programs in switching to a new secret version.
+    """Return how far a task's programs are in switching to a new version (their *uptake*).
 
-    Only routine rotations wait for programs. For a service update, a rollback or an urgent
-    rotation, the result is always `COMPLETE`.
+    A rollout waits for this only in a routine rotation, which means one that is not urgent. For an
+    urgent rotation, a rollback or a service update, the result is always `COMPLETE`.
     """
     secret = facts.secret.get(rollout.secret_id or "") if status.on_change_error else None
     if not isinstance(secret, SecretRecord) or not version_uptake.is_routine(
@@ -304,10 +309,10 @@ def _judge_with_policy(
 
 
 def _proof_time_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> float:
-    """Return how long a rollout should wait to see whether a restarted program keeps running.
+    """Return how long a restarted program must keep running to prove that it works.
 
-    The wait is needed only while the agent reports that the program could still fail early.
-    Otherwise, or if the task has a health check, the result is 0.
+    This is `LONGEST_PROOF_S` while the agent reports the program as unproven, and 0 otherwise. It
+    is also 0 if the service has a health check, which then decides instead.
     """
     spec = facts.spec_of(task)
     is_checked = spec is not None and spec.health is not None
@@ -546,7 +551,10 @@ def can_go_back(rollout: deliveries.RolloutRecord) -> bool:
 
 
 def newest_s(rollout: deliveries.RolloutRecord) -> float | None:
-    """Return the latest Unix time at which one of the rollout's timers was started, or None."""
+    """Return the newest timestamp from which the rollout measures a wait, or None.
+
+    A wait begins when a task is sent the change, when it becomes healthy, or when a group finishes.
+    """
     moments = [rollout.rested_since]
     for target in rollout.targets:
         moments += [target.released_at, target.healthy_since]
@@ -586,11 +594,11 @@ def _release_next_group(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutRecord:
-    """Release the change to the canaries or to the next group of tasks, if that is due.
+    """Return `rollout` with the change released to the next group of tasks, if that is due.
 
-    Call this only when the previous group has finished. The group is chosen from `own`, which holds
-    all targets except those of followers (other teams' services that must not block the rollout).
-    Followers get the change last.
+    Call this only when the previous group has finished. The canaries go first, then the rest of
+    `own` in groups, and finally the followers. `own` holds all targets that are not followers; see
+    the module's docstring.
     """
     started = [
         target
@@ -636,9 +644,10 @@ def _has_awaited_node(targets: Iterable[deliveries.RolloutTarget], facts: rollou
 def _release_followers(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
-    """Release the change to the last group: other teams' tasks, which cannot block it.
+    """Run the last stage of a rollout, in which all followers get the change at once.
 
-    The rollout finishes once each of these tasks has succeeded or failed.
+    Followers are other teams' services that are not allowed to block the rollout. Once each of
+    their tasks has succeeded or failed, the rollout can end. Returns the updated rollout.
     """
     if waiting := [
         target for target in rollout.targets if target.state is deliveries.TargetState.PENDING
@@ -663,10 +672,13 @@ def _release_group(
 def _finish(
     rollout: deliveries.RolloutRecord, facts: rollouts.Facts, now_s: float
 ) -> deliveries.RolloutRecord:
-    """End a rollout after its last group, unless it still has something to wait for.
+    """Mark a rollout as finished or failed after its last group, and return it.
 
-    The rollout does not normally wait for nodes that are down. But it does if no task has tried the
-    change yet, because the change is then untested.
+    Tasks on nodes that are down are normally left behind. The rollout stays open in these cases:
+
+    - All its tasks are on such nodes, so the change is untested.
+    - One of those nodes has yet to reconnect after a restore.
+    - Some tasks of the updated service have yet to be placed.
     """
     left_behind = [
         target for target in rollout.targets if target.state is deliveries.TargetState.UNREACHABLE
@@ -755,10 +767,10 @@ def _finish_if_complete(
     followers: Collection[ServiceId],
     now_s: float,
 ) -> deliveries.RolloutRecord:
-    """End a rollout if each of its tasks has succeeded or no longer exists.
+    """Return `rollout` as finished if all its tasks have succeeded or no longer exist.
 
-    Failed tasks of the services in `followers` do not prevent the end, but make the rollout end as
-    failed.
+    `followers` holds the services that are not allowed to block the rollout. If only failed tasks
+    of those services remain, the rollout ends too, but in the state `failed`.
     """
     remaining = [target for target in rollout.targets if target.state not in _OVER]
     if not all(

@@ -64,11 +64,13 @@ _STRICTNESS: Final = (FailureAction.CONTINUE, FailureAction.PAUSE, FailureAction
 
 
 class LiveRecords(Mapping[str, V]):
-    """A lazy, read-only mapping over the records in a view.
+    """A read-only mapping that looks up each record in the view on demand.
 
-    It avoids copying the view, which may have 100,000 secrets when only a few are needed. As with
-    any read of a view, results are valid only until the next `await`. `find` returns the value for
-    an id, or None. `ids` yields all ids that may have a value.
+    This avoids copying, say, 100,000 secrets when only a few are needed. The view can change at any
+    `await`, so do not rely on a result after that.
+
+    The constructor takes two functions. `find` returns the value for an id, or None. `ids` yields
+    the ids to try when iterating.
     """
 
     def __init__(self, find: Callable[[str], V | None], ids: Callable[[], Iterator[str]]) -> None:
@@ -126,10 +128,10 @@ class Facts:
     is_awaited: Callable[[str], bool] = lambda _node_id: False
     """A function that says whether a node has yet to reconnect after a restore or recovery."""
     returned_at: Callable[[deliveries.RolloutTarget], float] = lambda _create_target: 0.0
-    """A function that returns when a task's node reconnected after a restore or recovery.
+    """A function that returns when a target's node reconnected after a restore or recovery.
 
-    The task's timeout starts again at that time. This matters only for a task that was sent the
-    change before the restore, so the function returns 0 for other tasks.
+    If the restore interrupted the task's update, the task's timeout restarts at that time. For any
+    other task, the function returns 0.
     """
     ownership: Ownership | None = None
     """Determines which services belong to teams other than the secret's owner.
@@ -138,7 +140,10 @@ class Facts:
     """
 
     def followers(self, rollout: deliveries.RolloutRecord) -> frozenset[ServiceId]:
-        """Return the services whose health and update policy this rollout ignores."""
+        """Return the ids of other teams' services that are not allowed to block `rollout`.
+
+        They only follow the change: their health checks and update policies are ignored.
+        """
         if self.ownership is None:
             return frozenset()
         return self.ownership.followers(rollout, (target.service_id for target in rollout.targets))
@@ -319,14 +324,13 @@ AT_ONCE: Final = PolicyChange(at_once=True)
 def policy_for(
     specs: Iterable[ServiceSpec], change: PolicyChange = UNCHANGED
 ) -> UpdatePolicy | None:
-    """Return the update policy for a rollout to the services that have `specs`.
+    """Combine the update policies of several services into the policy for one rollout.
 
-    A new secret version can affect several services. The strictest settings among their policies
-    then apply to all of them, unless `change` overrides a setting
-    (docs/how-to/grow.md#roll-out-safely).
+    `specs` holds the settings of the affected services. For each option, the strictest value wins,
+    unless `change` overrides it (docs/how-to/grow.md#roll-out-safely).
 
-    Returns None if all tasks can simply be updated at once, without health checks. Raises
-    InvalidRequest if a value in `change` is out of range.
+    Returns None if all tasks can be updated at once, without health checks. Raises InvalidRequest
+    if a value in `change` is out of range.
     """
     if change.at_once:
         return None
@@ -391,12 +395,14 @@ def new_primary(
     by: str,
     change: PolicyChange = UNCHANGED,
 ) -> NewPrimary:
-    """Return the write steps and the rollout that change a secret's primary version.
+    """Prepare the writes that switch a secret's primary version and start its rollout.
 
-    `stored` is the secret's current record, and `after` is the record with the new primary version.
-    `by` names who requested the change. Manual rotations, scheduled rotations and rollbacks all use
-    this function. If the version is new, the caller must store its value in the same transaction.
-    If the version already exists and its value is damaged, IntegrityError is raised.
+    Every rotation and `secret rollback` uses this. `stored` is the secret's record before the
+    switch, and `after` is the record afterwards. `by` names who asked for the switch. `change`
+    overrides the services' update policies.
+
+    The writes do not include a new version's value; store that in the same transaction. Raises
+    IntegrityError on a switch to an existing version whose value is damaged.
     """
     if reason := describe_damaged_value(view, stored.record, after.primary.number):
         raise IntegrityError(reason)
@@ -414,7 +420,7 @@ def new_primary(
 _PROVEN: Final = frozenset(
     {deliveries.TargetState.DONE, deliveries.TargetState.GONE, deliveries.TargetState.UNREACHABLE}
 )
-"""The task states that are acceptable when `_is_proven` decides whether a rollout succeeded."""
+"""The task states that do not count against a rollout's success (see `_is_proven`)."""
 
 
 def create_for_rotation(
@@ -498,11 +504,15 @@ def create_for_update(
     by: str,
     change: PolicyChange = UNCHANGED,
 ) -> deliveries.RolloutRecord:
-    """Create the rollout that delivers a service's new spec to its tasks.
+    """Create the rollout that delivers a service's new settings to its tasks.
 
-    `before` is the service's old record, or None for a new service. A new service is delivered to
-    all tasks at once. So is a change that does not affect agents, such as a new replica count,
-    unless an earlier update is still in progress.
+    `before` and `after` are the service's old and new records. `by` names who made the update, and
+    `change` overrides the update policy. In two cases the policy is ignored, and all tasks are
+    updated at once:
+
+    - The service is new (`before` is None).
+    - Only settings that agents never see have changed, such as the number of replicas, and no
+      earlier update is still in progress.
     """
     service_id = ServiceId(after.id)
     unfinished = _find_holding_rollout(view, service_id)
@@ -569,10 +579,10 @@ def _create_target(
 
 
 def _unless_good(number: int, good: int) -> int | None:
-    """Return a task's old version or spec number for storing, or None if it equals `good`.
+    """Return `number`, or None if it equals `good`.
 
-    Most tasks start from `good`, the last successful version or spec. The rollout stores that
-    number once, so only the exceptions are stored per task.
+    A rollout records which version or spec each task had at the start. For most tasks that is
+    `good`, the last one known to work, so None stands for that default.
     """
     return None if number == good else number
 
@@ -598,10 +608,10 @@ def _is_proven(rollout: deliveries.RolloutRecord) -> bool:
 
 
 def _find_good_version(view: View, secret_id: SecretId, left: VersionNumber) -> VersionNumber:
-    """Return the secret's last known good version, which a rollback should restore.
+    """Return the secret's last version known to work, which a rollback should restore.
 
-    This is normally `left`, the primary version that is being replaced. If the rollout of `left`
-    has not succeeded yet, the version from before that rollout is returned.
+    Normally that is `left`, the outgoing primary version. But if `left` is itself still being
+    rolled out and has not succeeded yet, its predecessor is returned.
     """
     unfinished = _find_holding_rollout(view, secret_id)
     if unfinished is None or _is_proven(unfinished):
@@ -610,9 +620,9 @@ def _find_good_version(view: View, secret_id: SecretId, left: VersionNumber) -> 
 
 
 def took_back_previous(view: View, service: ServiceRecord) -> bool:
-    """Return whether the service's current spec was restored by rolling back a failed rollout.
+    """Return whether the service's previous update was undone by rolling back its rollout.
 
-    Returns False once the record of that rollout has been deleted as too old.
+    This relies on the rollout's record, so the result becomes False once that record is cleaned up.
     """
     return any(
         stored.record.service_id == service.id
@@ -624,11 +634,11 @@ def took_back_previous(view: View, service: ServiceRecord) -> bool:
 def _find_good_spec(
     unfinished: deliveries.RolloutRecord | None, left: deliveries.EarlierSpec
 ) -> deliveries.EarlierSpec:
-    """Return the service's last known good spec, which a rollback should restore.
+    """Return the service's last spec known to work, which a rollback should restore.
 
-    This is normally `left`, the spec that is being replaced. But that spec may still be rolling
-    out, and `unfinished` is then its rollout. Unless that rollout has already succeeded on all
-    reachable tasks, the spec from before it is returned.
+    Normally that is `left`, the outgoing spec. But if `left` is itself still being rolled out and
+    has not succeeded yet, its predecessor is returned. `unfinished` is the rollout of `left`, or
+    None if it has ended.
     """
     if unfinished is None or _is_proven(unfinished):
         return left
