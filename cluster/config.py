@@ -216,7 +216,7 @@ def _text_of(key: str, value: object) -> str:
 
 
 def _parse_with_name(key: str, read: Callable[[str], _T], value: str) -> _T:
-    """Parse a value with `read`, and put the setting's name before any error message."""
+    """Return `read(value)`, and prefix any error message with `key`, the setting's name."""
     try:
         return read(value)
     except InvalidRequest as error:

@@ -53,7 +53,10 @@ def relative_time(time: str, now_s: float) -> str:
 
 
 def rough_period(seconds: float) -> str:
-    """Format a duration in the largest unit that fits at least twice, such as `3 hours`."""
+    """Format a duration as a rounded number with a single unit, such as `3 hours`.
+
+    Hours and larger units are used only from two upwards, so 90 minutes stay `90 min`.
+    """
     for unit, unit_s in _AGES_S:
         if seconds >= 2 * unit_s:
             return f"{round(seconds / unit_s)} {unit}"

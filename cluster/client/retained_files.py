@@ -13,17 +13,17 @@ from strongroom.cluster.protocol.errors import ClusterError
 from strongroom.cluster.protocol.name_lists import join_first
 
 SEEING_ALL: Final = frozenset({"admin", "auditor"})
-"""The roles that see nodes, operators and the audit log."""
+"""The operator roles that may see everything, including nodes, operators and the audit log."""
 _NAMED: Final = 10
 
 
 def find_holders(
     listed: LostList, *, secret: str = "", service: str = "", node: str = ""
 ) -> dict[str, set[str]]:
-    """Map the name of each secret with lost versions to the nodes that still have them.
+    """Return which nodes still have lost versions, as a set of node names for each secret name.
 
-    `listed` is the manager's list of lost versions. `secret` (a name or id), `service` and `node`
-    are optional filters.
+    `listed` is the manager's response with all lost versions. Pass `secret` (a name or id),
+    `service` or `node` to limit the result to that object.
     """
     holders: dict[str, set[str]] = {}
     for row in listed["lost"]:

@@ -12,7 +12,7 @@ _OVER: Final = frozenset({"done", "gone", "back"})
 def is_rollback(rollout: Rollout) -> bool:
     """Return whether a rollout takes a secret back to an older version.
 
-    Undoing an unfinished rollout counts too. In that case, `rollout["before"]` is None.
+    The result is also True for a rollout that undoes an unfinished rollout of the secret.
     """
     if rollout.get("what") != "rotate" or "before" not in rollout:
         return False
@@ -57,8 +57,8 @@ def list_missing(progress: RolloutProgress) -> list[str]:
 def describe_failed_program(progress: RolloutProgress) -> str:
     """Return a message if a rollout was paused because a program failed with the new value.
 
-    The message says how to recover. Returns "" if the rollout is not paused, or if it has an update
-    policy.
+    The message says how to recover. This function handles only rollouts without an update policy.
+    It returns "" for the others, and for any rollout that is not paused.
     """
     if progress.get("state") != "paused" or progress.get("policy"):
         return ""
@@ -71,11 +71,11 @@ def describe_failed_program(progress: RolloutProgress) -> str:
 
 
 def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
-    """Describe where a rollout was paused and why, such as "on 2 of 3 nodes: REASON".
+    """Describe how far a paused rollout got and why it paused: "on 2 of 3 nodes: REASON".
 
-    The count includes only nodes where the change works. But pausing does not undo deliveries. So
-    if a task failed, the text also names the nodes that got the change without confirming that it
-    works.
+    The first number counts the nodes where the change works. Other nodes may have received the
+    change too, and pausing does not take it back. If a task has failed, the text names those nodes
+    as well.
     """
     text = f"on {describe_reach(progress)}: {reason}"
     targets = progress["targets"]
@@ -87,7 +87,10 @@ def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
 
 
 def describe_revoked(version: int | None, repair: str) -> str:
-    """Return a warning that `version` was revoked. `repair` is the command to suggest."""
+    """Return a warning that logins fail because a version of a secret has been revoked.
+
+    `repair` is the command that gives the secret a working value. The warning suggests it.
+    """
     return (
         f"version {version} was revoked, so logins with it fail; to replace it with a value that "
         f"works, run `{repair}`"
@@ -124,7 +127,10 @@ def describe_left_behind(progress: RolloutProgress) -> str:
 
 
 def list_not_notified(progress: RolloutProgress) -> list[str]:
-    """Return a warning for each task whose programs do not use the change yet."""
+    """Return a warning for each task whose programs have not been notified of a change yet.
+
+    Until they are notified, for example by a signal or a restart, they may use the old value.
+    """
     return _shortened(
         [
             f"a notification is outstanding on {task['node']} "

@@ -11,9 +11,9 @@ from strongroom.cluster.protocol.api import rotations as api
 
 QUEUED: Final = "queued"
 _UNDER_WAY: Final = frozenset({"due", "failing", "waiting"})
-"""The states of a revocation that is in progress.
+"""The states of an old version's revocation that is due, but has not succeeded yet.
 
-A revocation that is postponed until the overlap ends does not count.
+The state "overlap" is not included, because the version is meant to stay valid during that time.
 """
 
 
@@ -30,10 +30,11 @@ def describe_queue(name: str, started: api.RotationStarted) -> str:
 def own_rotation(
     progress: api.RotationStatus | None, started: api.RotationStarted
 ) -> api.Rotation | None:
-    """Return the state of the secret rotation that this client requested.
+    """Return the rotation in `progress` if it is the rotation that this client requested.
 
-    `started` is the response to the request. Returns None if the rotation is still queued, or if
-    `progress` describes a different rotation.
+    `progress` is the secret's current rotation status, and `started` is the manager's response to
+    this client's request. Returns None if the requested rotation is still queued, or if `progress`
+    describes another rotation.
     """
     rotation = progress.get("rotation") if progress is not None else None
     if rotation is None:
@@ -55,7 +56,8 @@ def is_still_queued(progress: api.RotationStatus, started: api.RotationStarted) 
 def is_over(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
     """Return whether a command can stop waiting for the secret rotation that it requested.
 
-    After a successful rotation, the command also waits for the revocations that are due.
+    `started` is the manager's response to that request, and `progress` is the current status. After
+    a successful rotation, the result stays False while an old version is due to be revoked.
     """
     rotation = own_rotation(progress, started)
     if rotation is None:
@@ -74,7 +76,10 @@ def is_over(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
 def _list_owed_revocations(
     progress: api.RotationStatus, rotation: api.Rotation
 ) -> list[api.OwedRevocation]:
-    """Return the outstanding revocations of versions older than the rotation's new version."""
+    """Return the revocations that are still outstanding for a secret's old versions.
+
+    A version counts as old if it precedes the version that `rotation` created.
+    """
     version = rotation.get("version") or 0
     return [
         revocation
@@ -89,9 +94,11 @@ def describe_result(
     rotation: api.Rotation,
     revoked: list[api.RevokedVersion],
 ) -> Iterator[str]:
-    """Yield lines that report the state of a rotated secret's new version and old versions.
+    """Yield the lines that report the result of a secret's rotation.
 
-    `where` completes the sentence "version N is ...", for example with "in place on 2 of 2 nodes".
+    The first line is "version N is ", followed by the text in `where`, such as "in place on 2 of 2
+    nodes". Further lines name the old versions in `revoked`, and the old versions that are still in
+    their overlap.
     """
     yield f"version {rotation['version']} is {where}{_describe_login(rotation)}"
     for revocation in revoked:
@@ -121,9 +128,13 @@ def _not_checked(check: api.LoginCheck) -> str:
 def describe_remains(
     progress: api.RotationStatus, rotation: api.Rotation, revoked: list[api.RevokedVersion]
 ) -> Iterator[str]:
-    """Yield warnings if old credentials still work at the third party after a rotation.
+    """Yield warnings about access that remains at the third party after a rotation.
 
-    The warnings cover unrevoked versions, open login sessions and other valid passwords.
+    There is a warning for each of these:
+
+    - An old version has yet to be revoked.
+    - A version in `revoked` may still have open login sessions.
+    - The account accepts other passwords too.
     """
     for owed in _list_owed_revocations(progress, rotation):
         if owed.get("state") != "overlap":

@@ -38,9 +38,11 @@ def references_of(spec: ServiceSpec) -> list[ReferenceDraft]:
 def find_removed(references: Sequence[ReferenceDraft], name: str) -> list[ReferenceDraft]:
     """Return the references that `--secret-rm NAME` or `--config-rm NAME` should remove.
 
-    `name` is first taken as the name of a secret or config. If nothing matches, it is taken as a
-    file name. For example, if the secret `db` is replaced by `db2` with the file name `db`,
-    removing `db` must select only the old secret.
+    `name` is compared with the names of the secrets or configs. Only if none matches is it compared
+    with the file names.
+
+    The order matters when one update replaces the secret `db` with `db2`, and keeps the file name
+    `db`. Removing `db` must then leave the new reference alone.
     """
     return [found for found in references if found.source == name] or [
         found for found in references if (found.target or found.source) == strip_directory(name)

@@ -8,9 +8,10 @@ if TYPE_CHECKING:
 
 
 def with_delivery_names(entry: "AuditLogEntry") -> "AuditLogEntry":
-    """Return an audit entry that shows the names, not the ids, of delivered secrets and nodes.
+    """Return an audit entry with readable names, if the entry records a delivery to a node.
 
-    Ids whose names are unknown, and entries that are not about a delivery, stay unchanged.
+    The ids of the node and the delivered secrets are replaced by their names, where known. Other
+    entries are returned unchanged.
     """
     delivery = entry.get("delivery")
     if delivery is None:

@@ -29,9 +29,11 @@ TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 _PERSON: Final = re.compile(r"spiffe://[^/ ]+/(operator|manager|node)/")
 _GAP: Final = "  "
 _FEW: Final = 4
-"""The number of rows that counts as "few" when a table is fitted to the terminal.
+"""The threshold in three rules for fitting a table to the terminal.
 
-It also serves as a ratio: a column is mostly empty if at most one row in four has a value.
+- A column is mostly empty if at most one row in four has a value.
+- A removed column with at most four values can be printed below the rows.
+- A value that all rows share is printed only once if there are at least four rows.
 """
 
 _NAMING: Final = {"ID", "NAME", "NODE", "SECRET", "SERVICE"}
@@ -85,14 +87,20 @@ class _Column:
     place: _Place = _Place.TABLE
 
     def texts(self, width: int | None = None) -> list[str]:
-        """Return each cell as text, shortening lists to `width` where possible if it is given."""
+        """Return the text of each cell in this column.
+
+        If `width` is given, a list that is wider than that is shortened, as in "a, b and 9 more".
+        """
         return [
             ", ".join(items) if width is None else terminal.fit_names(items, width)
             for items in self.cells
         ]
 
     def measure(self, width: int | None = None) -> int:
-        """Return the width that this column needs, with lists shortened to `width`."""
+        """Return the width of this column's widest cell, or of its heading if that is wider.
+
+        If `width` is given, lists in the cells are first shortened to fit that width.
+        """
         return max(map(terminal.text_width, [self.heading, *self.texts(width)]))
 
 
@@ -101,6 +109,9 @@ def describe(heading: str, value: object, *, exact: bool = False) -> list[str]:
 
     A list or mapping gives one string per item, a scalar gives one string, and an unset value gives
     an empty list.
+
+    `heading` is the name of the field's column, and selects the format. If `exact` is true, times
+    are absolute instead of relative.
     """
     match value:
         case None | "" | "-":
@@ -130,7 +141,10 @@ def _describe_one(heading: str, value: object, *, exact: bool) -> str:
 
 
 def paint(heading: str, text: str) -> terminal.Span:
-    """Return a cell's `text` as a `Span`, coloured if its column shows states."""
+    """Return the text of a table cell together with its colour.
+
+    `heading` identifies the cell's column. Only states, such as "ready" or "failed", are coloured.
+    """
     if heading == "TASKS" and "failing" in text:
         return terminal.Span(text, terminal.Tone.BAD)
     return terminal.Span(
@@ -200,7 +214,7 @@ def _place_columns(columns: Sequence[_Column], room: int, *, exact: bool) -> Non
 
 
 def _rank(column: _Column) -> tuple[object, ...]:
-    """Return a column's sort key, which decides what is removed first from a wide table."""
+    """Return a column's sort key. If a table is too wide, the lowest key is removed first."""
     heading = column.heading
     minor = _MINOR.index(heading) if column.is_minor else len(_MINOR)
     is_cheap = _is_rare(column) or _is_shared(column)
@@ -229,7 +243,8 @@ def _is_shared(column: _Column) -> bool:
 def _widen_lists(columns: Sequence[_Column], room: int) -> None:
     """Use a table's spare width to widen the columns whose lists were shortened.
 
-    The columns that need the least extra width are widened first.
+    `room` is the total width available to the table. The columns that need the least extra width
+    are widened first.
     """
     for column in sorted(columns, key=lambda candidate: candidate.measure() - candidate.width):
         column.width = column.measure(column.width + max(_measure_spare_width(columns, room), 0))
@@ -268,7 +283,11 @@ def _print_rows(columns: Sequence[_Column], indent: str) -> None:
 
 
 def _print_common_notes(notes: Sequence[tuple[str, str]], rows: int, indent: str) -> None:
-    """Print the fields that several rows have in common, as a sentence."""
+    """Print a note below some table rows, such as "in the 3 rows above, STATE is ready".
+
+    `notes` holds (heading, value) pairs from columns that did not fit in the table. `rows` is the
+    number of rows that share these values.
+    """
     parts: list[terminal.Span] = []
     for heading, text in notes:
         opening = "and" if parts else f"in the {rows} rows above,"
