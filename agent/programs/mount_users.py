@@ -17,9 +17,9 @@ from strongroom.agent.programs.processes import is_job
 
 @dataclass(frozen=True, slots=True)
 class MountUser:
-    """A mount in another mount namespace, together with a process that sees it.
+    """A process outside the agent's mount namespace, and one mount that the process uses.
 
-    The process is the one with the lowest pid in that namespace.
+    Many processes can share a namespace. The one with the lowest pid represents them all.
     """
 
     process: Path
@@ -62,7 +62,10 @@ class MountUsers:
                     self._by_device[mount.device].append(MountUser(process, mount))
 
     def of(self, device: int) -> list[MountUser]:
-        """Return the mounts of `device` in other mount namespaces, including inherited mounts."""
+        """Return the users of the tmpfs with the device number `device` in other namespaces.
+
+        This includes namespaces that merely inherited the mount from the host.
+        """
         return self._by_device.get(device, [])
 
 

@@ -45,7 +45,10 @@ class MountWatch:
         """
         self._known = {path.stat().st_dev, os.fstat(self._parent).st_dev}
         self._looks = 0
-        """The number of calls to `look` since SIGTERM was sent, including the one that sent it."""
+        """Counts the calls to `look` from the moment SIGTERM is sent, to time the SIGKILL.
+
+        It is 0 as long as no SIGTERM has been sent.
+        """
 
     @property
     def has_terminated_program(self) -> bool:

@@ -25,15 +25,18 @@ from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, 
 
 _PERIOD_S: Final = 0.25
 _REPEAT_S: Final = 30.0
-"""How often the agent reports again which programs cannot load new secret values.
+"""The interval for resending the list of programs that never get new secret values.
 
-The report (`ServiceResult.fixed_programs`) is repeated because managers discard it while the
-cluster is being upgraded.
+These programs have their secrets in environment variables. The list must be resent because managers
+discard it while the cluster is being upgraded.
 """
 
 
 class ContainerNotices(NamedTuple):
-    """The two methods of `VolumeDriver` that report on containers."""
+    """The callbacks through which `Notices` asks the Docker plugin about containers.
+
+    See the methods of the same names in `VolumeDriver`.
+    """
 
     find_notices: Callable[[], dict[str, set[str]]]
     find_containers: Callable[[Callable[[str], bool]], Iterable[tuple[str, str]]]
@@ -58,15 +61,17 @@ class Notices:
         self._on_change = on_change
         self._of_starts: dict[str, str] = {}
         self._fixed: dict[str, dict[str, tuple[str, ...]]] = {}
-        """For each service id, the programs that keep the secret values that they started with.
+        """The programs whose secrets are fixed in environment variables, keyed by service id.
 
-        They are reported as `ServiceResult.fixed_programs`, which does not delay a rollout.
+        They are not restarted on a change, so they never get new values. Managers are told about
+        them in `ServiceResult.fixed_programs`, but a rollout does not wait for them.
         """
         self._look_at_s = self._repeat_at_s = 0.0
         self._reported: dict[str, tuple[int, int, OnChangeResult] | None] = {}
-        """For each service id, the last report sent: (connection id, spec number, result).
+        """The last notice sent for each service id, as (connection id, spec number, report).
 
-        A manager forgets the result when the agent reconnects or the service's settings change.
+        The notice must be sent again if the connection or the service's settings (spec) change,
+        because the manager then forgets it.
         """
 
     @property
@@ -100,7 +105,10 @@ class Notices:
                 self._follow_failure(service, starts.get(service_id, []))
 
     def _follow_failure(self, service: ServiceAssignment, starts: list[Start]) -> None:
-        """Keep reporting a service's failed restart until a new program of the service runs."""
+        """Keep reporting a service's failed restart until a new program of the service runs.
+
+        `starts` has the records that `exec` wrote when it started the service's programs.
+        """
         service_id = service.service_id
         parts = notices.parts_of(self._get_notice(service_id))
         if notices.RESTART_FAILED in parts:
@@ -139,7 +147,11 @@ class Notices:
         return self.restarting != before
 
     def add_to(self, results: Iterable[ServiceResult]) -> tuple[ServiceResult, ...]:
-        """Return copies of `results` with the fields `notice` and `fixed_programs` filled in."""
+        """Add each service's notice to `results`, the entries of an acknowledgement to a manager.
+
+        Returns modified copies. The copies also list the programs that never get new secret values
+        (`fixed_programs`).
+        """
         completed = []
         for result in results:
             notice = self._get_notice(result.service_id)
@@ -152,10 +164,10 @@ class Notices:
         return tuple(completed)
 
     def results(self, connection_id: int, *, failures_only: bool) -> tuple[OnChangeResult, ...]:
-        """Return the services' notices that are new on this connection, and mark them as sent.
+        """Return the notices that must be sent on `connection_id`, and mark them as sent.
 
-        A notice says why a service's programs do not use the current files yet. Set `failures_only`
-        for an older manager, which would show every notice as a failure.
+        Some notices describe a failure, and others only a delay. Managers of older releases would
+        show both kinds as failures, so pass `failures_only=True` for such a manager.
         """
         news = []
         known = {*self._reported, *self._of_starts, *self._of_containers, *self._on_change.owed}

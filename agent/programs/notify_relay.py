@@ -65,8 +65,9 @@ class NotifyRelay:
     def relay(self) -> None:
         """Relay the program's queued sd_notify messages to systemd.
 
-        The kernel closes any file descriptors attached to the messages, so a program that waits in
-        sd_notify_barrier(3) continues.
+        File descriptors that are attached to a message are closed instead of relayed. This also
+        makes sd_notify_barrier(3) work: it sends a descriptor, and waits until the receiver closes
+        it.
         """
         with suppress(OSError):
             for _ in range(_BATCH):

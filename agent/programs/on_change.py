@@ -42,7 +42,7 @@ InPlace = Callable[[], Mapping[str, ServiceAssignment]]
 
 
 class _Debt(msgspec.Struct):
-    """An undelivered notification that tells a service that its files have changed."""
+    """A signal or on-change command that the agent still owes a service whose files changed."""
 
     programs: frozenset[str]
     """The identities (pid and start time) of the programs that ran when the files changed."""
@@ -85,9 +85,9 @@ class OnChange:
         self._file = file
         saved = load_state(file, dict[str, _Debt]) or {}
         self._services = {i: service for i, service in in_place().items() if i in saved}
-        """The assignment of each service with a pending notification, keyed by service id.
+        """The services that must still be notified, keyed by service id.
 
-        Each assignment dates from the moment when the service's files changed.
+        These are snapshots, with which `follow` detects that a service has been changed since.
         """
         self._debts = {i: saved[i] for i in self._services}
         self._saved = msgspec.json.encode(saved)
@@ -123,11 +123,12 @@ class OnChange:
             )
 
     def follow(self) -> None:
-        """Cancel a service's pending notification if it was removed, renamed or given new ids.
+        """Update the pending notifications after services were changed or removed.
 
-        The ids are its uid and gid. Call this immediately after each change of the mounts.
-        Otherwise a notification could reach a new service that has the name, uid and path of a
-        removed service.
+        A notification is cancelled if its service was removed or renamed, or has a new uid or gid.
+
+        Call this immediately after each change of the mounts. Otherwise a notification could reach
+        the wrong service: a new service can reuse the name, uid and path of a removed service.
         """
         services = self._in_place()
         for service_id, before in list(self._services.items()):
@@ -209,12 +210,13 @@ class OnChange:
         debt: _Debt,
         handles: Callable[[Program, signal.Signals], bool],
     ) -> None:
-        """Send the service's on-change signal to the programs that have not received it yet.
+        """Send the service's on-change signal to the programs in `debt` that still need it.
 
-        HUP, USR1 and USR2 go only to programs that handle the signal, because it would kill other
-        programs, such as a backup or a shell. Skipping a program is not an error if another program
-        handles the signal. TERM, INT and QUIT are meant to end programs, so they go to every
-        program.
+        HUP, USR1 and USR2 would kill a program that has no handler, such as a backup or a shell. So
+        they are sent only if `handles(program, signal)` is true. It is enough if one of the
+        service's programs handles the signal.
+
+        TERM, INT and QUIT are meant to end programs, so they go to every program.
         """
         number = signal.Signals[_signal_name(service)]
         waiting = set()
@@ -279,7 +281,7 @@ def _identity(service: ServiceAssignment) -> tuple[str, int, int]:
 
 
 def _get_method(service: ServiceAssignment) -> tuple[str, tuple[str, ...], float]:
-    """Return a service's on-change signal, on-change command and command timeout."""
+    """Return how a service wants to be notified: (signal, command, timeout of the command)."""
     return service.on_change_signal, service.on_change_command, service.on_change_timeout_s
 
 

@@ -128,10 +128,13 @@ class Captured:
     def __init__(
         self, copier: int, reports: int, originals: Mapping[int, int], *, is_job: bool
     ) -> None:
-        """Create a handle on the output-copying process whose pid is `copier`.
+        """Create a handle on the process that copies the output.
 
-        `originals` maps each redirected file descriptor (1 or 2) to a duplicate that was made
-        before the redirection.
+        - `copier` is the pid of that process.
+        - `reports` is the pipe on which it reports progress and errors.
+        - `originals` has duplicates of the original stdout (key 1) and stderr (key 2), to restore
+          them.
+        - `is_job` says whether the program runs under `exec --job`.
         """
         self._copier = copier
         self._reports = reports
@@ -141,9 +144,11 @@ class Captured:
     def finish(self, *, was_signalled: bool) -> int:
         """Restore standard output and error, and wait until the remaining output is copied.
 
-        Return 0, or a non-zero exit code if output was lost. The wait normally has a timeout. But
-        if a job (`exec --job`) ended without a signal, the wait is unlimited, because a slow reader
-        such as `less` may still want the output.
+        Return 0, or a non-zero exit code if output was lost.
+
+        The wait has a timeout, except under `exec --job`, where a slow reader such as `less` may
+        still want the output. If a signal killed the program (`was_signalled`), there is always a
+        timeout.
         """
         for number, original in self._originals.items():
             os.dup2(original, number)
@@ -185,10 +190,12 @@ class Captured:
 def capture(
     launch: Launch, groups: Sequence[Sequence[int]], run: Callable[[Copier], None] = Copier.run
 ) -> Captured:
-    """Fork a process that copies output, and redirect the standard streams to that process.
+    """Redirect this process's output into pipes, and fork a process that copies from them.
 
-    Each item of `groups` lists the file descriptors that share one pipe. The calling process must
-    be single-threaded, and must not have changed its namespaces yet.
+    `groups` says which streams share a pipe. For example, `[[1, 2]]` puts stdout and stderr into
+    one pipe, and `[[1], [2]]` gives each its own. The forked process calls `run`.
+
+    The calling process must be single-threaded, and must not have changed its namespaces yet.
     """
     pipes = [(*os.pipe(), streams) for streams in groups]
     reports, reporting = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)

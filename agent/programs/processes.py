@@ -45,9 +45,11 @@ class Program(NamedTuple):
     identity: str
     """The pid and start time, as `identify` returns them."""
     masked: int
-    """A bit mask of the signals that seem handled only because the program blocks all signals.
+    """A bit mask of the signals in `handled` that the program might not really handle.
 
-    Shells and the C library briefly block all signals around each fork.
+    A blocked signal normally counts as handled. But shells and the C library briefly block all
+    signals around each fork. So if all signals are blocked, those without a handler are listed
+    here.
     """
 
     def handles(self, number: signal.Signals) -> bool:
@@ -55,7 +57,11 @@ class Program(NamedTuple):
         return bool(self.handled >> (number - 1) & 1)
 
     def surely_handles(self, number: signal.Signals) -> bool:
-        """Like `handles`, but ignore signals that may be blocked only briefly during a fork."""
+        """Return whether the program certainly handles the signal `number`.
+
+        This is stricter than `handles`. A program that blocks all signals may just be in the middle
+        of a fork, so that does not count here.
+        """
         return bool((self.handled & ~self.masked) >> (number - 1) & 1)
 
 
@@ -81,19 +87,19 @@ def mark_as_job() -> None:
 
 
 def is_job(supervisor: Path) -> bool:
-    """Return whether the process at /proc/PID supervises a job, such as `exec --job`.
+    """Return whether a process supervises a job, such as a command under `exec --job`.
 
-    Raises OSError if the process has exited.
+    `supervisor` is the process's /proc directory. Raises OSError if the process has exited.
     """
     return (supervisor / "comm").read_bytes().strip() == _JOB.encode()
 
 
 def programs_of(device: int, uid: int) -> Iterator[Program]:
-    """Yield the running programs of a service.
+    """Yield the running programs of the service that has the given `uid` and tmpfs.
 
-    `device` is the device number of the service's tmpfs. A path would be unreliable, because
-    another service may have taken it over. Each process's pidfd is opened before the process is
-    examined, so a reused pid is never mistaken for a program.
+    The tmpfs is identified by its device number, `device`, because another service could have taken
+    over its path. Each result has a pidfd, a file descriptor for the process. The pidfd is opened
+    before the process is examined, so it is safe even if the pid is reused.
     """
     for entry in _list_processes(uid):
         with suppress(OSError, LookupError), linux.closing(open_pidfd(int(entry.name))) as pidfd:
@@ -136,9 +142,11 @@ def _list_processes(uid: int) -> list[Path]:
 
 
 def open_namespace(device: int, uid: int) -> int | None:
-    """Return a pidfd of the service's oldest program under `exec`, or None if none runs.
+    """Return a file descriptor (pidfd) for entering the pid namespace of a service's program.
 
-    The oldest program is taken to be the server, because later programs are usually tools.
+    The service is identified by its `uid`, and by `device`, the device number of its tmpfs. Returns
+    None if no program of the service runs under `exec`. If several do, the oldest is chosen: it is
+    usually the main application, and the later ones are tools.
     """
     first: tuple[int, int] | None = None
     for program in programs_of(device, uid):
@@ -181,7 +189,10 @@ def read_start_time(process: Path) -> int:
 
 
 def read_handled(process: Path, facts: dict[str, list[str]]) -> int:
-    """Return the mask of the signals that a process catches, blocks or waits for."""
+    """Return a bit mask of the signals that a process catches, blocks or waits for.
+
+    `process` is its /proc directory, and `facts` is its status file, as parsed by `read_status`.
+    """
     for thread in (process / "task").iterdir():
         # The kernel shows no signal of sigwait(3) as blocked while a thread waits in it.
         with suppress(FileNotFoundError, ProcessLookupError):
