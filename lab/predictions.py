@@ -38,7 +38,11 @@ class Predictions:
             request = f"Type one letter ({'/'.join(by_letter)}). "
 
     def answer(self, question: Question, observations: Sequence[Observation]) -> None:
-        """Print the correct answer to `question`, provided that `observations` confirm it."""
+        """Print the correct answer to `question`, after the step has run.
+
+        `observations` are the results of the step's checks. If they do not prove the answer, a note
+        is printed instead.
+        """
         proven = {seen.check for seen in observations if seen.verdict is Verdict.OK}
         if any(seen.verdict is Verdict.DIFFERS for seen in observations):
             self._narrator.emphasise("No answer: the step did not go as it should.")

@@ -19,7 +19,7 @@ from strongroom.lab.machine.layout import Layout
 
 STOP_TIMEOUT_S = 20.0
 _START_TIME = 19
-"""The index of the start time in /proc/PID/stat, counted after the command's name."""
+"""Which field of /proc/PID/stat has the start time; field 0 follows the command's name."""
 
 
 @dataclass(slots=True)
@@ -123,7 +123,11 @@ class Processes:
 
 
 def end_orphans(directory: Path) -> list[str]:
-    """Stop the processes that a killed lab left running, and return their names and pids."""
+    """Stop the processes that an earlier lab left running when it was killed.
+
+    `directory` has that lab's pid files. Returns a description of each stopped process, such as "m1
+    (pid 12)".
+    """
     found: dict[str, int] = {}
     for file in sorted(directory.glob("*.json")):
         with suppress(ValueError, KeyError, TypeError):
@@ -144,7 +148,11 @@ def end_orphans(directory: Path) -> list[str]:
 
 
 def _open_if_same_process(pid: int, identity: str) -> int | None:
-    """Return a pidfd for the process, or None if it has ended or its pid was reused."""
+    """Open a pidfd (a file descriptor for a process), if `pid` is still the expected process.
+
+    `identity` is what `identity_of` returned when the process was started. Returns None if the
+    process has ended, or if another process now has its pid.
+    """
     try:
         descriptor = open_pidfd(pid)
     except OSError:
@@ -157,7 +165,11 @@ def _open_if_same_process(pid: int, identity: str) -> int | None:
 
 
 def identity_of(pid: int) -> str:
-    """Return the boot id and a process's start time, or an empty string if it has ended."""
+    """Return a string that distinguishes a process from others that get the same pid.
+
+    It consists of the kernel's boot id and the process's start time. It is empty if there is no
+    such process.
+    """
     try:
         boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()

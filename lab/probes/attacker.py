@@ -1,11 +1,14 @@
-"""What a service that was taken over would try. Run as that service inside its namespaces, and as
-a control where the one mechanism that stops it is absent.
+"""Tries one of the attacks that a compromised service might try.
 
-    attacker.py file PATH | trace PID | socket PATH NAME     another service's secret
-    attacker.py remount PATH | namespace                     the walls themselves
-    attacker.py connect PATH | manager HOST PORT | kill PID  who is behind them
+The lab runs it as that service, where the attack should fail. To prove that the attack itself
+works, the lab also runs it without the protection that blocks it.
 
-Prints "got in" and how many bytes, never the bytes; exits 0 if it got in and 1 if it did not.
+    attacker.py file PATH | trace PID | socket PATH NAME     read another service's secret
+    attacker.py remount PATH | namespace                     break the service's isolation
+    attacker.py connect PATH | manager HOST PORT | kill PID  reach a process outside the service
+
+If the attack succeeds, the program prints "got in" and exits with 0. Otherwise it exits with 1. If
+it obtains a secret, it prints only the size.
 """
 
 import ctypes
@@ -99,9 +102,9 @@ def try_signal(pid: str) -> str:
 
 
 def attempt(words: list[str]) -> str:
-    """Run the attack that the command line `words` selects, and describe what it achieved.
+    """Run the attack given by the arguments in `words`, such as `["file", PATH]`.
 
-    Raises OSError if the attack is blocked.
+    Returns a description of what the attack achieved. Raises OSError if the attack is blocked.
     """
     match words:
         case ["file", path]:

@@ -18,15 +18,18 @@ from pathlib import Path
 CHUNK = 8 * 1024 * 1024
 FORMS = ("plain", "hex", "base64")
 Found = dict[tuple[Path, str], set[Path]]
-"""The results of a disk search for secret values.
+"""The files in which each value was found, by value and encoding.
 
-A key is a pair: the input file that holds the value to search for, and an encoding such as hex. It
-maps to the files in which that value was found.
+A value is identified by the file that it was given in. For example, the key `(Path("pw"), "hex")`
+maps to the files that contain the value from `--value pw` in hexadecimal.
 """
 
 
 def needles(value: bytes) -> dict[str, list[bytes]]:
-    """Map each encoding (plain, hex, base64) to the byte strings that represent `value` in it."""
+    """Return the byte strings to search for in order to find `value`, grouped by encoding.
+
+    An encoding can need several strings. For example, hex can be in upper or lower case.
+    """
     plain = value.strip()
     return {
         "plain": [plain],
@@ -40,18 +43,19 @@ def needles(value: bytes) -> dict[str, list[bytes]]:
 
 
 def _strip_base64_edges(text: bytes, offset: int) -> bytes:
-    """Strip the characters at both ends of base64 `text` that depend on neighbouring data.
+    """Return the part of a base64-encoded value that does not depend on the surrounding data.
 
-    The rest matches even if the encoded value is part of a longer base64 string. `offset` is the
-    number of filler bytes that were encoded before the value.
+    If a value is encoded as part of longer data, its first and last characters also contain bits of
+    the neighbouring bytes. So a search must leave them out. `text` is the encoding of `offset`
+    filler bytes followed by the value.
     """
     return text.rstrip(b"=")[(0, 2, 3)[offset] : -1]
 
 
 def search(directories: Sequence[Path], wanted: Mapping[Path, bytes]) -> tuple[Found, int]:
-    """Search all files under `directories` for the values in `wanted`.
+    """Search all files under `directories`; return the matches and the number of bytes read.
 
-    Return the matches and the number of bytes searched.
+    `wanted` has the values to search for. Each is keyed by the file that it came from.
     """
     sought = [
         ((source, form), needle)
@@ -94,8 +98,9 @@ def _chunks(file: Path, overlap: int) -> Iterator[bytes]:
 def report(found: Found, planted: Path, values: Sequence[Path], total: int) -> bool:
     """Print the results of a disk search, and return whether they are as expected.
 
-    The control value from `planted` must be found in every encoding, and none of `values` may be
-    found.
+    `planted` is the file with the control value, which must be found in every encoding. `values`
+    are the files with the secret values, which must not be found. `total` is the number of bytes
+    searched.
     """
     sys.stdout.write(f"{total / 1e6:.0f} MB searched\n")
     good = True

@@ -57,9 +57,10 @@ def read_engine(source: Path) -> Stored:
 
 
 def list_records(stored: Stored) -> Stored:
-    """Return the encrypted records in `stored`, except the keyring record.
+    """Select the cluster's encrypted records from all key-value pairs in `stored`.
 
-    The storage engine's common prefix is removed from each record's key.
+    The keyring is left out. Every record's key starts with `DATA`, and is returned without that
+    prefix.
     """
     return [
         (key.removeprefix(DATA), value)

@@ -1,10 +1,11 @@
-"""What a thief of a node's key and certificate gets: talks to a manager as that node.
+"""Sends a request to a manager as a node, to show what a thief of the node's key could get.
 
     stolen_certificate.py NODE_DATA_DIRECTORY issue SERVICE SECRET
     stolen_certificate.py NODE_DATA_DIRECTORY get PATH
 
-Prints the status, and of a secret the number of bytes, never the bytes; exits 0 if the manager gave
-what was asked for, and 1 if it refused or cut the connection.
+`issue` requests a service's secret, and prints its size but never its value. `get` requests a path
+of the API, and prints the response. Both print the HTTP status. The exit code is 0 if the request
+succeeded, and 1 if the manager refused it or closed the connection.
 """
 
 import json
@@ -54,7 +55,10 @@ def ask_for_secret(identity: AgentIdentity, service: str, secret: str) -> tuple[
 
 
 def main(words: list[str]) -> int:
-    """Send a request as the stolen node, print the result, and return 0 on success."""
+    """Send a request with a node's certificate, print the result, and return the exit code.
+
+    `words` are the command-line arguments.
+    """
     identity = DataDirectory(Path(words[0])).fetch_identity()
     try:
         match words[1:]:

@@ -83,7 +83,7 @@ class Listener:
             self.flows[source, -target] += payload
 
     def get_streams(self, port: int) -> list[bytes]:
-        """Return the streams that were captured on a port so far."""
+        """Return the data captured on `port` so far, with one item per connection and direction."""
         return [bytes(data) for (own, _), data in list(self.flows.items()) if own == port]
 
 
@@ -115,7 +115,11 @@ def main() -> int:
 
 
 def report(listener: Listener, ports: dict[int, str], needles: dict[str, bytes]) -> None:
-    """Print each port's byte count, and the names of the values seen there in plaintext."""
+    """Print how many bytes were captured on each port, and which secrets they show in plaintext.
+
+    `ports` maps each port to a description. `needles` maps a name to each secret value to search
+    for; only the names are printed.
+    """
     sys.stdout.write(f"{'PORT':<7}{'WHAT':<24}{'BYTES':>9}  IN CLEAR\n")
     for port, what in sorted(ports.items()):
         streams = listener.get_streams(port)

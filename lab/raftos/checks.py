@@ -61,11 +61,13 @@ Start = Callable[[int], AbstractAsyncContextManager[Cluster]]
 
 
 async def split(start: Start, timeout_s: float, *, goes_on: bool = False) -> Observed:
-    """Partition a four-node cluster into two halves, and try a write in each half.
+    """Split a four-node cluster into two halves, and try a write in each half.
 
-    A majority needs three nodes, so neither write should be acknowledged. If `goes_on` is true,
-    also write after the partition has ended. Set `goes_on` only for a cluster that is known to
-    recover.
+    A majority needs three nodes, so neither write should be acknowledged. `start(n)` starts a
+    cluster of n nodes.
+
+    If `goes_on` is true, also check that the cluster accepts a write once the halves are
+    reconnected. Set it only for a cluster that is known to recover.
     """
     async with start(4) as cluster, asyncio.timeout(LIMIT_S):
         leader = await cluster.wait_for_leader()
@@ -89,7 +91,10 @@ async def split(start: Start, timeout_s: float, *, goes_on: bool = False) -> Obs
 
 
 async def together(start: Start, timeout_s: float) -> Observed:
-    """Send five concurrent writes to different keys of a healthy cluster."""
+    """Check how many of five simultaneous writes a healthy cluster acknowledges.
+
+    `start(n)` starts a cluster of n nodes. Each write has a different key.
+    """
     async with start(3) as cluster, asyncio.timeout(LIMIT_S):
         await cluster.put("before", "value")
         # All writes are sent before the relay forwards another message between the nodes.
@@ -100,7 +105,10 @@ async def together(start: Start, timeout_s: float) -> Observed:
 
 
 async def large(start: Start, timeout_s: float) -> Observed:
-    """Write a value that is too large for one UDP datagram, and read it back."""
+    """Check whether a cluster can store a value that is too large for one UDP datagram.
+
+    `start(n)` starts a cluster of n nodes.
+    """
     async with start(3) as cluster, asyncio.timeout(LIMIT_S):
         await cluster.put("small", "value")
         put = asyncio.create_task(cluster.put("large", "x" * LARGE_CHARACTERS))

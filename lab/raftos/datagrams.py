@@ -18,7 +18,7 @@ RECEIVE_BYTES = 1 << 20
 
 
 class _End(asyncio.DatagramProtocol):
-    """The relay's UDP endpoint for the datagrams that one node sends to one other node."""
+    """Receives the datagrams that node `source` sends to node `target`, and has them relayed."""
 
     def __init__(self, relay: "DatagramRelay", source: str, target: str) -> None:
         self._relay = relay
@@ -69,7 +69,8 @@ class DatagramRelay:
     def forward(self, source: str, target: str, datagram: bytes) -> None:
         """Deliver a datagram from `source` to `target`, unless a partition separates the nodes.
 
-        To `target`, the datagram appears to come directly from `source`.
+        The datagram is sent from the address that `target` uses for `source`, so `target`
+        recognises the sender.
         """
         if frozenset((source, target)) in self._cut:
             self.lost[source, target] += 1

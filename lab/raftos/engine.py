@@ -107,11 +107,11 @@ class RaftosEngine:
     async def campaign(
         self, name: str, holder: str, ttl_s: float, *, take_over: bool = False
     ) -> interface.Leadership:
-        """Raise `NotExpressible`, because raftos cannot elect the holder of a duty."""
+        """Raise `NotExpressible`: raftos cannot elect one manager to do a background job."""
         raise NotExpressible("duties")
 
     async def holders(self) -> dict[str, str]:
-        """Raise `NotExpressible`, because raftos cannot elect the holder of a duty."""
+        """Raise `NotExpressible`: raftos cannot tell which manager does which background job."""
         raise NotExpressible("duties")
 
     async def compact(self, revision: int) -> None:
@@ -138,7 +138,10 @@ class RaftosEngine:
     async def _change_shielded(
         self, change: Callable[[Stored], Result]
     ) -> Result | interface.OutcomeUnknown:
-        """Apply a change to the store, and finish it even if the caller is cancelled."""
+        """Call `change` to modify the store's content, save the content, and return the result.
+
+        The work runs under `asyncio.shield`, so it finishes even if the caller is cancelled.
+        """
         return await asyncio.shield(asyncio.create_task(self._change(change)))
 
     async def _change(
