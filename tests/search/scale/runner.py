@@ -200,7 +200,10 @@ def _phase(cluster: RunningCluster, findings: Findings, name: str) -> Iterator[N
 
 
 def _throttle_progress(period_s: float, passed_s: Callable[[], float]) -> Callable[[str], None]:
-    """Return a function that prints a progress line at most once every `period_s`."""
+    """Return a function that prints progress messages, but at most one every `period_s` seconds.
+
+    Other messages are dropped. `passed_s` returns the time elapsed in the run.
+    """
     next_s = 0.0
 
     def report_if_due(text: str) -> None:

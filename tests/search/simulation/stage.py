@@ -43,10 +43,10 @@ less than the lifetime of a node's certificate.
 """
 _LAGS_S: Final = {"lagging": 2.0, "far-behind": 20.0}
 _LATE_WRITES_S: Final = (10.001, 0.0, 12.0)
-"""The commit delays of three simulated writes for which the manager gets no response.
+"""How long the next three writes take to commit under the fault "writing-late".
 
-The first write commits just after the manager's timeout, and the second commits at once. The third
-is delayed until after the manager has asked whether it committed.
+The manager gets no response to any of them. The delays cover three cases: just after the manager's
+timeout, at once, and after the manager has already asked whether the write committed.
 """
 _PROGRAMS: Final = (("n1", "web", "db"), ("n2", "shop", "cache"), ("n3", "shop", "cache"))
 

@@ -68,7 +68,11 @@ PINNING_SERVICES: Final = {"blue": ("batch", "n1"), "red": ("export", "n3")}
 
 
 def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
-    """Run `secret rotate --generate`, which must replace the value or report a queued rotation."""
+    """Run `secret rotate --generate`; it must replace the value, or say that it is queued.
+
+    `by` says who runs the command: "admin", a member of the secret's team ("owner"), or a member of
+    the "other" team.
+    """
     model, modelled = story.model, story.model.secrets[secret]
     require(modelled.hook or modelled.period_s)
     _require_delivered(story, modelled)
@@ -101,7 +105,12 @@ def rotate_generated(story: Story, secret: str, overlap: str, by: str) -> None:
 
 
 def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str) -> None:
-    """Run `secret rotate` with a new value, the current value, or an earlier value."""
+    """Run `secret rotate` with a value that the operator types.
+
+    `value` chooses a "new" value, or reuses the "current", an "earlier" or the "first" value. `by`
+    says who runs the command: "admin", a member of the secret's team ("owner"), or a member of the
+    "other" team.
+    """
     modelled = story.model.secrets[secret]
     require(not story.model.is_hook_down(modelled))
     _require_delivered(story, modelled)
@@ -126,7 +135,11 @@ def rotate_by_hand(story: Story, secret: str, value: str, overlap: str, by: str)
 
 
 def roll_back(story: Story, secret: str, back: str, by: str) -> None:
-    """Run `secret rollback --to`, which must succeed unless that version's value is destroyed."""
+    """Roll `secret` back by `back` versions; this must work unless the old value is destroyed.
+
+    `by` says who runs the command: "admin", a member of the secret's team ("owner"), or a member of
+    the "other" team.
+    """
     modelled = story.model.secrets[secret]
     earlier = sorted(modelled.versions.keys() - {modelled.primary}, reverse=True)
     require(len(earlier) >= int(back) and not story.model.is_hook_down(modelled))
@@ -157,7 +170,10 @@ def roll_back(story: Story, secret: str, back: str, by: str) -> None:
 
 
 def give_up(story: Story, secret: str) -> None:
-    """Run `secret rotate --give-up`; pending revocations must still be reported."""
+    """Abandon the unfinished rotation of `secret` with `secret rotate --give-up`.
+
+    The managers may then leave old passwords unrevoked, but they must report those passwords.
+    """
     modelled = story.model.secrets[secret]
     require(modelled.hook and story.seen.secrets[secret].step not in {"", "done", "failed"})
     story.run(f"secret rotate {secret} --give-up", 0, 1)  # 1: it has ended meanwhile
@@ -181,9 +197,11 @@ def set_keep(story: Story, secret: str, keep: str) -> None:
 
 
 def prune(story: Story, secret: str, by: str) -> None:
-    """Run `secret prune --keep 0`, and check the result.
+    """Destroy the old values of `secret` with `secret prune --keep 0`, and check the result.
 
-    Every version that the command lists must be destroyed, and every version in use must remain.
+    The versions that the command lists must be gone, and those in use must remain. `by` says who
+    runs the command: "admin", a member of the secret's team ("owner"), or a member of the "other"
+    team.
     """
     modelled = story.model.secrets[secret]
     line, operator = f"secret prune {secret} --keep 0 --format json", _operator(modelled, by)
@@ -210,21 +228,20 @@ def add_waiting_secrets(story: Story, count: str) -> None:
 
 
 def _require_delivered(story: Story, secret: Secret) -> None:
-    """Skip the step if a node is unreachable and the value of `secret` is uncertain.
+    """Skip the step if the current value of `secret` might not have reached a node yet.
 
-    The model learns a generated value by reading a node's file. The value is uncertain until then,
-    and also during a rotation.
+    The model learns a generated value only by reading it from a node's file. So while any node is
+    unreachable, the step requires that the value is already known and no rotation is in progress.
     """
     if story.model.away:
         require(secret.value and not story.seen.secrets[secret.name].is_busy)
 
 
 def _is_overtaken(secret: Secret, said: str) -> bool:
-    """Return whether a manual change of `secret` was superseded by a queued rotation.
+    """Return whether a command failed only because a queued rotation overtook it.
 
-    A queued rotation can start as soon as the operator changes the secret by hand. It may then
-    replace the operator's value before the nodes confirm that value. `said` is the command's error
-    output, which reports this.
+    When an operator changes `secret` by hand, a queued rotation can start at once. It may replace
+    the operator's value before the nodes have confirmed it. `said` is the command's standard error.
     """
     return bool(secret.queued or secret.requests) and "superseded by a newer change" in said
 
@@ -252,9 +269,11 @@ def _is_denied(story: Story, line: str, operator: str, secret: Secret, stdin: st
 def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -> None:
     """Check that a command which reported success really replaced the value of `secret`.
 
-    Every reachable node must have dropped the old value. If all of the secret's nodes are
-    unreachable, the command should not have succeeded. The exception is a rollback to a value that
-    one of those nodes still has. `earlier` is the value that a rollback restored.
+    No reachable node may still have the old value. Also, at least one of the secret's nodes must be
+    reachable, or else the new value cannot have arrived anywhere.
+
+    For a rollback, pass the restored value as `earlier`. If a node still has that value, no node
+    needs to be reachable.
     """
     model, files = story.model, story.stage.read_files()
     detail = f"exit code 0, but every node of {secret.name} is away"
@@ -272,9 +291,10 @@ def _expect_replaced(story: Story, secret: Secret, earlier: str | None = None) -
 
 
 def pin(story: Story, secret: str, version: str, team: str, by: str) -> None:
-    """Create or update an extra service of `team` that pins a version of `secret`.
+    """Pin a version of `secret` in an extra service of `team`, creating the service if needed.
 
-    If `version` is "none", the service follows the primary version instead.
+    `version` is "primary" or "previous", or "none" to remove the pin. `by` says whether the "admin"
+    or a "member" of the team runs the command.
     """
     model, modelled = story.model, story.model.secrets[secret]
     name, node = PINNING_SERVICES[team]
@@ -332,10 +352,10 @@ def toggle_unhealthy_service(story: Story) -> None:
 
 
 def evict(story: Story, node: str) -> None:
-    """Run `node evict --rotate`, and check the command's report.
+    """Run `node evict --rotate`, and check that its report is honest.
 
-    After a successful eviction, each value that the node had must be useless to a thief: revoked,
-    or no longer in use. Otherwise the report must list the secret as "must be rotated".
+    The report may list a secret as "must be rotated". For every other secret, the values that the
+    node had must now be useless to a thief: revoked, or no longer in use.
     """
     model = story.model
     _require_spare(story, node)
@@ -415,7 +435,10 @@ def _require_spare(story: Story, node: str) -> None:
 
 
 def change_grant(story: Story, team: str, level: str) -> None:
-    """Set the access that `team` has to the other team's objects. The test has two teams."""
+    """Give `team` the access `level` to the objects of the test's other team.
+
+    The level "none" removes the grant.
+    """
     (other,) = MEMBERS.keys() - {team}
     require(story.model.grants.get((team, other), "none") != level)
     flag = f"--no-grant team={other}" if level == "none" else f"--grant team={other}:{level}"

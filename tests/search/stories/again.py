@@ -1,12 +1,12 @@
-"""Judges a failed story again, from the observations that it saved.
+"""Checks a failed story (a random test sequence) again, from its saved observations.
 
-A seed does not repeat the timing of real processes, so a replay may not show a failure again. If
-the model or a promise was wrong, correct it and run:
+Replaying a story may not reproduce its failure, because the timing of real processes varies. If the
+mistake was in the model or in a check, correct it and run:
 
     python -m tests.search.stories.again build/stories/story-7000/observations.pickle
 
-Each wait is judged from the model that the story had then. So a correction of what an action
-tells the model, or of what the model learned in an earlier wait, needs a replay.
+Each observation is compared with the model's state as it was saved at that time. A correction that
+would change this state, such as a change to an action, therefore needs a real replay.
 """
 
 import pickle
@@ -20,11 +20,11 @@ from tests.search.stories.story import Wait
 
 
 def judge(wait: Wait) -> list[Violation]:
-    """Check saved observations against the model again, and return the violations.
+    """Repeat the checks of one test step on its saved observations; return the violations.
 
-    After each step, the test polls the cluster until it matches the model. `wait` holds the
-    observations from one such period. Normally only the last observation counts. If an earlier
-    observation has permanent violations, those are returned instead.
+    After each step, the test waits for the cluster to match the model. `wait` holds everything
+    observed during that wait. The last observation decides, unless an earlier one shows a violation
+    that waiting cannot fix.
     """
     violations = []
     for saved in wait.comparisons:

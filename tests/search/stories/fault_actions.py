@@ -35,7 +35,11 @@ def toggle_lease(story: Story, secret: str, seconds: str) -> None:
 
 
 def fail_manager(story: Story, which: str, how: str, seconds: str) -> None:
-    """Make a manager fail, and wait for `seconds`; skip this if no majority would remain."""
+    """Make a manager fail, and wait for `seconds`; skip this if no majority would remain.
+
+    `which` is a manager's name, "duties" for the manager that runs the duties, or a node's name for
+    that node's manager. `how` names the fault, such as "stopped" or "lagging".
+    """
     stage, failed = story.stage, story.model.outages.managers
     name = stage.find_duty_holder() if which == "duties" else story.seen.sessions.get(which, which)
     require(name in stage.addresses and name not in failed)
@@ -54,16 +58,19 @@ def repair_manager(story: Story) -> None:
 
 
 def interrupt_manager(story: Story, node: str, how: str, seconds: str) -> None:
-    """Make the manager to which `node` is connected fail for `seconds`, then repair it."""
+    """Make the manager that serves `node` fail, wait for `seconds`, and repair the manager.
+
+    `how` is "stopped", or "cut" to cut it off from the other managers.
+    """
     require(not story.model.outages.managers)
     fail_manager(story, node, how, seconds)
     repair_manager(story)
 
 
 def fail_site(story: Story, node: str, how: str) -> None:
-    """Make `node` fail together with the manager to which it is connected.
+    """Simulate the loss of a whole site: `node` and its manager fail at the same time.
 
-    That manager therefore cannot report the node's failure.
+    The manager therefore cannot report that the node is gone. `how` is "stopped" or "isolated".
     """
     model = story.model
     require(not model.nodes[node].evicted and node not in model.away and model.redis_runs)
@@ -91,7 +98,11 @@ def toggle_slow_disks(story: Story) -> None:
 
 
 def fail_nodes(story: Story, nodes: str, how: str, seconds: str) -> None:
-    """Isolate `nodes` from the network or stop their agents, and then wait for `seconds`."""
+    """Make some nodes fail, and then wait for `seconds`.
+
+    `nodes` has their names, such as "n1+n2". `how` is "stopped" to stop their agents, or "isolated"
+    to cut them off from the network.
+    """
     model = story.model
     names = [node for node in nodes.split("+") if not model.nodes[node].evicted]
     require(names and not model.away & {*names} and model.redis_runs)

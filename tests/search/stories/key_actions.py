@@ -53,7 +53,10 @@ def rotate_store_key(story: Story, key: str) -> None:
 
 
 def rotate_authority(story: Story, role: str, wait: str) -> None:
-    """Run `ca rotate` for the CA `role`, and check the result unless `wait` is "no"."""
+    """Rotate the "control" or the "workload" CA, as selected by `role`.
+
+    Unless `wait` is "no", wait for the rotation to finish, and check that the CA was replaced.
+    """
     stage, awaited = story.stage, story.model.awaited
     old, certificates = stage.find_authorities(role), stage.read_certificates()
     done = story.run(f"ca rotate {role} --detach --format json")
@@ -72,7 +75,11 @@ def rotate_authority(story: Story, role: str, wait: str) -> None:
 
 
 def rotate_root_authority(story: Story, wait: str) -> None:
-    """Run `ca rotate root`, which must start a rotation unless a CA is already being rotated."""
+    """Run `ca rotate root`, and check that it creates a new root CA.
+
+    The command may refuse while a CA is already being rotated. Unless `wait` is "no", also wait for
+    the rotation to finish, and check that the nodes trust the new root.
+    """
     stage, roles = story.stage, ("control", "workload")
     old, was_rotating = stage.find_authorities("root"), any(map(stage.find_rotation, roles))
     node_roots, certificates = _read_node_roots(story), stage.read_certificates()

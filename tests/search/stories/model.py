@@ -48,12 +48,15 @@ class Version:
     ends_at: float = math.inf
     """The time from which the version must be out of use, unless a service pins it."""
     owed: bool = False
-    """Whether the managers must revoke the version, because a rotation by hook replaced it."""
+    """Whether the managers still owe a revocation of this version.
+
+    When a hook replaces a password, the managers must later revoke the old password in Redis.
+    """
     may_wait: bool = False
     """Whether the managers are allowed to postpone revoking this version.
 
-    They are after `secret rotate --give-up`, or if an operator stored the same value again.
-    `strongroom status` must then report the pending revocation.
+    This becomes true when an operator runs `secret rotate --give-up`, or stores the same value
+    again. `strongroom status` must then report that the revocation is pending.
     """
     awaits_task: bool = False
     """Whether this replaced version must stay valid until a task has received the new version."""
@@ -75,15 +78,15 @@ class Secret:
     next_at: float = math.inf
     """The time of the next scheduled rotation, as the managers last reported it."""
     seen_due_at: float = math.inf
-    """When the test last saw that a scheduled rotation was due but had not run yet.
+    """The last time at which the test saw that a scheduled rotation was overdue.
 
-    This is set only after a restore, when the test does not wait for rotations. If a new version
-    appears later, the model knows that the rotation happened after this time.
+    The model uses it as the earliest time at which the next version can have been created. It is
+    needed only after a restore, because otherwise the test waits for each due rotation.
     """
     requests: list[float | None] = field(default_factory=list)
-    """The overlap, in seconds, of each requested rotation that may still happen.
+    """The rotations that were requested, and may not have happened yet.
 
-    An item is None if that rotation uses the secret's default overlap.
+    Each is represented by its overlap in seconds, or by None for the secret's default overlap.
     """
     queued: bool = False
     """Whether a rotation is queued, and must start when the previous rotation's overlap ends."""
@@ -92,18 +95,19 @@ class Secret:
     exposed: set[str] = field(default_factory=set)
     """Values that a node had when it was evicted."""
     marked: set[str] = field(default_factory=set)
-    """The values in `exposed` that the managers must recognise as exposed.
+    """The values that the managers must mark as exposed, because an evicted node had them.
 
-    They cannot recognise a value that they had destroyed before the node was evicted.
+    Unlike `exposed`, this omits values that were destroyed before the eviction. The managers have
+    no way to recognise those.
     """
     revoked: set[str] = field(default_factory=set)
     """Passwords that Redis was seen to refuse."""
     unmanaged: set[str] = field(default_factory=set)
     """Passwords that an operator added or replaced without the hook."""
     unnoticed: set[str] = field(default_factory=set)
-    """The passwords that were added to Redis by hand since the hook last revoked a password.
+    """The passwords that an operator added to Redis, and the managers cannot have noticed yet.
 
-    The managers cannot know about these passwords yet.
+    The managers notice such passwords the next time that the hook revokes a password.
     """
     kept_off: str | None = None
     """The node that the secret's confinement excludes, if any."""
@@ -114,9 +118,10 @@ class Secret:
 
     @property
     def before(self) -> int | None:
-        """The number of the version that may be in the file `NAME.previous`, or None.
+        """The number of the version that was primary before the current one, or None.
 
-        After a rollback, versions newer than the primary version are ignored.
+        Services can get this version in the file `NAME.previous`. Only lower numbers count, so a
+        version that was rolled back is never the result.
         """
         return next((number for number in reversed(self.replaced) if number < self.primary), None)
 
@@ -142,8 +147,9 @@ class Secret:
     ) -> Version:
         """Make version `number` primary, and return the version that was primary before.
 
-        `overlaps` lists the possible lengths of the overlap. The change happened at some time
-        between `earliest` and `latest`.
+        The model cannot always know the details, so the arguments are bounds. The change happened
+        between the times `earliest` and `latest`. Its overlap is one of those in `overlaps`, in
+        seconds, where None means the secret's default.
         """
         left = self.versions[self.primary]
         lengths = [self.overlap_s if overlap is None else overlap for overlap in overlaps]
@@ -163,9 +169,11 @@ class Secret:
     def set_by_hand(
         self, number: int, value: str, overlap_s: float | None, earliest: float, latest: float
     ) -> None:
-        """Record that a manual rotation or a rollback made version `number` primary.
+        """Record that an operator made version `number` primary, by a manual rotation or a
+        rollback.
 
-        No hook runs in these cases: the operator changes the password in Redis.
+        This happened between the times `earliest` and `latest`. No hook runs, so the operator is
+        responsible for the passwords in Redis.
         """
         self.versions[number] = Version(value)
         for version in self.versions.values():
@@ -182,9 +190,9 @@ class Secret:
         self.unnoticed.add(password)
 
     def cut_overlaps(self, now: float, *, certainly: bool) -> None:
-        """Record that this secret's overlaps are allowed to end early.
+        """Record that the secret's old versions need not stay valid until their overlaps end.
 
-        If `certainly` is true, they are required to end by `now`.
+        If `certainly` is true, they must in fact be out of use by the time `now`.
         """
         for number, version in self.versions.items():
             version.valid_until, version.awaits_task = 0.0, False
@@ -246,7 +254,7 @@ class Observation:
     visible: Mapping[str, frozenset[str]]
     """The secrets that each member of a team can list."""
     admitted: frozenset[str]
-    """The evicted nodes whose certificates still open a session."""
+    """The evicted nodes that a manager still accepts. Any entry is a violation."""
     secrets: Mapping[str, SecretReport]
     findings: tuple[str, ...]
     """The problems and warnings that `strongroom status` reports."""
@@ -277,7 +285,11 @@ class Observation:
 
 @dataclass(frozen=True)
 class Turn:
-    """The cluster's state before a team member's command, saved to check the command's effects."""
+    """A team member's turn to run a command, with the cluster's state just before it.
+
+    The test later compares with this state, to check that the member did not affect another team's
+    files without permission.
+    """
 
     member: str
     files: Mapping[Place, str]
@@ -304,7 +316,10 @@ class Model:
     is_restored: bool = False
     recovery: Recovery | None = None
     turn: Turn | None = None
-    """The state before a team member's command; None once the cluster is stable again."""
+    """The team member who has just run a command, and the cluster's state before that command.
+
+    It is reset to None when the cluster matches the model again.
+    """
     outages: Outages = field(default_factory=Outages)
 
     @property
@@ -340,7 +355,10 @@ class Model:
         return {*self.nodes_of(replace(self.services[PLACED], nodes=NODES))}
 
     def followers(self, secret: Secret) -> list[Place]:
-        """Return (node, service, file name) for each file that follows the primary of `secret`."""
+        """Return the files that must change when `secret` is rotated, as they pin no version.
+
+        Each is given as (node, service, file name).
+        """
         return [
             (node, service, secret.name)
             for node, service, referred, pin in self.references()
@@ -384,7 +402,10 @@ class Model:
         return {number for name, number in self.nodes[node].had if name == secret.name}
 
     def expose(self, secret: Secret, node: str, seen: Observation) -> None:
-        """Mark as exposed all values of `secret` that the evicted `node` had received."""
+        """Record that `node` was evicted, so a thief knows every value of `secret` that it had.
+
+        `seen`, an observation of the cluster, shows which of these values were already destroyed.
+        """
         if had := self.had(node, secret):
             destroyed = seen.secrets[secret.name].destroyed - {secret.primary}
             secret.exposed |= secret.values_of(had)
