@@ -41,9 +41,9 @@ SESSION_RATE: Final = Rate(per_s=2, burst=50)
 """The rate at which one client may open agent sessions, including short bursts of reconnects."""
 API_CONCURRENCY: Final = 512
 OPERATOR_CONCURRENCY: Final = 128
-"""The number of the API's concurrent request slots that nodes cannot use.
+"""How many of the API's slots for concurrent requests are reserved for operators.
 
-Operators can therefore always evict a node that floods the API.
+Nodes cannot take these slots. So even if a node floods the API, an operator can still evict it.
 """
 JOIN_CONCURRENCY: Final = 64
 LISTENERS: Final = ("api", "join")

@@ -51,7 +51,11 @@ POLL_S: Final = 1.0
 
 
 class RootKeyShares:
-    """Receives a new root key on this manager, and passes it to the managers that lack it."""
+    """This manager's part in sharing a new root key among all managers during a rotation.
+
+    It requests and saves its own copy of the key, called its share. Then it gives a copy to each
+    manager that still lacks one.
+    """
 
     def __init__(
         self, file: SealFile, store: SealedStore, manager_id: ManagerId, entropy: Entropy
@@ -80,7 +84,13 @@ class RootKeyShares:
         return reconcile_loop.Pause(RECHECK_S)
 
     async def exchange_keys(self) -> None:
-        """Update the seal file, then request, save or pass on the new root key as needed."""
+        """Do whatever a root key rotation currently needs from this manager.
+
+        - If the store has switched to the new root key, switch the seal file too.
+        - If another manager has sent the new key, save it.
+        - Report that this manager has the key, or else request it.
+        - Send the key to the managers that have requested it.
+        """
         async with self._changing:
             root_key = self.store.root_key
             if self.file.contents.root_key != root_key:
@@ -91,9 +101,10 @@ class RootKeyShares:
         await self.store.update(self._decide_sharing)
 
     async def make(self, commit: Callable[[str], Write]) -> None:
-        """Generate a new root key, save it in the seal file, and record that in the store.
+        """Generate the new root key for a rotation, and save it in this manager's seal file.
 
-        `commit` takes the new key's id, and returns the write for the store.
+        Then announce the key in the store, by committing the write that `commit(key_id)` returns.
+        Does nothing if no rotation is in progress, or if this manager already has the new key.
         """
         async with self._changing:
             # The seal file's next key may already open the store, or others may count on it.
@@ -193,15 +204,16 @@ class RootKeyDuty:
     ) -> None:
         """Create the duty that rotates the root key.
 
-        The old key epochs are destroyed by another duty, the one that trims the audit log. Calling
-        `drop_epochs` asks that duty to do so soon.
+        A rotation ends when the old record encryption keys (key epochs) are destroyed. That is done
+        by the duty that trims the audit log. `drop_epochs` is a callback that wakes that duty.
         """
         self._holder = holder
         self._store, self._clock = holder.store, holder.clock
         self._shares = shares
         self._drop_epochs = drop_epochs
         self._dropping = ""
-        """Identifies the rotation (by key id) for which `drop_epochs` was already called."""
+        """The new root key's id when `drop_epochs` was last called, to call it once per rotation.
+        """
 
     async def run(self) -> None:
         """Carry out root key rotations until cancelled.
@@ -269,17 +281,21 @@ class RootKeyDuty:
         )
 
     def _ask_to_drop(self, rotation: cluster.RootKeyRotation) -> None:
-        """Ask the duty that trims the audit log to destroy the old key epochs.
+        """Wake the duty that trims the audit log, so that it destroys the old key epochs.
 
-        The request is made only once per rotation. Otherwise, if that duty failed to export the
-        audit log, each new request would cut short its pause before the retry.
+        This is done only once per rotation. That duty pauses after a failure, and waking it again
+        and again would make it retry too fast.
         """
         if self._dropping != rotation.key_id:
             self._dropping = rotation.key_id
             self._drop_epochs()
 
     def _build_new_key_write(self, key_id: str) -> Write:
-        """Return a write that records the new root key's id, and that this manager has the key."""
+        """Return the write that announces a newly generated root key to the other managers.
+
+        It stores `key_id`, and marks this manager as having the key. The key itself is not
+        included.
+        """
         own = self._store.view.managers[self._shares.manager_id]
         steps = (
             self._cluster_with(cluster.RootKeyRotation(key_id=key_id)),

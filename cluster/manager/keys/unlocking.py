@@ -50,9 +50,10 @@ RETRY_S: Final = 5.0
 CREDENTIAL: Final = "unlock-key"
 """The name of the systemd credential with the unlock key."""
 SEALED_CREDENTIAL: Final = "unlock-key.cred"
-"""The name of the systemd credential that holds the unlock key in encrypted form.
+"""The name of a second systemd credential, with the unlock key still in encrypted form.
 
-The credential's first bytes show whether systemd encrypted it with the TPM or the host key.
+The manager uses it only to report how well the key is protected. Its first bytes show whether
+systemd encrypted it with the TPM, or with a key on the disk.
 """
 COMMAND_TIMEOUT_S: Final = 30.0
 FIRST_WAIT_S: Final = 1.0
@@ -86,7 +87,8 @@ class SealFile:
     async def seal_to(self, halves: Iterable[unlock.UnlockKeyHalf]) -> None:
         """Re-encrypt the seal file so that only the given unlock keys can open it.
 
-        `halves` contains the public half of each unlock key. Raises OSError if writing fails.
+        Encrypting needs only the public part ("half") of each unlock key, and `halves` holds those
+        parts. Raises OSError if writing fails.
         """
         async with self._changing:
             await self._write(self.contents, self.seal_key.for_keys(halves, self._entropy))
@@ -115,9 +117,9 @@ class UnlockKeyFollower:
         self._config = config
         self._source_key_id = ""
         self._source_read_for: dict[str, str] | None = None
-        """A snapshot of the cluster's list of unlock keys, mapping id to name.
+        """The cluster's unlock keys (id to name) at the time when `_read_source` last read a key.
 
-        When the list changes, this manager reads its own unlock key again.
+        It reads again only if the cluster's keys differ from these. None forces a new read.
         """
         self._file = file
         self._store = store
@@ -154,10 +156,11 @@ class UnlockKeyFollower:
             unsubscribe()
 
     async def _wait(self, changed: asyncio.Event) -> None:
-        """Wait until `changed` is set, or it is time to read the unlock key again.
+        """Wait until the event `changed` is set.
 
-        The configured command or file may supply a key that the cluster does not accept. Only in
-        that case does the wait time out, so that a corrected key is noticed.
+        If this manager's unlock command or key file supplied a key that the cluster does not
+        accept, the wait has a timeout. The key is then read again, in case an operator has
+        corrected it.
         """
         is_invalid = self._source_key_id and self._source_key_id not in (
             self._source_read_for or ()
@@ -171,9 +174,11 @@ class UnlockKeyFollower:
             self._source_read_for = None
 
     async def _read_source(self, names: dict[str, str]) -> None:
-        """Find out which unlock key the configured command, file or credential now supplies.
+        """Find out which unlock key this manager would use if it restarted now.
 
-        An operator may have replaced that key since the manager started.
+        The key is read from the configured command, file or credential, where an operator may have
+        replaced it. `names` maps the ids of the cluster's unlock keys to their names. The read is
+        skipped if `names` is the same as last time.
         """
         config = self._config
         if config is None or key_source(config) is KeySource.OPERATOR:
@@ -215,10 +220,11 @@ class UnlockKeyFollower:
         await self._store.update(report)
 
     def _record_first(self, view: View) -> Write | None:
-        """Return a write that starts the cluster's list of unlock keys, or None if not needed.
+        """Return a write that records the first unlock key of a cluster from release 0.1.0.
 
-        A cluster created by release 0.1.0 has a single unlock key and no list. The write lists the
-        key that unlocked this manager.
+        That release had a single unlock key, and stored no list of keys. The write creates the
+        list, with the key that unlocked this manager. Returns None if the list exists, or if that
+        key is not the cluster's.
         """
         stored = view.cluster[CLUSTER_ID]
         cluster, half = stored.record, self._file.seal_key.opener
@@ -288,10 +294,10 @@ def key_source(config: Config, *, lacks_file: bool = False) -> KeySource:
 
 
 def protection(source: str) -> Unlocking:
-    """Rate how well a manager's data are protected if its unlock key comes from `source`.
+    """Return which attacks a manager withstands if its unlock key comes from `source`.
 
-    The result covers a stolen disk, a stolen machine, and an attacker who is root. `strongroom
-    status` shows it.
+    `source` is a `KeySource` value, such as "tpm". The attacks are a stolen disk, a stolen machine,
+    and an intruder with root access. `strongroom status` shows the result.
     """
     disk, machine, root = _AGAINST.get(source, ("unknown", "unknown", "unknown"))
     return {"by": source, "stolen_disk": disk, "stolen_machine": machine, "root": root}

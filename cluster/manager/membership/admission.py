@@ -102,9 +102,11 @@ class ManagerAdmission:
     ) -> ManagerEnrolment:
         """Accept a new manager's join request, and return its certificate and the cluster's keys.
 
-        While the join is pending, a repeated request gets the same keys. `reads` is the newest
-        store format that the joining manager can read. `etcd` is the joining manager's etcd
-        version, or empty if the request did not include it.
+        While the join is pending, a repeated request gets the same keys.
+
+        Two arguments describe the new manager's software. `reads` is the newest store format that
+        it can read, and `etcd` is its etcd version, or "" if unknown. Raises Conflict if either is
+        incompatible with the cluster.
         """
         if reads < self.store.view.format:
             raise errors.Conflict(
@@ -148,11 +150,10 @@ class ManagerAdmission:
         )
 
     async def _require_etcd(self, version: str) -> None:
-        """Raise Conflict if a joining manager's etcd `version` is incompatible with the cluster.
+        """Raise Conflict unless a manager with etcd `version` can join this cluster.
 
-        Patch versions are ignored. The joining etcd must be at least as new as this manager's etcd.
-        It must not skip a minor version either: if the cluster's data are from 3.4, then 3.6 is
-        refused.
+        The version must not be older than this manager's etcd. It can be at most one minor version
+        ahead of the cluster: a cluster on 3.4 accepts 3.5, but not 3.6. Patch numbers are ignored.
         """
         own = (await self.engine.status()).version
         if parse_version(version)[:2] < parse_version(own)[:2]:
@@ -172,11 +173,12 @@ class ManagerAdmission:
     async def add_learner(
         self, principal: Principal, body: api.LearnerRequest
     ) -> api.EngineMembers:
-        """Add the calling manager to etcd as a learner (non-voting), and return all etcd members.
+        """Add the joining manager to etcd as a non-voting member, and return all members.
 
-        `body.fresh` means that the calling manager has no etcd data. If that manager has already
-        run as a member, it has lost writes that it acknowledged. A learner is then removed and
-        added again. A voter is refused with Conflict.
+        etcd calls such a member a learner. The manager may already have run as a member in an
+        earlier attempt. If it now has no etcd data (`body.fresh`), it has lost writes that it
+        acknowledged, and must not simply continue. If it is still a learner, it is removed and
+        added again. If it is already a voter, Conflict is raised.
         """
         joiner = self._get_joining_manager(principal)
         leadership = await self.engine.campaign(
@@ -355,10 +357,11 @@ class MemberRemoval:
         return leaving
 
     def _has_successor(self, record: ManagerRecord) -> bool:
-        """Return whether a pending or active manager has the same peer address as `record`.
+        """Return whether a newer manager has taken over the address of a manager that is leaving.
 
-        That happens if a join was abandoned and repeated from the same address. The etcd member at
-        that address then belongs to the newer manager.
+        `record` describes the leaving manager. This happens when a join is abandoned, and then
+        repeated from the same address. The etcd member at that address then belongs to the newer
+        manager, and must not be removed.
         """
         records = (stored.record for stored in self.store.view.managers.values())
         return any(
