@@ -13,9 +13,10 @@ SIGNAL_WAITS: Final = "a container does not handle its volume's signal yet"
 RESTARTING: Final = "the program has not finished its restart"
 RESTART_FAILED: Final = "the program failed after its restart"
 UNPROVEN: Final = "the restarted program has run only for a short time"
-"""An agent's status text for a program that was just restarted and may still fail.
+"""The notice for a program that was just restarted, and has yet to prove that it is stable.
 
-The program has the current files. Only rollouts take this text into account.
+The program already has the current files, so this is no failure. The notice only makes a rollout
+wait, in case the program crashes.
 """
 OLD_ENVIRONMENT: Final = "the old value is still in the environment of"
 """The prefix of the status text that lists programs with an old secret in their environment."""
@@ -42,7 +43,10 @@ def parts_of(notice: str) -> list[str]:
 
 
 def outstanding_in(notice: str) -> str:
-    """Return the parts of the status text `notice` that report unfinished or failed actions."""
+    """Return the parts of `notice` about work that is still outstanding or has failed.
+
+    These are all parts except `UNPROVEN`, which describes a restart that is already done.
+    """
     return join_notices(*(part for part in parts_of(notice) if part != UNPROVEN))
 
 
@@ -65,10 +69,10 @@ def owes_notification(notice: str) -> bool:
 
 
 def start_failure_in(notice: str) -> str:
-    """Return the failures in `notice` if they mean that a program lacks its new secrets.
+    """Return the failures in `notice` if a program has not started with its new secrets.
 
-    Two failures count: the program failed after a restart, or it still has an old secret in its
-    environment. Otherwise the result is "".
+    Either the program was restarted and failed, or it was not restarted and still has an old value
+    in its environment. For any other notice, the result is "".
     """
     failure = failure_in(notice)
     return failure if failure.startswith((RESTART_FAILED, OLD_ENVIRONMENT)) else ""

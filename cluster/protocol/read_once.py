@@ -11,15 +11,16 @@ from strongroom.cluster.protocol.api.labels import ReadOnceWarning
 
 LABEL: Final = "read-once"
 PASSWORD: Final = "password"  # noqa: S105  # a label's value
-"""The `read-once` label value for a password that is read only to set up a database or account."""
+"""The label's value for a password that is read once, when a database or account is set up."""
 KEY: Final = "key"
-"""The `read-once` label value for a key that an application uses to encrypt or hash its data."""
+"""The label's value for a key with which an application encrypts or hashes its data."""
 
 
 def add_read_once_warning(response: ReadOnceWarning, labels: Mapping[str, str], hook: str) -> None:
-    """Add a warning to a rotation's `response` if the secret has the label `read-once`.
+    """Add a warning to a rotation's `response` if the secret's `labels` include `read-once`.
 
-    No warning is added for a password if the secret has a `hook`, which changes the password.
+    `hook` is the name of the secret's hook, or empty. A password with a hook needs no warning,
+    because the hook gives the application the new password.
     """
     if labels.get(LABEL) == KEY or (labels.get(LABEL) == PASSWORD and not hook):
         response["read_once"] = labels[LABEL]

@@ -7,10 +7,10 @@ from collections.abc import Collection, Sequence
 
 
 def advise_on_root_key(waiting: Sequence[str], running: Collection[str]) -> str:
-    """Return a text that names the managers that delay a root key rotation, with advice.
+    """Return the end of a sentence that starts with "waiting for": which managers, and what to do.
 
-    `waiting` names the managers that have not saved the new key. The advice for a manager depends
-    on whether it is in `running`. The text is meant to follow the words "waiting for".
+    `waiting` names the managers that have not saved the new root key. Those that are also in
+    `running` may need more disk space. The others must be started and unlocked, or removed.
     """
     stopped = [name for name in waiting if name not in running]
     unable = [name for name in waiting if name in running]

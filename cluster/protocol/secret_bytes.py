@@ -69,6 +69,9 @@ class SecretBytes:
 
 
 class SecretText(SecretBytes):
-    """A `SecretBytes` with UTF-8 text, which stored records encode as a string, not as bytes."""
+    """A `SecretBytes` that contains UTF-8 text.
+
+    The only difference is that the store serializes this type as a string instead of as bytes.
+    """
 
     __slots__ = ()

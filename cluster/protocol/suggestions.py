@@ -1,9 +1,10 @@
 """Suggests the intended flag or command when a user types an unknown flag or command.
 
-Users follow a suggestion without reading the help, so a wrong suggestion does harm. For example,
-`--secret` in place of `--remove-secret` keeps the named secret and detaches all other secrets. So
-flags are matched by their noun (`secret`) and their direction (add or remove). Spelling correction
-is limited to one-letter typos. This module imports only the standard library.
+Users follow a suggestion without reading the help, so a wrong suggestion does harm. Suppose that a
+user types `--remove-secret db`. The flag `--secret` looks similar, but would keep `db` and detach
+all other secrets. So a suggested flag must have the same *noun* (`secret`) and the same *direction*
+(add or remove). Spelling correction is limited to one-letter typos. This module imports only the
+standard library.
 """
 
 import re
@@ -87,7 +88,10 @@ def name_unknown_flag(flag: str) -> str:
 
 
 def suggest_command(word: str, known: Collection[str]) -> list[str]:
-    """Return a list with the `known` command that the user probably meant by `word`, or []."""
+    """Return the command in `known` that the user probably meant by `word`.
+
+    The result is a list with one command, or an empty list if there is no good guess.
+    """
     return _find_synonym(word, known) or _correct(word.lower(), known)
 
 
@@ -132,10 +136,10 @@ def _find_synonym(word: str, known: Collection[str]) -> list[str]:
 
 
 def _correct(word: str, known: Collection[str]) -> list[str]:
-    """Return a list with the `known` word that differs from `word` by a typo, or [].
+    """Correct a typo in `word`. Return a list with the best match in `known`, or an empty list.
 
-    The two words may differ in length by at most one letter. Two extra letters, such as `un`, `de`
-    or `rm`, could reverse the meaning.
+    A match must not be more than one letter longer or shorter than `word`. Two extra letters could
+    reverse the meaning, as in `lock` and `unlock`.
     """
     of_like_length = [name for name in known if abs(len(name) - len(word)) <= 1]
     length = max(len(word), _SHORTEST_WORD)
@@ -157,7 +161,7 @@ def _correct_flag_word(word: str, vocabulary: Collection[str]) -> list[str]:
 
 
 def _read_meaning(words: Sequence[str]) -> _Meaning:
-    """Return what a flag acts on and whether it adds or removes, given its name's `words`.
+    """Return a flag's noun and direction. `words` is the flag's name, split into words.
 
     For example, `--secret-rm` has the noun `secret` and the direction REMOVE. `--remove` has an
     empty noun, so it is never suggested.

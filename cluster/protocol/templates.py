@@ -129,7 +129,7 @@ _OUTSIDE_QUOTES: Final = "writes the value with quotes; put it outside of other 
 class _Places(NamedTuple):
     pattern: bytes
     advice: str
-    """Advice on where a placeholder may appear, shown after the format's name in an error."""
+    """The error text that says where in a file of this format a placeholder is allowed."""
 
 
 _PLACES: Final = {
@@ -217,7 +217,10 @@ def names_in(parts: Iterable[Part], *, config: bool = False) -> tuple[str, ...]:
 
 
 def required_capabilities(parts: Iterable[Part]) -> frozenset[str]:
-    """Return the capabilities that an agent needs to render the parsed template `parts`."""
+    """Return the features that a template uses and that older agents lack.
+
+    `parts` is the parsed template. The result is a subset of `CAPABILITIES`.
+    """
     inserts = [part for part in parts if isinstance(part, Insert)]
     formats = [insert.escape for insert in inserts]
     filters = [step.name for insert in inserts for step in insert.filters]

@@ -32,37 +32,42 @@ KEY_TARGET: Final = "tls.key"
 CERTIFICATE_TARGETS: Final = ("tls.crt", KEY_TARGET, "ca.crt")
 """The file names of a service's certificate chain, private key and trusted CA certificates."""
 CLOCK_DIFFERS: Final = "clock_differs"
-"""The error code with which a manager refuses a service certificate because of clock skew.
+"""The error code in ServiceCertificateRefused if the node's and manager's clocks differ.
 
-It is sent in ServiceCertificateRefused; see `ServiceSigningRequest.fit`.
+The certificate's dates would not meet the conditions in `ServiceSigningRequest.fit`.
 """
 NOT_ASKED: Final = "not asked: "
 """The prefix of `HealthReport.detail` when the node is not allowed to run the health check."""
 REQUEST_IDS: Final = 128
-"""The maximum number of request ids in one Snapshot or Delta message."""
+"""The maximum number of API request ids that a Snapshot or Delta carries for the agent's log."""
 PARTS: Final = "parts"
-"""The capability to receive split messages: ManifestPart for agents, Held for managers."""
+"""The capability to receive a large message in several parts.
+
+An agent with this capability accepts ManifestPart messages. A manager accepts Held messages.
+"""
 SIGNED_IMAGES: Final = "signed-images"
 """The capability that an agent announces if it enforces image signing policies."""
 ENGINE_REPORTS: Final = "engine-reports"
 """The capability that a manager announces if it accepts EngineReport messages."""
 INVENTORY: Final = "inventory"
-"""The capability of an agent to list its files after a restore, and keep lost versions.
+"""The capability that an agent announces if it can protect its files after a restore.
 
-See InventoryRequest and `ServiceAssignment.retained`.
+Such an agent lists its files when it gets an InventoryRequest. It also keeps the versions that the
+backup lacks, as `ServiceAssignment.retained` instructs.
 """
 USE: Final = "use"
 """The capability to report whether programs still use a service's files.
 
-An agent with this capability responds to UseRequest. It can also keep the files of a former task
-(`ServiceAssignment.kept`). A manager with this capability accepts UseReport.
+An agent with this capability responds to UseRequest, and a manager accepts UseReport. Such an agent
+can also keep the files of a task that moved to another node (`ServiceAssignment.kept`).
 """
 MAJORITY: Final = "majority"
-"""The capability of a manager to send MajorityState messages, or of an agent to accept them."""
+"""The capability for MajorityState messages, which tell an agent if its manager has a quorum."""
 NOTICES: Final = "notices"
-"""The capability of a manager to accept progress reports in `OnChangeResult.error`.
+"""The capability of a manager to tell progress notices from failures.
 
-An older manager would take any text in that field for a failure.
+An agent sends both in `OnChangeResult.error`. An older manager would treat even a notice about a
+restart in progress as a failure.
 """
 MAX_INVENTORY_PARTS: Final = 128
 """The maximum number of Inventory messages in response to one InventoryRequest."""
@@ -71,22 +76,22 @@ MAX_BLOCKED_CONTAINERS: Final = 64
 MAX_HELD_PARTS: Final = 64
 """The maximum number of `Held` messages that an agent may send after its `Hello`."""
 DEFERRED: Final = -1
-"""Marks a ServiceAssignment as a placeholder, when used as its `spec_number`.
+"""A special `spec_number`, which means that a ServiceAssignment is only a placeholder.
 
 The service's real files and settings follow in a later Delta.
 """
 RETAINED: Final = -2
-"""The `spec_number` of a ServiceAssignment that only preserves files after a restore.
+"""A special `spec_number`, which tells the agent to retain a service's files after a restore.
 
-According to the restored store, the node does not run the service. But the node has lost versions
-for that service, and must keep their files.
+In the restored backup, the service does not run on this node, so its files would normally be
+removed. But some of the files have versions that the backup lacks.
 """
 FORMER_TASK: Final = -3
-"""The `spec_number` of a ServiceAssignment whose task moved while the node was down."""
+"""A special `spec_number`: the service's task moved elsewhere while this node was down."""
 
 
 class RevisionPair(msgspec.Struct, frozen=True, array_like=True):
-    """A store revision: the incarnation's `counter` and `unique` id, and the revision number."""
+    """A store revision, which pairs an incarnation (`counter`, `unique`) with a `number`."""
 
     counter: int
     unique: str
@@ -130,7 +135,7 @@ class FileSpec(msgspec.Struct, frozen=True, array_like=True):
     mode: int
     wipe_on_lease_loss: bool
     lease_s: float | None = None
-    """How long the node keeps the file after its last lease renewal; None uses the node's lease."""
+    """How long the node keeps the file without reaching a manager; None is the node's default."""
     config: bool = False
     """True if `name` refers to a config, false if it refers to a secret."""
     template: tuple[Inserted, ...] | None = None
@@ -169,11 +174,11 @@ class TeamSignatures(msgspec.Struct, frozen=True, array_like=True):
     withdrawn: tuple[str, ...] = ()
     """The digests of the images for which all of the team's signatures were withdrawn."""
     is_complete: bool = False
-    """Whether `signed` and `withdrawn` are known to cover all of the team's signatures.
+    """Whether the manager is sure that none of the team's signatures have been lost.
 
-    A restore or a damaged record can lose signatures. This field is false if that might have
-    happened since the team was added to the signing policy. An image in neither list might then be
-    signed after all, so its containers keep their files.
+    The field is false if a restore or a damaged record may have lost signatures since the team was
+    added to the policy. An image in neither `signed` nor `withdrawn` might then have been signed.
+    So the agent lets running containers with that image keep their files.
     """
 
 
@@ -190,13 +195,17 @@ class SigningPolicy(msgspec.Struct, frozen=True, array_like=True):
     If this is set, no new container gets files, but running containers keep their files.
     """
     incarnation: str = ""
-    """The random id of the store's incarnation at the time when this policy was read."""
+    """The random id of the store incarnation from which the manager read this policy.
+
+    The agent reports the id back after a restore, which may have lost the policy.
+    """
 
 
 class FormerTaskVersion(msgspec.Struct, frozen=True, array_like=True):
     """A secret version that a node may keep after the task that used it moved to another node.
 
-    `wipe_on_lease_loss` and `lease_s` are the service's current settings; see FileSpec.
+    The file can still expire if the node loses contact with the managers. `wipe_on_lease_loss` and
+    `lease_s` control this, and come from the service's current settings.
     """
 
     secret_id: str
@@ -225,16 +234,16 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     account: str = ""
     """The account on the node that the service runs as, instead of `uid` and `gid`."""
     own_ids: bool = False
-    """Whether `uid` and `gid` come from the cluster's range of ids for services.
+    """Whether `uid` and `gid` are the service's own, from the range set aside for services.
 
-    If true, the agent refuses to create the service's mount if a local account has the same ids. If
-    false, as for ids from older releases, the agent tolerates such a conflict.
+    No account on the node should have such ids. If an account does, the agent refuses to create the
+    service's mount. Other ids, such as those from older releases, may be shared with an account.
     """
     fault: str = ""
     """Why the service's files cannot be updated on the node; normally empty.
 
-    If set, the node keeps the service's existing files. A manager that sets this field sends no
-    files. The agent can also set it, after receiving the assignment.
+    If there is a fault, the node keeps the service's existing files. Either side can set this
+    field. A manager then sends no files. The agent sets it on its own copy if it finds a problem.
     """
     templates: tuple[TemplateText, ...] = ()
     """The source text of the service's templates.
@@ -243,9 +252,9 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     The source cannot be recovered from the mounted files, which are already rendered.
     """
     signing: SigningPolicy | None = None
-    """The policy on which container images may get the service's files; None allows any image.
+    """Which container images may get the service's files. None allows any image.
 
-    The policy can change while `spec_number` stays the same.
+    This policy is not part of the service's spec, so a change does not affect `spec_number`.
     """
     retained: tuple[str, ...] = ()
     """The ids of the secrets and configs whose files the agent must leave unchanged.
@@ -261,10 +270,11 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     down. The agent removes the service's files of all other versions.
     """
     withheld: tuple[FileSpec, ...] | None = None
-    """The files that the manager does not deliver, because the node has no room for them.
+    """The service's files, if the manager withholds them because the node has no room.
 
-    The list tells the agent which secrets still belong to the service, so that it can erase the
-    others. `template` is None in every entry. Agents up to 0.6.0 ignore this field.
+    The node may still have files from an earlier assignment. With this list, the agent can erase
+    the secrets that the service no longer uses. The entries have no `template`. Agents up to 0.6.0
+    ignore this field.
     """
 
 
@@ -297,18 +307,24 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     envelope_keys: tuple[EnvelopeKey, ...] = ()
     """The agent's public keys for encrypting secret values. At least one key is required."""
     knows_ids: bool = False
-    """Whether the agent can detect uid and gid conflicts and look up local accounts by name."""
+    """Whether the agent honours the fields `own_ids` and `account` of a ServiceAssignment.
+
+    Both fields require the agent to look up the uids and gids of its machine's accounts.
+    """
     renders: bool = False
     """Whether the agent renders templates; an older agent would write them unrendered."""
     renews_early: bool = False
-    """Whether the agent accepts RenewEarly messages, which make older agents disconnect."""
+    """Whether the agent accepts RenewEarly. An older agent would disconnect on that message."""
     names: dict[str, str] = msgspec.field(default_factory=dict)
     """Maps the id of each secret in `held` to the secret's name.
 
     Configs are not included. Managers of release 0.1.0 ignore this field.
     """
     capabilities: tuple[str, ...] = ()
-    """The agent's protocol features added after release 0.2.0. Managers ignore unknown names."""
+    """The names of the optional protocol features that the agent supports, such as `PARTS`.
+
+    They cover the features added after release 0.2.0. A manager ignores unknown names.
+    """
     held_parts: int = 0
     """How many `Held` messages follow with the versions that did not fit into `held`.
 
@@ -317,11 +333,14 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     size_bytes: int = 0
     """The size of each service's tmpfs, or 0 if the sizes vary, as when Docker mounts them."""
     assignments_bytes: int = 0
-    """The agent's memory limit for service assignments, without secret values; 0 if unknown."""
+    """How much memory the agent allows for all of its ServiceAssignments, or 0 if unknown.
+
+    Secret values do not count towards this limit.
+    """
 
 
 class Held(msgspec.Struct, frozen=True, tag="held"):
-    """Carries the entries of `Hello.held` and `Hello.names` that did not fit into the Hello."""
+    """Continues a Hello's list of the versions that the agent holds, if the list is too long."""
 
     held: tuple[VersionKey, ...]
     names: dict[str, str]
@@ -367,17 +386,21 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     spec_number: int = 0
     """The `spec_number` of the ServiceAssignment that this result is about."""
     warning: str = ""
-    """Why the next update of the service's files will fail, although this update succeeded.
+    """A warning that this update succeeded, but that the next update of the files will fail.
 
-    Managers of release 0.1.0 ignore this field.
+    The text gives the reason. Managers of release 0.1.0 ignore this field.
     """
     notice: str | None = None
-    """Why the service's programs do not use the new files yet; None from agents up to 0.3.0."""
-    fixed_programs: dict[str, tuple[str, ...]] = {}
-    """The programs that got secrets as environment variables and are not restarted on a change.
+    """Why the service's programs do not use the new files yet, such as a pending restart.
 
-    Each key is a program's name. The value lists the exceptions: the service's files that are not
-    in that program's environment. Agents up to 0.4.0 omit this field.
+    Agents up to release 0.3.0 do not send this field, so it is None.
+    """
+    fixed_programs: dict[str, tuple[str, ...]] = {}
+    """The programs whose secrets are fixed: they never see a rotated value.
+
+    Such a program got its secrets as environment variables, and nothing restarts it. Each key is a
+    program's name. The value names any files of the service that the program did not get as
+    variables. Agents up to 0.4.0 omit this field.
     """
 
 
@@ -493,10 +516,11 @@ class BlockedContainer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EngineReport(msgspec.Struct, frozen=True, tag="engine"):
-    """An agent's list of the containers that cannot start until they get their files.
+    """An agent's report on its container engine, such as Docker.
 
-    It is sent once in each session and again whenever the list changes, but only to a manager with
-    the capability `ENGINE_REPORTS`.
+    `held` lists the containers that cannot start until they get their files. The agent sends the
+    report once in each session, and again whenever the list changes. The manager must have the
+    capability `ENGINE_REPORTS`.
     """
 
     held: tuple[BlockedContainer, ...] = ()
@@ -543,11 +567,11 @@ class ServiceSigningRequest(msgspec.Struct, frozen=True, omit_defaults=True, tag
     service_id: str
     csr: bytes
     fit: tuple[float, float] | None = None
-    """The node's conditions for the certificate's dates, or None if it accepts any dates.
+    """How well the certificate's dates must fit the node's clock; None accepts any dates.
 
-    The clocks of the node and the manager can differ. The pair is (the node's Unix time, a
-    fraction). For example, `(now, 0.5)` asks for a certificate that is valid at `now`, and has used
-    at most half of its lifetime by then.
+    The manager sets the dates by its own clock, which may differ. The first number is the current
+    Unix time on the node. The certificate must be valid at that time. The second number is the
+    largest share of the certificate's lifetime that may have passed by then, such as 0.5.
     """
 
 
@@ -604,11 +628,14 @@ class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
     join_addresses: tuple[str, ...]
     """The host:port of every manager's join listener, where an expired certificate is renewed."""
     suite: str
-    """The cipher suite that the manager chose from `Hello.envelope_keys` for sealing values."""
+    """The algorithm of the key in `Hello.envelope_keys` with which the manager encrypts values."""
     on_change_results: bool = False
     """Whether the manager accepts OnChangeResult and VolumeReport."""
     capabilities: tuple[str, ...] = ()
-    """The manager's protocol features added after release 0.2.0. Agents ignore unknown names."""
+    """The names of the optional protocol features that the manager supports, such as `PARTS`.
+
+    They cover the features added after release 0.2.0. An agent ignores unknown names.
+    """
 
 
 class Managers(msgspec.Struct, frozen=True, tag="managers"):
@@ -630,7 +657,10 @@ class Value(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Values(msgspec.Struct, frozen=True, tag="values"):
-    """The secret values for the next Snapshot or Delta, sealed by `cluster.pki.node_envelope`."""
+    """The encrypted secret values that the next Snapshot or Delta needs.
+
+    `cluster.pki.node_envelope` encrypts and decrypts them.
+    """
 
     values: tuple[Value, ...]
     sealed_key: bytes = b""
@@ -717,7 +747,10 @@ class LogRequest(msgspec.Struct, frozen=True, tag="logs?"):
     tail: int
     """The maximum number of lines to return."""
     after_s: float | None = None
-    """The `cursor_s` of an earlier LogChunk, to get only newer lines; None gets the last lines."""
+    """Where to continue reading: the `cursor_s` of an earlier LogChunk.
+
+    Only newer lines are returned. With None, the agent returns the most recent lines.
+    """
 
 
 class UseRequest(msgspec.Struct, frozen=True, tag="use?"):
@@ -741,10 +774,10 @@ class Lease(msgspec.Struct, frozen=True, tag="lease"):
 
 
 class MajorityState(msgspec.Struct, frozen=True, tag="majority"):
-    """Tells an agent whether its manager has lost contact with the majority of managers.
+    """Tells an agent that its manager has lost or regained contact with a majority of managers.
 
-    If `is_lost` is true, the agent tries the other managers while keeping this session open. If
-    `is_lost` is false, the agent responds with a LeaseRequest.
+    After a loss (`is_lost` is true), the agent tries the other managers, but keeps this session
+    open. When the majority is back, the agent renews its lease with a LeaseRequest.
     """
 
     is_lost: bool
