@@ -60,7 +60,10 @@ def grants_of(view: View, operator: OperatorRecord) -> Mapping[tuple[str, str], 
 def granted(
     teams: Iterable[TeamRecord], operator: OperatorRecord
 ) -> Mapping[tuple[str, str], Level]:
-    """Return the highest access level that `teams` grant `operator` for each label."""
+    """Map each label, as (key, value), to the access level that `operator` gets from `teams`.
+
+    If several teams grant access to the same label, the highest level counts.
+    """
     grants: dict[tuple[str, str], Level] = {}
     for team in teams:
         groups = (team.groups.get(name, Level.NONE) for name in operator.groups)

@@ -124,9 +124,10 @@ class AuditDuty:
         )
 
     def _find_resealed_epochs(self) -> frozenset[int]:
-        """Return the numbers (epochs) of the old encryption keys that no ordinary record uses.
+        """Return the old encryption keys whose records have all been re-encrypted ("resealed").
 
-        Audit records may still use these keys.
+        Each key is identified by its number, the epoch. Audit records are not considered, and may
+        still use these keys.
         """
         old = self._store.old_key_epochs
         return old - record_epochs(self._store.view) if old else old

@@ -42,7 +42,10 @@ class AuthorityDuty:
             holder.store.view, reconcile_loop.changes_of(*_CONCERNED), self._reconcile
         )
         self._renewed: dict[str, float] = {}
-        """For each step of a CA rotation, the monotonic time when all renewals had finished."""
+        """When the last certificate was renewed in each step of a CA rotation, in monotonic time.
+
+        From that time, applications get a grace period to reload their certificates.
+        """
 
     async def run(self) -> None:
         """Advance CA rotations until cancelled.
@@ -52,7 +55,10 @@ class AuthorityDuty:
         await self._loop.run()
 
     async def round(self) -> float:
-        """Advance each CA rotation whose step is done; return the seconds until the next check."""
+        """Move each CA rotation to its next step, if the current step is complete.
+
+        Returns the number of seconds until the rotations should be checked again.
+        """
         return min(
             [await self._advance(role) for role in (authorities.WORKLOAD, authorities.CONTROL)]
         )

@@ -56,9 +56,9 @@ class HookCaller:
 
         Raises HookFailed, or IntegrityError if a stored value is damaged.
 
-        Two versions can have the same value, if an operator has stored an old password again.
-        Revoking either would invalidate both. So a revocation is skipped if the other version is
-        still in use.
+        A call that revokes a version is skipped if another version with the same value is still in
+        use. That can happen if an operator has stored an old password again. The hook revokes the
+        password itself, so both versions would stop working.
         """
         call = self._build_call(secret, request)
         try:

@@ -55,7 +55,10 @@ class NodeStates:
         return judged
 
     def counting(self) -> set[str]:
-        """Return the ids of the nodes that are out of contact, and so may time out as down."""
+        """Return the ids of the nodes for which the `DOWN_AFTER_S` timeout has started counting.
+
+        These nodes are out of contact. They count as down once that time has passed.
+        """
         return set(self._silent_since)
 
     def forget(self, node_ids: Iterable[str]) -> None:

@@ -48,13 +48,15 @@ DEBOUNCE_S: Final = 0.01
 DEBOUNCE_PER_TARGET_S: Final = 0.0001
 """The delay that is added to `DEBOUNCE_S` for each task in an unfinished rollout.
 
-It applies only if the whole rollout is stored as a single record, as all are before store format 3.
-Rewriting a large record is expensive, so the duty waits longer and combines more updates.
+A rollout may be stored as one large record, which is expensive to rewrite. A longer delay lets each
+write combine more updates. From store format 3 on, a rollout can be split into several records;
+such a rollout adds no delay.
 """
 PAUSE_PER_ROUND: Final = 4.0
-"""The seconds of pause for each second spent on planning tasks or evaluating rollouts.
+"""How many seconds the placement duty sleeps for each second that it has spent computing.
 
-This limits each of the two activities to a fifth of a manager's time.
+The factor applies separately to planning tasks and to evaluating rollouts. So each of these takes
+at most a fifth of a manager's time.
 """
 BACK_OFF_S: Final = 0.2
 HEARTBEAT_PERIOD: Final = timedelta(minutes=5)
@@ -201,8 +203,9 @@ class PlacementDuty:
     def _writes(self, changes: Changes) -> Iterator[tuple[Iterable[Step], str]]:
         """Split the planned task changes into transactions.
 
-        Yields each transaction's operations, with "removed" or "placed" for its audit entry.
-        Transactions are built lazily, so that each sees the latest state of the store.
+        Yields a pair for each transaction: its store operations, and a word for the audit log
+        ("removed" or "placed"). Each transaction is built only when it is needed, from the latest
+        state of the store.
         """
         view = self._store.view
         # Removals first: a node must never hold two services with the same uid.
@@ -227,9 +230,10 @@ class PlacementDuty:
         self._advance_after_s = self._clock.monotonic_s() + _pause_after_s(self._rollouts.judging_s)
 
     async def _mark_overdue_nodes(self, down: Sequence[str]) -> None:
-        """Mark nodes as down if they did not reconnect in time, for example after a restore.
+        """Store the state "down" for nodes that did not reconnect in time, as after a restore.
 
-        Other work then stops waiting for these nodes.
+        `down` holds the ids of the nodes that the planner already treats as down. Once the state is
+        stored, the rest of the manager stops waiting for these nodes too.
         """
         view = self._store.view
         for node_ids in _split_into_batches(down, TASKS_PER_WRITE):
@@ -310,7 +314,10 @@ def _creation_steps(view: View, task: TaskRecord) -> list[Step]:
 
 
 def _removal_steps(view: View, endings: Iterable[Ending], now_s: float) -> list[Step]:
-    """Return the store operations that remove tasks and add them to their service's history."""
+    """Return the store operations that remove the tasks named in `endings`.
+
+    The operations also add each task to its service's history of ended tasks.
+    """
     found = [(ending, view.tasks.get(ending.task.id)) for ending in endings]
     there = [(ending, stored) for ending, stored in found if stored is not None]
     removals = [Remove(stored) for _, stored in there]

@@ -131,9 +131,10 @@ class Planner:
         self._changed.everything = True
 
     def get_placed_generation(self, service_id: str) -> int | None:
-        """Return a service's generation if all its tasks have been placed, or else None.
+        """Return the generation of a service's record, once all of the service's tasks are placed.
 
-        The generation is the write counter of the service's record.
+        The generation is the record's write counter, so it identifies the settings for which
+        placement is complete. Returns None if placement is still incomplete.
         """
         stored = self._view.services.get(service_id)
         if stored is None or service_id in self._pending_services or service_id in self._short:
@@ -142,10 +143,11 @@ class Planner:
         return stored.generation if is_judged and not self._awaits_node(stored.record) else None
 
     def _awaits_node(self, service: ServiceRecord) -> bool:
-        """Return whether a service is waiting to get a task on a node whose manager has failed.
+        """Return whether a global service still lacks a task on a node that is out of contact.
 
-        This applies only to a global service, which runs on every suitable node. The wait is short:
-        the node soon connects to another manager, or else counts as down.
+        A global service runs on every suitable node. But a node gets no new tasks just after the
+        manager that it was connected to has failed. The wait is short: the node soon connects to
+        another manager, or else counts as down.
         """
         if service.spec.replicas is not None:
             return False
@@ -254,11 +256,11 @@ class Planner:
     def _refresh_nodes(self, node_ids: set[str]) -> set[str]:
         """Update the cached records and states of the nodes in `node_ids`.
 
-        If another node's state has changed, for example by a timeout, it is added to `node_ids` and
-        updated too.
+        Other nodes may have changed state too, for example by timing out. They are added to
+        `node_ids` and updated as well.
 
-        When a node that was down comes back, its tasks count again. Returns the ids of the services
-        that had too few tasks, and may now have enough.
+        Returns the ids of the services that had too few replicas, but may have enough now because a
+        node that was down has come back.
         """
         view, known = self._view, self._nodes.states
         judged = node_ids | self.node_states.counting()
@@ -296,7 +298,10 @@ class Planner:
         }
 
     def _plan_for(self, scope: _Changed) -> Plan:
-        """Return a `Plan` for the part of the cluster that `scope` affects, without running it."""
+        """Prepare a `Plan` for the nodes and services in `scope`, and for any that they affect.
+
+        The plan only gets its input here. The calling code must run it.
+        """
         view, nodes = self._view, self._nodes
         groups = [view.tasks_of_service(ServiceId(service_id)) for service_id in scope.services]
         groups += [view.tasks_of_node(NodeId(node_id)) for node_id in scope.nodes]
@@ -337,10 +342,13 @@ class Planner:
         }
 
     def _remember_result(self, generations: Mapping[str, int | None], changes: Changes) -> None:
-        """Remember which services could not be fully placed, and log each new reason.
+        """Update the planner's notes on which services are fully placed, after a plan has run.
 
-        `generations` has the ids of the services that this plan evaluated on all nodes. Each value
-        is the write counter of the service's record, or None for a removed service.
+        `changes` is the plan's result. If a service cannot be placed for a new reason, that reason
+        is logged.
+
+        `generations` has an entry for each service that the plan evaluated on all nodes. It maps
+        the service's id to the write counter of its record, or to None if the service was removed.
         """
         self._pending_services = changes.pending_services()
         reasons = {str(skipped.service_id): skipped.reason for skipped in changes.skipped}
@@ -370,7 +378,11 @@ class _Nodes:
         self.placed: dict[str, set[str]] = {}
         """Maps a service's id to the ids of the nodes on which the service has a task."""
         self.shared_uids: set[str] = set()
-        """The ids of the nodes where services may share a uid, because Docker mounts each tmpfs."""
+        """The ids of the nodes on which two services are allowed to have the same uid.
+
+        On these nodes, Docker gives each service its own volume, so isolation does not depend on
+        uids.
+        """
         self.checks_images: dict[str, bool | None] = {}
         self.pool = NodePool()
 
@@ -414,13 +426,14 @@ class _Services:
         self._by_uid = defaultdict[int, set[str]](set)
 
     def refresh(self, view: View, service_ids: Iterable[str]) -> set[str]:
-        """Update the cache for the given services, and return the services to plan again.
+        """Reload the services in `service_ids`, and return the ids of all services to plan again.
 
-        Two services with the same uid can conflict on a node, and a change may end the conflict. So
-        the result has the updated services, and all services that shared a uid with them.
+        Two services with the same uid can keep each other off a node. If one changes, the other may
+        now fit there. So the result also includes every service that shared a uid with a reloaded
+        service.
 
-        During a rollout, some tasks can still run with a service's previous uid. If that has
-        changed, the service is updated even if it is not in `service_ids`.
+        During a rollout, some tasks may still run with their service's previous uid. A service is
+        also reloaded when such a uid comes into use or goes out of use.
         """
         earlier_uids = view.holds.earlier_uids()
         changed = {
@@ -436,11 +449,18 @@ class _Services:
         return affected
 
     def competes(self, service_id: str) -> bool:
-        """Return whether a service shares a uid with another service."""
+        """Return whether a service has the same uid as another service.
+
+        Such services compete for nodes, because they normally cannot run on the same node.
+        """
         return any(len(self._by_uid[uid]) > 1 for uid in self._uids.get(service_id, ()))
 
     def with_same_uids(self, service_ids: Iterable[str]) -> set[str]:
-        """Return `service_ids` plus all services that share their uids, even transitively."""
+        """Return the ids in `service_ids`, plus those of all services that share a uid with them.
+
+        A service can have two uids during a rollout. So if A shares a uid with B, and B shares
+        another uid with C, then the result for A includes C.
+        """
         related, seen = set(service_ids), set[int]()
         unread = list(related)
         while unread:

@@ -37,7 +37,10 @@ class Pause(NamedTuple):
 
 
 SUSPENDED: Final = Pause(RETRY_S, debounce_s=0.5)
-"""The delay before a reconciliation loop retries a pass that ran into a damaged record."""
+"""The pause of a reconciliation loop whose work is suspended because a record is damaged.
+
+After this pause, the loop tries again.
+"""
 
 
 class ReconcileLoop:
@@ -94,7 +97,10 @@ def changes_of(*kinds: Kind) -> Callable[[ViewChange], bool]:
 
 @dataclass(frozen=True, slots=True)
 class DutyHolder:
-    """The store, clock and identity that a duty uses on the manager that was elected to run it."""
+    """The manager that has been elected to run the duties, as each duty sees it.
+
+    It gives a duty the store, the clock, and the manager's identity for the audit log.
+    """
 
     store: SealedStore
     clock: Clock
@@ -112,9 +118,11 @@ class DutyHolder:
         detail: str = "",
         request_id: str = "",
     ) -> Write:
-        """Return an audited write that succeeds only while this manager holds the duties.
+        """Build a store transaction from the operations in `steps`, without committing it.
 
-        `request_id` identifies the operator's request that caused the write, if any.
+        The transaction fails if another manager has taken over the duties. It includes an audit
+        entry made from `action`, `resource` and `detail`. `request_id` identifies the operator's
+        request that caused the write, if any.
         """
         entry = authorize(self.principal, action, resource, self.clock.now(), detail)
         entry = msgspec.structs.replace(entry, request_id=request_id)
@@ -123,7 +131,12 @@ class DutyHolder:
 
 @dataclass(slots=True)
 class RecordClocks:
-    """Provides a clock per record, so that delays elapse even if a timestamp is in the future."""
+    """Keeps a timestamp in the future from stalling a duty.
+
+    Suppose that a duty must wait one minute after the time in a record, but a wrong clock wrote a
+    time that is a day ahead. This class then gives the record its own clock, which starts at the
+    recorded time. The wait thus takes a minute instead of a day.
+    """
 
     clock: Clock
     _ahead: dict[str, tuple[float, float]] = field(default_factory=dict)
@@ -135,8 +148,9 @@ class RecordClocks:
     def now_s(self, record_id: str, newest_s: float | None) -> float:
         """Return the current Unix time, for comparison with the timestamps in a record.
 
-        This is normally the wall-clock time. But `newest_s`, the record's newest timestamp, can be
-        in the future. The result then comes from a separate clock that starts at `newest_s`.
+        `newest_s` is the record's newest timestamp. Normally it is in the past, and the result is
+        the wall-clock time. If it is in the future, the result is `newest_s` on the first call, and
+        advances at normal speed from there.
         """
         calendar_s, monotonic_s = self.clock.now_s(), self.clock.monotonic_s()
         if newest_s is None or newest_s <= calendar_s:
