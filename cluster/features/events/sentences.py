@@ -11,7 +11,8 @@ from strongroom.cluster.protocol.api.events import Attributes, EventLine
 _NO_TIME: Final = " " * len("2026-01-01 00:00:00")
 """Blanks that fill the time column for an event without a timestamp.
 
-Timestamps come from the audit log, which does not record state changes.
+An event's timestamp comes from its audit entry. Some events, such as a change of a node's state,
+have no audit entry.
 """
 
 

@@ -64,11 +64,11 @@ def judge_new_login(control: Login, new: Login, advice: str = "") -> HookResult:
     """Decide from two test logins whether a new password works.
 
     `new` is a login with the new password. `control` is a login with the current password, for
-    comparison. If they prove nothing, the result says so.
+    comparison. If the two logins are inconclusive, the result is marked as not checked.
 
-    Raises CredentialRefused, with `advice` appended to the message, if the new password would lock
-    clients out. Raises HookFailed if the new password is correct, but only the current password
-    opens a database session.
+    Raises CredentialRefused if the server rejects the new password; the message ends with `advice`.
+    Raises HookFailed if the server accepts both passwords, but opens a session only for the current
+    password.
     """
     if new.is_accepted:
         return HookResult()
@@ -84,11 +84,11 @@ def judge_new_login(control: Login, new: Login, advice: str = "") -> HookResult:
 
 
 def judge_revoked_login(credential: Credential, revoked: Login, control: Login) -> HookResult:
-    """Decide from two test logins whether a revoked password has stopped working.
+    """Decide from two test logins whether the password in `credential` has stopped working.
 
     `revoked` is a login with that password. `control` is a login with a valid password, for
-    comparison. If they prove nothing, the result says so. Raises HookFailed if the revoked password
-    still works.
+    comparison. If the two logins are inconclusive, the result is marked as not checked. Raises
+    HookFailed if the revoked password still works.
     """
     if revoked.has_valid_password:
         raise HookFailed(

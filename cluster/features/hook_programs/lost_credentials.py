@@ -83,9 +83,9 @@ class LostCredentials:
         return {**row, "detail": "revoked", "open_sessions": sessions}
 
     def _find_unusable(self) -> Iterator[api.LostCredential]:
-        """Yield a "not checked" row for each hook that this manager cannot run.
+        """Yield a report row for each hook that a secret uses, but that this manager cannot run.
 
-        Hooks that no secret uses are ignored.
+        The row tells the operator that the hook's database was not checked for leftover roles.
         """
         secrets = (stored.record for stored in self.requests.store.view.secrets.intact())
         users = {hook_of(secret): secret.name for secret in secrets if hook_of(secret)}
@@ -136,7 +136,11 @@ class LostCredentials:
                     value.wipe()
 
     def _find_obstacle(self, view: View, name: str) -> str:
-        """Return why the lost versions of the secret `name` must not be revoked yet, or ""."""
+        """Return why it is not yet safe to revoke the roles of a secret's lost versions, or "".
+
+        `name` is the secret's name. For example, a task that has not received a new version may
+        still log in with such a role.
+        """
         if restored.may_be_drill(view):
             return "no node of the backup is admitted, so it may be the running cluster's"
         if restored.has_awaited_nodes(view) or any(
@@ -177,9 +181,9 @@ class LostCredentials:
         await self.requests.store.update(decide)
 
     async def _discard_lost_versions(self, principal: Principal, name: str) -> None:
-        """Record that the lost versions of the secret `name` are discarded.
+        """Record that a secret's lost versions are given up, after all their roles were revoked.
 
-        This is called once the PostgreSQL roles of all those versions have been revoked.
+        `name` is the secret's name.
         """
         stored = self.requests.store.view.secret_by_name(name)
         secret_id = stored.record.id if stored is not None else ""

@@ -15,9 +15,10 @@ from strongroom.cluster.protocol.api import lost as api
 
 
 def read_database_hook(description: Path, fields: dict[str, str]) -> DatabaseHook:
-    """Create a database hook from `fields`, the settings in the hook's file `description`.
+    """Create a built-in database hook from its configuration file.
 
-    Raises HookFailed with the name of an invalid setting.
+    `description` is the file's path, and `fields` is its parsed content. Raises HookFailed if a
+    setting is invalid.
     """
     from strongroom.cluster.features.hook_programs import mariadb, postgresql, redis
     from strongroom.cluster.features.hook_programs.server import ONE_ROLE, read_server

@@ -53,9 +53,10 @@ _COMPATIBLE: Final = frozenset({NATIVE, "unix_socket", "named_pipe", "gssapi"})
 """The supported authentication plugins: `mysql_native_password`, and passwordless plugins."""
 _BUILT_IN: Final = _COMPATIBLE | {"mysql_old_password"}
 _MOST_FAILED_LOGINS: Final = 16
-"""The maximum number of failed logins in a row that the hook can cause, with retries.
+"""The maximum number of consecutive test logins that can fail during a rotation.
 
-If MariaDB would block the account after fewer failures, the hook skips its test logins.
+MariaDB can block an account after too many failed logins. If the server's limit is below this
+number, the hook skips its test logins.
 """
 
 
@@ -85,7 +86,7 @@ class _Inspection:
 
     @property
     def entry(self) -> str:
-        """The account as CURRENT_USER() returns it."""
+        """The rotated account's name as `user@host`, the form that CURRENT_USER() returns."""
         return f"{self.name}@{self.host}"
 
     @property
@@ -151,9 +152,10 @@ async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
 
 
 async def _inspect(server: Server, timeout_s: float, passwords: Sequence[str]) -> _Inspection:
-    """Read the state of the account to be rotated, and try `passwords` until a login works.
+    """Read the server's settings and the state of the account whose password is rotated.
 
-    That login is the baseline with which later test logins are compared.
+    Also logs in with each of `passwords` until one is accepted. The last attempt is saved as
+    `control`, so that later test logins can be compared with it.
     """
     found = _Inspection(server, timeout_s)
     found.settings = await found.execute(_SETTINGS) or []
@@ -228,10 +230,11 @@ def _check_no_hidden_plugin(found: _Inspection) -> None:
 
 
 def _find_other_entry(found: _Inspection, call: HookCall) -> str:
-    """Return another `user@host` account that the clients may be logging in to, or "".
+    """Return another account that the clients may be using instead of the rotated account.
 
-    Such an account has the same user name as the rotated account, but would not get the new
-    password.
+    In MariaDB, `app@localhost` and `app@%` are separate accounts. If the hook changes one while the
+    clients use the other, the new password will not work for them. Returns "" if there is no sign
+    of this.
     """
     if found.control.is_accepted and _entry_of(found.control) != found.entry:
         return _entry_of(found.control)
@@ -286,9 +289,9 @@ async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResul
 
 
 def _was_refused_unchanged(found: _Inspection, call: HookCall) -> bool:
-    """Return whether a rotation of this account is refused before it changes anything.
+    """Return whether the rotation failed its initial checks, and so left the account unchanged.
 
-    In that case, a failed rotation has left nothing to roll back.
+    The checks are run again to find out. If they fail, there is nothing to roll back.
     """
     try:
         _check_setup(found, call)
@@ -312,9 +315,10 @@ def _name_other_rules(
 
 
 def _add_blind_spots(found: _Inspection, result: HookResult) -> HookResult:
-    """Return `result` with the risks that the hook could not rule out added to its message.
+    """Return `result`, with notes on what the hook could not check added to its message.
 
-    For example, the account may have other passwords that the hook cannot read.
+    For example, if the hook cannot read the account's rules, a rotation could overwrite passwords
+    that the hook does not know about.
     """
     reason = result.not_checked_reason
     if found.account is None:
@@ -338,9 +342,10 @@ def _is_own_account(found: _Inspection) -> bool:
 
 
 def _is_first_generated_version(call: HookCall) -> bool:
-    """Return whether the version being replaced is version 1 and looks randomly generated.
+    """Return whether this rotation replaces version 1, and that version looks generated.
 
-    Such a value was probably generated when the secret was created, and never set in the database.
+    Strongroom probably generated that value when the secret was created. If so, the database has
+    never had this password.
     """
     return call.previous.version == 1 and any(
         map(GENERATED.fullmatch, passwords_of([call.previous]))

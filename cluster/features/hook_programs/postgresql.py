@@ -194,10 +194,11 @@ async def _add_role(found: _Inspection, call: contract.HookCall) -> contract.Hoo
 
 
 async def _check_not_ordinary_password(found: _Inspection, current: contract.Credential) -> None:
-    """Raise CredentialRefused if `current` is the password of the application's main role.
+    """Raise CredentialRefused if the secret's current value is an ordinary role password.
 
-    Clients then log in with a fixed user name, and would be locked out by a rotation that creates a
-    new role for each version.
+    This hook type gives each version its own role, and so its own user name. If `current` is simply
+    the password of `server.account`, the clients evidently use that fixed user name. A rotation
+    would lock them out.
     """
     account = found.server.account
     for password in passwords_of([current]):
@@ -248,9 +249,11 @@ async def _revoke_role(found: _Inspection, call: contract.HookCall) -> contract.
 async def _check_not_account_password(
     found: _Inspection, revoked: contract.Credential, value: str
 ) -> contract.HookResult:
-    """Verify that the revoked `value` is not the password of the application's main role.
+    """Check that a revoked version cannot still log in as the application's role.
 
-    This is for a version that was set by hand, and so has no PostgreSQL role of its own.
+    A version that an operator set by hand has no role of its own that the hook could revoke. Its
+    `value` might instead be the password of `server.account`, which this hook does not change.
+    Raises HookFailed if so.
     """
     account = found.server.account
     login = await found.log_in(account, value)
@@ -275,9 +278,9 @@ def _name_other_logins(found: _Inspection, valid_roles: set[str]) -> tuple[str, 
 
 
 async def _log_in_as_version(found: _Inspection, values: list[str]) -> Login:
-    """Try to log in as the PostgreSQL role of a secret version.
+    """Log in with the first secret value in `values` that has its own PostgreSQL role.
 
-    `values` contains the values of several versions. The first version that has a role is used.
+    Returns `NO_CREDENTIAL` if none of the values has a role.
     """
     for value in values:
         if (role := _role_of(found.server, value)) in found.version_roles:

@@ -72,9 +72,10 @@ async def execute(server: Server, script: str, timeout_s: float) -> list[list[st
 
 
 async def probe(server: Server, database: str, role: str, timeout_s: float) -> Login:
-    """Try to connect as `role` without a password.
+    """Find out whether `role` needs a password, by trying to connect without one.
 
-    The outcome WRONG_PASSWORD means that the server asks for a password.
+    If the server asks for a password, the outcome is WRONG_PASSWORD. If the server needs none, the
+    result is `ANY_PASSWORD`.
     """
     status, output = await _run(server, {"user": role, "dbname": database}, None, "", timeout_s)
     if status == 0:

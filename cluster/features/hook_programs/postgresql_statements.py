@@ -88,10 +88,10 @@ SET_PASSWORD: Final = """ALTER ROLE "{account}" PASSWORD '{verifier}';
 
 
 def make_verifier(password: str, operation: str, version: int) -> str:
-    """Return the SCRAM-SHA-256 verifier (RFC 5803) that PostgreSQL stores for `password`.
+    """Hash `password` into the form that PostgreSQL stores: a SCRAM-SHA-256 verifier.
 
-    The salt is derived from `operation`, which is a random id, and `version`. That suffices because
-    a salt must be unique, but need not be secret.
+    The salt is derived from the random id in `operation` and the secret's `version` number. That is
+    safe because a salt must be unique, but need not be secret. Source: RFC 5803.
     """
     salt = hashlib.sha256(f"{operation}/{version}".encode()).digest()[:16]
     key = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, _ROUNDS)

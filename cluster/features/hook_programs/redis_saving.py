@@ -42,20 +42,21 @@ _Directives: TypeAlias = list[tuple[str, str]]
 async def save_users(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> None:
     """Make Redis save its users to disk. Raises CredentialRefused if that fails or is unsafe.
 
-    `was_rotated` says that an earlier rotation has already saved the users in the same way.
+    `info` has the fields from Redis's INFO command. `was_rotated` says whether the password has
+    been rotated before, which means that the users have been saved before too.
     """
     command, _file = await _choose_command(server, info, was_rotated=was_rotated)
     await _save(server, command)
 
 
 async def check_saving(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> str:
-    """Test whether Redis can save its users to disk, and return a warning or "".
+    """Test whether `save_users` would work. The parameters and errors are the same.
 
-    The warning says that saving may prevent Redis from restarting. Raises CredentialRefused in the
-    same cases as `save_users`.
+    If saving could prevent Redis from restarting, returns a warning and saves nothing. Otherwise
+    returns "".
 
-    Redis has no dry run, so the test really saves the users. That step is skipped if there is a
-    warning, or if local file permissions show that saving would work.
+    Redis has no dry run. So the test really saves the users, unless Redis runs on this machine and
+    its permissions show that saving would work.
     """
     command, file = await _choose_command(server, info, was_rotated=was_rotated)
     is_allowed = command == _REWRITE and "config_rewrite" in server.allowed
@@ -142,9 +143,10 @@ async def _check_rewrite_is_safe(
 async def _explain_harm(
     server: Server, info: Mapping[str, str], directives: _Directives | None
 ) -> str:
-    """Return why Redis may fail to start after CONFIG REWRITE, or "" if no reason is known.
+    """Return why Redis might not start again after CONFIG REWRITE, or "" if no risk is known.
 
-    `directives` comes from the main configuration file, and is None if that file cannot be read.
+    `info` has the fields from Redis's INFO command. `directives` has the `user`, `include` and
+    `loadmodule` lines of the main configuration file, or is None if that file cannot be read.
     """
     in_file = sum(directive == "loadmodule" for directive, _ in directives or ())
     has_other_modules = await _count_modules_of_start(server, info) > in_file
@@ -169,10 +171,13 @@ async def _explain_harm(
 
 
 async def _count_modules_of_start(server: Server, info: Mapping[str, str]) -> int:
-    """Count the modules that Redis loaded at startup and that CONFIG REWRITE would save.
+    """Count the modules that Redis loaded at startup, apart from its built-in modules.
 
-    If the configuration file has fewer `loadmodule` lines, some modules were defined elsewhere.
-    Comparing paths instead is impossible, because INFO does not show them.
+    If the main configuration file has fewer `loadmodule` lines, some modules come from elsewhere,
+    and CONFIG REWRITE would define them twice. Only the counts can be compared, because INFO does
+    not show the modules' paths.
+
+    Returns 0 for Redis 6, whose CONFIG REWRITE saves no modules.
     """
     if info.get("redis_version", "").startswith("6."):
         return 0  # it saves none
@@ -220,9 +225,10 @@ def _includes_users(directives: _Directives, depth: int) -> bool:
 async def _has_users_from_elsewhere(server: Server, in_file: set[str]) -> bool:
     """Return whether Redis has users from an included file or from its command line.
 
-    Redis overwrites its command line, so such users can only be detected by counting. `in_file`
-    lists the users of the main configuration file. Each ACL SETUSER call may have created one more
-    user. Any further users must come from elsewhere.
+    The command line cannot be inspected, because Redis overwrites it. So this function counts the
+    users that are not in `in_file`, the users of the main configuration file. Some may have been
+    created at runtime, but at most one for each ACL SETUSER call in Redis's statistics. If there
+    are more, the result is true.
     """
     users, requirepass, statistics = await redis_client.execute(
         server, ("ACL", "LIST"), ("CONFIG", "GET", "requirepass"), ("INFO", "commandstats")
