@@ -33,11 +33,11 @@ def explain(view: View, rollout: RolloutRecord) -> str:
 
 
 def explain_retained(view: View, rollout: RolloutRecord, *, names_files: bool) -> str:
-    """Return a message about nodes that stall a rollout after a restore, or "" if none do.
+    """Return a message if a rollout is stuck on nodes that retain lost versions, or else "".
 
-    Such a node still has versions that the restored store lacks. The manager ignores reports about
-    unknown versions (`dispatcher.assignments.is_about`), so the rollout never learns that the
-    node's tasks have succeeded. If `names_files` is true, the message also names the secrets.
+    After a restore, a node may have secret versions that the store does not know. The manager
+    ignores that node's reports about them (`dispatcher.assignments.is_about`), so the rollout
+    cannot see its tasks succeed. With `names_files`, the message also names the affected secrets.
     """
     silent = filter(_is_silent, rollout.targets)
     held = {target: list_retained(view, target.node_id, target.service_id) for target in silent}

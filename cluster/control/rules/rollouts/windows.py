@@ -28,10 +28,10 @@ from strongroom.cluster.store.view import RecordChange, View
 
 RECHECK_S: Final = 60.0
 COLLECT_S: Final = 0.5
-"""How long a rollout collects agents' reports before it processes them together.
+"""How long a rollout may collect agents' reports in order to process them as a batch.
 
-This applies only while some tasks of the current group have yet to report. The next group could not
-start then anyway, so only the displayed progress and the reaction to a failure are delayed.
+Reports are batched only while some tasks in the current group have yet to report. So batching never
+delays the next group. It can delay the progress display, and the reaction to a failure.
 """
 _OF_TASKS: Final = frozenset({Kind.TASK, Kind.TASK_STATUS})
 _OF_NODES: Final = frozenset({Kind.NODE, Kind.NODE_STATUS})
@@ -107,9 +107,10 @@ class RolloutWindow:
     def is_valid(
         self, rollout: RolloutRecord, changed: Changed, view: View, monotonic_s: float
     ) -> bool:
-        """Return whether this index is still current for all tasks that are not in `changed`.
+        """Return whether the rollout can be advanced incrementally after the given changes.
 
-        If not, all tasks of the rollout must be evaluated again.
+        If not, all its tasks must be evaluated again. That is necessary if the rollout's secret or
+        service has changed, for example, and at least every `RECHECK_S` seconds.
         """
         if changed.everything or view.faults or monotonic_s - self._made_s >= RECHECK_S:
             return False
@@ -141,9 +142,10 @@ class RolloutWindow:
     def step(
         self, rollout: RolloutRecord, new: Changed, facts: Facts, now_s: float, monotonic_s: float
     ) -> RolloutRecord | None:
-        """Advance `rollout` by evaluating only the relevant tasks, and return the new record.
+        """Advance `rollout` without evaluating all its tasks, and return the updated record.
 
-        Returns None if all tasks must be evaluated instead. Call this only if `is_valid` is true.
+        `new` lists the tasks and nodes that have just changed. Returns None if all tasks must be
+        evaluated after all. Call this only if `is_valid` is true.
         """
         changed, self._postponed, self._stepped_s = self._postponed, Changed(), monotonic_s
         changed.merge(new)
@@ -200,9 +202,10 @@ class RolloutWindow:
         return sorted(chosen)
 
     def _next_group(self, size: int, judged: Collection[int]) -> list[int]:
-        """Return the indexes in `rollout.targets` of the next group of tasks to update.
+        """Return the positions in `rollout.targets` of the next `size` tasks to update.
 
-        If that group may be the last, the indexes of all waiting tasks are returned.
+        Positions in `judged` are already being evaluated, and do not count. If too few tasks
+        remain, or the group size is unlimited, the positions of all waiting tasks are returned.
         """
         policy = self._rollout.policy
         if policy is not None and policy.parallelism:
@@ -219,10 +222,11 @@ class RolloutWindow:
     def _find(
         self, state: TargetState, is_follower: bool, without: Collection[int] = ()
     ) -> Iterator[int]:
-        """Yield the indexes of the rollout's targets that are in `state`, in ascending order.
+        """Yield the positions in `rollout.targets` of the tasks that are in `state`, in order.
 
-        `is_follower` selects either the ordinary targets or the followers: other teams' tasks that
-        must not block the rollout. Indexes in `without` are skipped.
+        A follower is another team's task that is not allowed to block the rollout. If `is_follower`
+        is true, only followers are yielded; otherwise only the other tasks. Positions in `without`
+        are skipped.
         """
         code, place = _CODES[state, is_follower], -1
         while (place := self._codes.find(code, place + 1)) >= 0:

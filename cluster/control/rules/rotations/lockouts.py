@@ -80,10 +80,11 @@ def _find_lockout(view: View, service: ServiceRecord, secret: SecretRecord) -> L
 
 
 def _list_fixed(view: View, task: TaskRecord, targets: set[str]) -> Iterator[tuple[str, bool]]:
-    """Yield the task's programs that would not notice a change to a file in `targets`.
+    """Yield the task's programs that keep the secret values they started with.
 
-    Each item is (program name, whether the problem is certain). An empty name stands for a
-    container whose start script reads the secrets only once.
+    Only the files named in `targets` are considered. Each item is (program name, flag), and the
+    flag is False if the problem is only suspected. An empty name means a container whose start
+    script reads the secrets only once.
     """
     if (status := view.task_statuses.get_intact(task.id)) is None:
         return

@@ -70,7 +70,11 @@ def admit_request(
     *,
     is_urgent: bool,
 ) -> Admission:
-    """Decide whether a requested rotation starts, joins the running rotation, or is queued."""
+    """Decide whether the requested rotation, `wanted`, starts now or has to wait.
+
+    `stored` is the secret, and `running` is its unfinished rotation, if any. If that rotation can
+    fulfil the request too, the two are merged.
+    """
     now_s = wanted.started_at
     # Writing the secret's record makes one of two concurrent requests conflict.
     secret = msgspec.structs.replace(stored.record, updated_at=now_s)
@@ -128,10 +132,10 @@ def end_for_next(
     *,
     is_scheduled: bool,
 ) -> WriteState | None:
-    """Return the state change that ends `running` early, so that the next rotation can start.
+    """Decide whether to end the rotation `running` early, to make way for the next one.
 
-    Returns None if the next rotation has to wait. `is_scheduled` says whether a scheduled rotation
-    is due.
+    Returns the action that ends it, or None if the next rotation must wait. `is_scheduled` says
+    whether the secret's schedule calls for a rotation now.
     """
     if running.step is secrets.RotationStep.RETIRE and running.error:
         return after_abort(running, running.error, now_s)
@@ -223,9 +227,10 @@ def _merge_requests(
 
 
 def _overlap_of_both(earlier_s: float | None, later_s: float | None) -> float | None:
-    """Return the overlap period for two merged rotation requests.
+    """Choose the overlap period when two requests for a rotation are merged.
 
-    `later_s` wins if it is set, unless `earlier_s` is 0: an urgent rotation stays urgent.
+    The later request's overlap applies, if it specifies one. But if the earlier request was urgent
+    (an overlap of 0), the result stays 0.
     """
     return earlier_s if later_s is None or earlier_s == 0 else later_s
 

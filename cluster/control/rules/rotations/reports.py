@@ -87,13 +87,13 @@ def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.Rota
 
 
 def _list_other_passwords(secret: SecretRecord) -> list[str]:
-    """Describe any extra passwords that the third party accepts for the secret's account.
+    """Describe the unexpected passwords that the third party accepts for a secret's account.
 
-    The hook found them during the last revocation. It refers to each by its position in the
-    account's password list, because even part of a hash would help an attacker.
+    The hook found them during the last revocation. Each is identified only by its position in the
+    account's list of passwords, because showing even part of a hash would help an attacker.
 
-    A new version can shift the positions, and an operator might then delete the wrong password. So
-    if a version was added since, each description starts with a warning.
+    If the secret has gained a version since then, the positions may have shifted. Each description
+    then starts with a warning, so that nobody deletes the wrong password.
     """
     newest = max(secret.versions, key=lambda version: version.number)
     checked_at = max(

@@ -63,7 +63,8 @@ def retire_unneeded(
 ) -> RetireResult:
     """Retire the secret's old versions whose overlap has ended.
 
-    Versions that a service, a rollout or a hook still needs are spared.
+    Versions that a service, a rollout or a hook still needs are spared. `keep` overrides the
+    secret's setting for how many retired versions keep their values.
     """
     owed = revocations.list_owed(view, secret)
     retained = {
@@ -86,9 +87,9 @@ def needed_versions(view: View, secret: SecretRecord) -> frozenset[int]:
 def needed_by_rollouts(view: View, secret: SecretRecord) -> frozenset[int]:
     """Return the secret's versions that an unfinished rollout may deliver or roll back to.
 
-    There is one exception, for a rollout that updates all tasks at once. If the replaced version
-    has an overlap, it is left out, so that it retires on time. Otherwise an offline node could keep
-    it valid by keeping the rollout unfinished.
+    A rollout that updates all tasks at once stays unfinished while any of its nodes is offline.
+    That must not prolong the old version's overlap. So for such a rollout, an old version with a
+    set retirement time is not included.
     """
     needed: set[int] = set()
     for rollout in (stored.record for stored in view.open_rollouts()):

@@ -55,7 +55,10 @@ class RevocationState(StrEnum):
     The operator may need the old version for a rollback.
     """
     NEEDS_ROTATION = "needs_rotation"
-    """The hook has not confirmed a replacement, so revoking could leave no working credential."""
+    """The revocation waits for a rotation in which the hook confirms a newer version.
+
+    Revoking before then could leave the account without a working password.
+    """
     NEEDS_HOOK = "needs_hook"
     """The revocation waits because its hook was removed from the secret.
 
@@ -77,7 +80,7 @@ def list_owed(view: View, secret: secrets.SecretRecord) -> list[secrets.OwedRevo
 def state_of(
     view: View, secret: secrets.SecretRecord, owed: secrets.OwedRevocation, now_s: float
 ) -> RevocationState:
-    """Return whether a revocation is due, or what it waits for."""
+    """Return the state of a pending revocation, `owed`: due, failing, or why it must wait."""
     secret_id = SecretId(secret.id)
     stored = rotation_rules.get_open(view, secret_id)
     running = stored.record if stored is not None else None
@@ -129,9 +132,10 @@ def active_versions(view: View, secret: secrets.SecretRecord, hook: str, now_s: 
 
 
 def has_room_to_fail(secret: secrets.SecretRecord, *, is_urgent: bool = False) -> bool:
-    """Return whether the secret may start another rotation despite its failing revocations.
+    """Return whether the secret has few enough failing revocations to be rotated again.
 
-    There is a limit because each rotation can add a failing revocation to the secret's record.
+    Each rotation could add one more to the secret's record, so their number is limited. An urgent
+    rotation has a higher limit.
     """
     limit = MAX_FAILING_IF_URGENT if is_urgent else MAX_FAILING
     return count_failing(secret) < limit
@@ -174,9 +178,10 @@ def with_hook_changed(
 ) -> secrets.SecretRecord:
     """Update a secret's pending revocations when its hook is replaced or removed.
 
+    The old hook must still revoke the current version, once a newer version replaces it. So a
+    pending revocation is added, with the operation id `operation`.
+
     `before` and `after` are the secret's old and new records. Returns an updated copy of `after`.
-    The old hook stays responsible for the current primary version, and must revoke it once a newer
-    version replaces it.
     """
     hook, number = hook_of(before), after.primary.number
     if hook == hook_of(after) or view.format < FORMAT_3:
@@ -188,10 +193,12 @@ def with_hook_changed(
 def with_primary_replaced(
     view: View, before: secrets.SecretRecord, after: secrets.SecretRecord, operation: str
 ) -> secrets.SecretRecord:
-    """Update a secret's pending revocations when its primary version changes.
+    """Update a secret's pending revocations when another version becomes primary.
 
-    `before` and `after` are the secret's old and new records. Returns a copy of `after` in which
-    the old primary version is waiting to be revoked, and the new primary version is not.
+    If the secret has a hook, the old primary version gets a pending revocation, with the operation
+    id `operation`. The new primary version is in use, so its revocation is called off.
+
+    `before` and `after` are the secret's old and new records. Returns an updated copy of `after`.
     """
     if view.format < FORMAT_3:
         return after
@@ -210,11 +217,11 @@ def with_primary_replaced(
 def with_successor_confirmed(
     secret: secrets.SecretRecord, rotation: secrets.RotationRecord
 ) -> secrets.SecretRecord:
-    """Return a copy of `secret` that records that the rotation's new version works.
+    """Return `secret`, updated after the hook has confirmed that the new version works.
 
-    Old versions are not revoked until the hook has confirmed a replacement. So the new version is
-    noted as the replacement in each of this hook's pending revocations, and any retry delay is
-    cleared.
+    An old version may be revoked only once it has a working successor. So the new version from
+    `rotation` is entered as the successor in all pending revocations for this hook. Any of them
+    that failed earlier can be retried at once.
     """
     if secret.primary.number != rotation.version:
         return secret
@@ -261,10 +268,11 @@ def with_revoked(
     revoked: secrets.Revoked | None,
     other_passwords: Sequence[str],
 ) -> secrets.SecretRecord:
-    """Return `secret` updated after `hook` has revoked its version `number`.
+    """Return `secret`, updated after `hook` has revoked its version `number`.
 
-    `revoked` is the hook's result. It is None if the revocation was skipped because a version in
-    use has the same value.
+    `revoked` is the hook's result. Pass None if the hook was not called because another version
+    with the same value is still in use. `other_passwords` describes any unexpected passwords that
+    the hook found on the account.
     """
     after = without_revocation(secret, number, hook)
     if revoked is None:
@@ -287,11 +295,13 @@ def state_steps(
     move: rotation_rules.WriteState,
     secret: secrets.SecretRecord | None = None,
 ) -> list[Step]:
-    """Return the write steps that store a rotation's new state.
+    """Return write steps to replace the rotation in `stored` with its new state from `move`.
 
-    If the rotation ends, the records of the secret's earlier rotations are deleted, and any
-    unfinished revocation is saved in the secret's record. Pass `secret` if the secret's record has
-    other changes to store.
+    If this ends the rotation, the records of the secret's older rotations are deleted. A revocation
+    that the rotation has not completed is saved in the secret's record, to be done later.
+
+    To save other changes to the secret in the same transaction, pass its updated record as
+    `secret`.
     """
     before, after = stored.record, move.record
     found = view.secrets.get(before.secret_id)
@@ -320,7 +330,10 @@ def state_steps(
 def _with_listed(
     secret: secrets.SecretRecord, number: VersionNumber, hook: str, operation: str
 ) -> secrets.SecretRecord:
-    """Return `secret` with a new pending revocation that belongs to no rotation yet."""
+    """Return `secret` with version `number` added to its list of pending revocations.
+
+    The entry is marked as `is_by_hand`, because no rotation is responsible for it yet.
+    """
     return with_revocation(secret, secrets.OwedRevocation(number, hook, operation, is_by_hand=True))
 
 
@@ -367,13 +380,13 @@ def _revocation_of(
 
 
 def _has_usable_successor(secret: secrets.SecretRecord, owed: secrets.OwedRevocation) -> bool:
-    """Return whether a working replacement exists for the version that is to be revoked.
+    """Return whether a working password would remain after the revocation `owed`.
 
-    `owed.successor` is the replacement. It works if it is primary, or if it is waiting to be
-    revoked too but the hook has not tried yet.
+    That password is the version `owed.successor`. It counts as working if it is primary. It also
+    counts if it is waiting for its own revocation, as long as that has not been attempted.
 
-    When a failed rotation is undone, only a primary replacement counts, because the hook may make
-    it the account's only password.
+    If `owed` undoes a failed rotation, the successor must be primary, because the hook may make it
+    the account's only password.
     """
     if owed.successor == secret.primary.number:
         return True
