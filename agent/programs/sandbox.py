@@ -123,9 +123,10 @@ def _run_supervisor(launch: Launch, cwd: str) -> int:
 
 
 def _fill_private_directory(launch: Launch) -> tuple[list[AccountEntries], "NotifyRelay | None"]:
-    """Set up the program's /etc/passwd entry and its sd_notify relay, if they are needed.
+    """Give the program an /etc/passwd entry and an sd_notify socket, if it needs them.
 
-    Most programs work without either, so a failure only prints a warning.
+    Both are stored in `PRIVATE_DIRECTORY`, a tmpfs that exists only in the sandbox. Returns the
+    objects that maintain them. Most programs work without them, so a failure only prints a warning.
     """
     # With `--env NOTIFY_SOCKET`, the program talks to systemd itself.
     is_relayed = "NOTIFY_SOCKET" in os.environ and "NOTIFY_SOCKET" not in (launch.environment or {})
@@ -171,7 +172,11 @@ def _run_and_exit(body: Callable[[], int]) -> NoReturn:
 def _run_init(
     launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int, stops: StopReports
 ) -> int:
-    """Run as the sandbox's pid 1: drop privileges, run the program and return its exit code."""
+    """Run as the sandbox's pid 1: drop privileges, run the program and return its exit code.
+
+    `mask` is the program's signal mask. `alive` is a pipe that shows whether the supervisor still
+    runs. `stops` tells the supervisor when the program is suspended or resumed.
+    """
     mount_namespace.mount_proc()
     launch.restrict()
     share_pipes(launch)  # again: an `exec` at a pipe's other end may have set the mode at once
@@ -196,9 +201,10 @@ def _has_other_processes() -> bool:
 
 
 def _is_orphan(alive: int) -> bool:
-    """Return whether the parent process died before PR_SET_PDEATHSIG was set.
+    """Return whether this process's parent has already died.
 
-    `alive` is the read end of a pipe whose only writer is the parent.
+    Call this after setting PR_SET_PDEATHSIG, which reports only a later death. `alive` is the read
+    end of a pipe. Only the parent has the write end, so end of file means that it has died.
     """
     os.set_blocking(alive, False)
     try:
@@ -209,11 +215,14 @@ def _is_orphan(alive: int) -> bool:
 
 
 def _run_warden(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive: int) -> int:
-    """Run a health check or on-change command in the pid namespace of a running program.
+    """Run a health check or on-change command, clean up after it, and return its exit code.
 
-    This process, the *warden*, adopts the command's orphans. It kills all of the command's
-    processes when the command exits. It also kills them on SIGTERM, which the kernel sends if the
-    supervisor dies. The warden stays root, so that the service cannot kill it.
+    This process, the *warden*, runs in the pid namespace of the service's program. When the command
+    exits or the supervisor dies, the warden kills all processes that the command started. The
+    warden stays root, so that the service cannot kill it.
+
+    `mask` is the command's signal mask. `alive` is a pipe that shows whether the supervisor still
+    runs.
     """
     # All processes here are the service's; `forbid_tracing` would hide them with hidepid.
     mount_namespace.mount_proc("")
@@ -235,7 +244,11 @@ def _run_warden(launch: Launch, cwd: str, mask: set[int | signal.Signals], alive
 
 
 def _run_beside(launch: Launch, cwd: str, mask: set[int | signal.Signals]) -> int:
-    """Switch to the service's user, and execute a health check or on-change command."""
+    """Execute a health check or on-change command beside the service's running program.
+
+    The command runs as the service's user, with the signal mask `mask`. Returns an exit code only
+    if the command cannot be executed.
+    """
     launch.restrict()
     drop_rights(launch.uid, launch.gid)
     # The command has the program's uid; without this it could read and change its memory in /proc.

@@ -119,9 +119,11 @@ def _jump(code: int, operand: int, if_true: int, if_false: int) -> bytes:
 def _deny_argument(number: int, index: int, test: int, operands: tuple[int, ...]) -> list[bytes]:
     """Return BPF instructions that deny system call `number` for certain argument values.
 
-    The instructions compare argument `index` with each of `operands`, using the jump opcode `test`.
-    Only the low 32 bits are compared. That is enough, because the namespace flags are in these
-    bits, and the kernel truncates an ioctl command to 32 bits.
+    The call is denied if its argument at position `index` matches any value in `operands`. `test`
+    is the BPF opcode that defines a match, such as "is equal".
+
+    Only the low 32 bits are compared. That is enough for the two kinds of argument that the filter
+    checks: namespace flags fit in 32 bits, and the kernel truncates ioctl commands to 32 bits.
     """
     tests = [
         part

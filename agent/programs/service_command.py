@@ -50,7 +50,10 @@ class CommandScheduler:
         self._max_slow_checks = max_slow_checks
         self._slot_s = slot_s
         self._holders: set[asyncio.Timeout] = set()
-        """The timeout objects of the commands that count towards the concurrency limit."""
+        """The commands that hold one of the `MAX_CONCURRENT` slots now.
+
+        Each command is represented by the `asyncio.Timeout` that can cancel it.
+        """
         self._slow_checks: list[asyncio.Timeout] = []
         """The timeout objects of health checks running for longer than `slot_s`, oldest first."""
 

@@ -31,9 +31,10 @@ from strongroom.cluster.protocol.wire import HealthCheck, ServiceAssignment
 log = structlog.get_logger(__name__)
 
 WITHHELD: Final = "withheld"
-"""The `HealthCheck.kind` that marks a health check that the agent refuses to run.
+"""The `kind` of a placeholder for a health check that the agent refuses to run.
 
-The check's `url` field then holds the reason.
+The placeholder replaces the real check if the service's uid or gid is not allowed. Its `url` field
+is reused to carry the reason.
 """
 FRESH_S: Final = 60.0
 """How long the agent remembers that no account has a service's uid or gid.
@@ -93,11 +94,13 @@ class NodeIds:
     async def check(
         self, services: Collection[ServiceAssignment], mounted: Collection[str]
     ) -> Collection[ServiceAssignment]:
-        """Return `services`, restricting each service whose uid or gid is not allowed.
+        """Check each service's uid and gid, and return the services in a form that is safe to run.
 
-        Such a service is either refused (its `fault` field says why), or loses its health check and
-        on-change commands. `mounted` has the ids of the services that are already mounted. Those
-        keep their files.
+        If a service's uid or gid is not allowed, the result depends on `mounted`, the ids of the
+        services that already have their files:
+
+        - A mounted service keeps its files, but loses its health check and on-change command.
+        - A new service is refused. Its `fault` field says why.
         """
         self.have_checked = True
         if is_late := self.has_late_result:
@@ -172,7 +175,10 @@ def _is_looked_up(service: ServiceAssignment, known: Facts) -> bool:
 
 
 def facts_of(services: Iterable[ServiceAssignment], allowed: IdRange | None) -> Facts:
-    """Look up the services' uids, gids and account names in the user database. May block."""
+    """Look up the services' uids, gids and account names in the user database. May block.
+
+    If `allowed` is given, any uid or gid outside that range is recorded as unusable.
+    """
     owners: dict[tuple[int, int], str] = {}
     accounts: dict[str, tuple[int, int] | None] = {}
     for service in services:
@@ -184,7 +190,10 @@ def facts_of(services: Iterable[ServiceAssignment], allowed: IdRange | None) -> 
 
 
 def owner_of(uid: int, gid: int, allowed: IdRange | None) -> str:
-    """Return why a uid or gid is taken or not allowed; empty if both are free. May block."""
+    """Return why a service cannot use `uid` or `gid`, or "" if both are free. May block.
+
+    An id is unusable if an account, a group or the system owns it, or if it is outside `allowed`.
+    """
     for name, number in (("uid", uid), ("gid", gid)):
         if allowed is not None and number not in allowed:
             return f"{name} {number} is outside {allowed}, the service_ids of this node"

@@ -30,10 +30,10 @@ _STREAMS: Final = (0, *_OUTPUT)
 _PIPEFS_MAGIC: Final = 0x50495045
 _OWNER, _GROUP, _OTHERS = stat.S_IRWXU, stat.S_IRWXG, stat.S_IRWXO
 _LENT: Final = stat.S_ISVTX
-"""The mode bit that `exec` sets on a stream while it has changed the stream's group.
+"""The mode bit that marks a FIFO or terminal as temporarily lent to a service's group.
 
-A second `exec` can then see that the group is temporary. The sticky bit is used because it has no
-other meaning for FIFOs and terminals.
+It tells a second `exec` process that the file's current group is not the original one. The sticky
+bit is used because it has no other meaning for these files.
 """
 
 
@@ -101,13 +101,13 @@ def opened_by_name(launch: Launch) -> Iterator[None]:
 
 @contextmanager
 def _lend_to_group(stream: int, gid: int) -> Iterator[None]:
-    """Give group `gid` access to the file descriptor `stream` during the `with` block.
+    """Change the group of the open file `stream` to `gid` during the `with` block.
 
     The file's owner is not changed, so the service cannot change the mode.
 
-    In `exec … | exec …`, two processes change the group of the same terminal, and only the first
-    process knows the original group and mode. So the first process always restores them. The second
-    process undoes its change only if the terminal still has the group `gid`.
+    In a pipeline, two `exec` processes can do this to the same terminal. Only the first of them has
+    seen the original group and mode, so it always restores them. The second must not overwrite that
+    result, so it undoes its own change only if the group is still `gid`.
     """
     before = os.fstat(stream)
     mode = stat.S_IMODE(before.st_mode)
@@ -161,11 +161,12 @@ def _find_lacking_bits(stream: int, launch: Launch) -> int:
 
 
 def _find_needed_bits(stream: int) -> int:
-    """Return the permission bits needed to reopen a standard stream by path.
+    """Return the permission bits needed to open `stream` by a path such as /dev/stdout.
 
-    Return 0 for a read-only output stream or a write-only input stream. An output pipe needs both
-    read and write permission, because programs open it like a log file: Go's `os.Create`, for
-    example, asks for both.
+    Input needs read permission, and output needs write permission. An output pipe needs both,
+    because some programs open their log for reading and writing, as Go's `os.Create` does.
+
+    The result is 0 if the stream is open in the wrong direction, such as a read-only stdout.
     """
     bits, opposite = (0o222, os.O_RDONLY) if stream in _OUTPUT else (0o444, os.O_WRONLY)
     if stream in _OUTPUT and stat.S_ISFIFO(os.fstat(stream).st_mode):

@@ -69,7 +69,10 @@ class StartRecord:
     """
 
     def __init__(self, run_dir: Path, service: Mapping[str, object], command: str) -> None:
-        """Open `run_dir`. `service` is the `ServiceDescription` from the agent, as a mapping."""
+        """Prepare a record for the program named `command`, in the agent's directory `run_dir`.
+
+        `service` is the agent's description of the service, with its id and secret versions.
+        """
         self._run_dir = os.open(run_dir, os.O_PATH | os.O_DIRECTORY)
         self._path = f"{_DIRECTORY}/{identify(os.getpid())}"
         self._fields = {
@@ -79,9 +82,10 @@ class StartRecord:
         }
 
     def save(self, state: State, stamps: Mapping[str, str]) -> None:
-        """Write the program's state and file metadata for the agent to read.
+        """Write the record, so that the agent can see the program's `state` and files.
 
-        A failure only prints a warning, because the program can run without this record.
+        `stamps` has the inode and modification time of each file that the program started with. A
+        failure only prints a warning, because the program can run without this record.
         """
         content = json.dumps({**self._fields, "state": state, "stamps": stamps}).encode()
         draft, flags = f"{self._path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC

@@ -40,8 +40,10 @@ def supervise(
     Raises Interrupted if Ctrl-C ended the child. Block the signals in `WAITED` before forking the
     child.
 
-    `mount_table` is a file descriptor of /proc/PID/mountinfo. A change of that file wakes the idle
-    `watches`, which would otherwise miss an unmount because it causes no directory event.
+    - `watches` are checks to run periodically. A check can pause while the files do not change.
+    - `readers` maps file descriptors to callbacks, which run when there is input.
+    - `mount_table` is an open /proc/PID/mountinfo. When it changes, paused checks resume. They
+      would otherwise not notice an unmount.
     """
     supervisor = _Supervisor(child, watches, job_control.suspend)
     code = supervisor.run(readers or {}, mount_table)
@@ -53,8 +55,9 @@ def supervise(
 def supervise_as_init(child: int, report_stop: Callable[[int], None]) -> int:
     """Supervise `child` from a namespace's pid 1, and return the child's exit code.
 
-    Pid 1 cannot be suspended, so it calls `report_stop` when the child is suspended or resumed.
-    When pid 1 exits, the kernel kills all other processes in the namespace.
+    When its child is suspended, as by Ctrl-Z, a supervisor normally suspends itself too. Pid 1
+    cannot do that, so it calls `report_stop` with the signal's number, and with 0 when the child
+    resumes. When pid 1 exits, the kernel kills all other processes in the namespace.
     """
     supervisor = _Supervisor(child, (), report_stop)
     code = supervisor.run({})
@@ -176,7 +179,11 @@ def exit_code(status: int) -> int:
 
 
 def reap(child: int, options: int = 0) -> int | None:
-    """Reap all ended children (pid 1 inherits orphans); return the last status of `child`."""
+    """Reap all children that have exited, including adopted orphans, without blocking.
+
+    Return the `waitpid` status of the process `child`, or None if it has nothing to report.
+    `options` are extra flags for `waitpid`.
+    """
     result = None
     with suppress(ChildProcessError):
         while True:

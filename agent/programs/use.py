@@ -27,7 +27,10 @@ Its argument is a predicate that selects services by name. Only running containe
 
 
 def unknown_use(_service: str) -> wire.Use:
-    """Return UNKNOWN, because a containerised agent cannot see which containers use a volume."""
+    """Report that it is unknown whether a service's volume is in use.
+
+    This is the default `FindUse`: an agent inside a container cannot see the other containers.
+    """
     return wire.Use.UNKNOWN
 
 
