@@ -94,7 +94,11 @@ class EtcdCluster:
                     break
 
     async def put(self, key: str, value: str, among: Collection[str] = ()) -> str:
-        """Write a value through a member, retrying until it commits; return the member's name."""
+        """Set `key` to `value`, retrying until the write commits.
+
+        The write is sent to the first member in `among`, or to any member if `among` is empty.
+        Returns that member's name.
+        """
         name = next(iter(among or self.nodes))
         request_id = Entropy().token(_ID_BYTES)
         while True:
@@ -118,9 +122,10 @@ class EtcdCluster:
 async def etcd_cluster(
     program: Path, directory: Path, count: int, *, quota_bytes: int = QUOTA_BYTES
 ) -> AsyncIterator[EtcdCluster]:
-    """Run an etcd cluster of `count` members on loopback for the duration of the context.
+    """Run an etcd cluster on loopback until the `async with` block ends.
 
-    The members are named n1, n2 and so on.
+    It has `count` members, named n1, n2 and so on. `program` is the etcd executable. The members
+    store their data in `directory`, up to `quota_bytes` each.
     """
     names = [f"n{number}" for number in range(1, count + 1)]
     _create_directory(directory)
@@ -155,7 +160,11 @@ def _create_directory(directory: Path) -> None:
 
 
 def command_line(program: Path, name: str, port: int, advertised: str, initial: str) -> list[str]:
-    """Return the command that starts an etcd member."""
+    """Return the command that starts an etcd member.
+
+    The member listens for its peers on `port`. `advertised` is the `host:port` that the peers
+    connect to, which may be a relay. `initial` lists all members, in the form `n1=URL,n2=URL`.
+    """
     options = {
         "name": name,
         "data-dir": f"{name}.data",

@@ -69,7 +69,10 @@ class _Peer(BaseHTTPRequestHandler):
 
 
 class _Voter:
-    """A client for the peer API of the etcd member whose vote is requested."""
+    """Sends vote requests to the etcd member under test, which listens on `port`.
+
+    The requests imitate another member, and state `version` as that member's etcd version.
+    """
 
     def __init__(self, port: int, version: str) -> None:
         self._port = port
@@ -118,7 +121,11 @@ class _Voter:
 
 
 async def etcd_votes(program: Path, version: str, directory: Path) -> Observed:
-    """Count the votes that an etcd member grants in one term, before and after a restart."""
+    """Check whether a restart lets an etcd member vote twice in the same election.
+
+    `program` is the etcd executable, and `version` is its version number. Returns the vote counts
+    from `count_votes`.
+    """
     _Peer.replies = asyncio.Queue()
     _Peer.loop = asyncio.get_running_loop()
     peers = [ThreadingHTTPServer((HOST, 0), _Peer) for _ in range(2)]

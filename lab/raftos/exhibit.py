@@ -24,12 +24,15 @@ from strongroom.lab.raftos.votes import raftos_votes
 RAFTOS, REPAIRED, ETCD = "raftos", "repaired", "etcd"
 _RESPONSE_TIMEOUT_S = 60.0
 _SILENCE_S = 8.0
-"""How long to wait for a write that a partitioned cluster should never acknowledge.
+"""After this many seconds of silence, a write to a split cluster counts as unacknowledged.
 
-This covers several Raft election timeouts.
+That is the correct result. The wait is long enough for several Raft elections.
 """
 _NEVER_S = 4.0
-"""How long to wait for a write that raftos is expected never to acknowledge, due to a bug."""
+"""How long to wait before concluding that raftos will never acknowledge a write.
+
+It is used in the checks that trigger a known bug of raftos.
+"""
 _TRIES = 3
 _TRY_S = 20.0
 Run = Callable[[], Awaitable[Observed]]
@@ -66,10 +69,10 @@ class Exhibit:
         }
 
     async def _split_of_raftos(self, tries: int) -> Observed:
-        """Show a bug of raftos: both halves of a partitioned cluster accept writes.
+        """Split a raftos cluster in half, to show the bug that both halves accept writes.
 
-        The check runs up to `tries` times, because another bug can hide this one. On a busy
-        machine, a raftos leader can step down and never respond to a pending write.
+        The bug does not always appear: on a busy machine, a leader may step down and never respond
+        to its write. So the check runs up to `tries` times.
         """
         start = self._start_raftos(f"{RAFTOS}/{tries}")
         seen = await checks.split(start, _TRY_S)

@@ -37,8 +37,8 @@ def state() -> dict[str, Any]:
 def is_majority(self: Any, count: int) -> bool:  # noqa: ANN401  # raftos' state
     """Return whether `count` nodes are more than half of the cluster.
 
-    Unlike the raftos method that it replaces, this function includes the local node in the
-    cluster's size.
+    With `--repaired`, this function replaces a method of raftos, which is why it takes `self`. The
+    original method forgets the local node when it computes the cluster's size.
     """
     others: int = self.server.cluster_count
     return count > (others + 1) // 2

@@ -53,8 +53,9 @@ class Node:
         self._reading = asyncio.create_task(self._read(self._process.stdout))
 
     async def ask(self, do: str, **words: object) -> Any:  # noqa: ANN401  # JSON
-        """Send a command and return its result, without a timeout.
+        """Send a command to the node, and wait without a timeout for its result.
 
+        `do` is the command, and `words` are its arguments, as in `ask("set", name="k", value="v")`.
         Raises NodeError if the command fails or the process ends.
         """
         assert self._process is not None
@@ -126,7 +127,10 @@ class RaftosCluster:
             await asyncio.sleep(_PERIOD_S)
 
     async def _leader(self, among: Collection[str] = ()) -> Node:
-        """Wait until a node reports that it is the leader, and return that node."""
+        """Wait until a node reports that it is the leader, and return that node.
+
+        Only the nodes named in `among` are asked, or all nodes if `among` is empty.
+        """
         while True:
             for name in among or self.nodes:
                 if (await self.nodes[name].ask("state"))["role"] == "Leader":
@@ -136,9 +140,8 @@ class RaftosCluster:
     async def put(self, key: str, value: str, among: Collection[str] = ()) -> str:
         """Set `key` to `value`, and return the name of the node that acknowledged the write.
 
-        The write is sent to a leader in `among`, or to any leader if `among` is empty. If `among`
-        names only one node, the write is sent to that node without first asking whether it is the
-        leader.
+        `among` names the nodes that may get the write; by default, all may. If there are several,
+        the method first finds out which is the leader. A refused write is retried.
         """
         while True:
             leader = (
@@ -200,7 +203,11 @@ def _create_directory(directory: Path) -> None:
 def command_line(
     python: Path, listen: str, peers: list[str], directory: Path, heartbeat_s: float
 ) -> list[str]:
-    """Return the command that starts a raftos node."""
+    """Return the command that starts a raftos node.
+
+    `python` is an interpreter that has raftos installed. `listen` is the node's own `host:port`,
+    and `peers` has the addresses of the other nodes.
+    """
     words = [str(python), str(_PROGRAM), "--listen", listen]
     words += [word for peer in peers for word in ("--peer", peer)]
     return [*words, "--directory", str(directory), "--heartbeat", str(heartbeat_s)]

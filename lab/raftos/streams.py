@@ -50,7 +50,10 @@ class StreamRelay:
         return f"{HOST}:{self._servers[target].sockets[0].getsockname()[1]}"
 
     def know(self, names: Mapping[int, str]) -> None:
-        """Set the mapping from etcd member ids to names. This must be done before `cut`."""
+        """Tell the relay the name of each etcd member, by the member's numeric id.
+
+        Call this before `cut`. `cut` takes names, but a request identifies its sender only by id.
+        """
         self._names = dict(names)
 
     def cut(self, side: Collection[str], other: Collection[str]) -> None:
@@ -115,7 +118,10 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 
 def _source(head: bytes) -> int:
-    """Return the sending member's id from a request's headers, or 0 if it is missing."""
+    """Return the id of the etcd member that sent an HTTP request, or 0 if it is not stated.
+
+    `head` is the start of the request, including the headers.
+    """
     http = h11.Connection(h11.SERVER)
     http.receive_data(head)
     request = http.next_event()

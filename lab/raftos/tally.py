@@ -17,7 +17,8 @@ KINDS = {"TestRaftos": "raftos", "TestEtcd": "etcd"}
 class Places:
     """The paths that the conformance tests need.
 
-    These are the Python interpreter of the raftos venv, the etcd program, and a scratch directory.
+    `python` is an interpreter that has raftos installed. `etcd` is the etcd executable, and
+    `directory` is for temporary files.
     """
 
     python: Path
@@ -47,7 +48,7 @@ class Tally:
         self.results[key] = NOT_EXPRESSIBLE if missing else FAILED
 
     def count(self, kind: str, result: str) -> int:
-        """Return how many tests of the storage engine `kind` ended with `result`."""
+        """Return how many tests ended with `result`. `kind` is the engine: "raftos" or "etcd"."""
         return sum(key[0] == kind and outcome == result for key, outcome in self.results.items())
 
 

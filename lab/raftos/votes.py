@@ -39,11 +39,11 @@ class Candidate(asyncio.DatagramProtocol):
         return f"{host}:{port}"
 
     async def request_vote(self, voter: int) -> bool:
-        """Ask a raftos node for its vote, and return whether the node grants it.
+        """Ask the raftos node on port `voter` for its vote, and return whether it is granted.
 
-        `voter` is the node's port. raftos denies a vote by staying silent. To avoid waiting for a
-        timeout, this method sends a second request with an outdated Raft term, to which raftos
-        always replies. If that reply arrives first, the vote was denied.
+        raftos sends no reply when it denies a vote. But it always replies to a request with an
+        outdated Raft term. So this method sends such a request right after the real request. If the
+        first reply is for the outdated request, the vote was denied, and no timeout is needed.
         """
         for term in (TERM, TERM - 1):
             self._send(voter, term)
@@ -71,7 +71,11 @@ class Candidate(asyncio.DatagramProtocol):
 
 
 async def raftos_votes(python: Path, directory: Path) -> Observed:
-    """Count the votes that a raftos node grants in one term, before and after a restart."""
+    """Check whether a restart lets a raftos node vote twice in the same election.
+
+    `python` is an interpreter that has raftos installed. Returns the vote counts from
+    `count_votes`.
+    """
     loop = asyncio.get_running_loop()
     candidates = [
         (await loop.create_datagram_endpoint(Candidate, local_addr=(HOST, 0)))[1] for _ in range(2)
@@ -95,7 +99,11 @@ async def raftos_votes(python: Path, directory: Path) -> Observed:
 
 
 def count_votes(before: list[bool], after: list[bool]) -> Observed:
-    """Report how many votes a Raft node granted before it was restarted, and how many in all."""
+    """Return how many votes a node had granted before its restart, and how many in total.
+
+    `before` and `after` have one item for each request before and after the restart: True if the
+    vote was granted. A correct node grants only one vote in total.
+    """
     return {
         f"candidates that have its vote of term {TERM}": sum(before),
         "after kill -9 and a restart": sum(before) + sum(after),

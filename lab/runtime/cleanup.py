@@ -30,7 +30,10 @@ _TMPFS = "mode=0711,size=32m,nosuid,nodev"
 
 @contextmanager
 def only_lab(layout: Layout) -> Iterator[None]:
-    """Lock the lab's directories; raise LabError if another lab is using them."""
+    """Make sure that no other lab uses this lab's directories during the `with` block.
+
+    Raises LabError if another lab is using them already, or if they contain someone else's files.
+    """
     _refuse_foreign_directory(layout.state)
     _refuse_foreign_directory(layout.runtime)
     # Two checkouts have two state directories, but by default one runtime directory.
@@ -132,7 +135,11 @@ def clear_away(layout: Layout) -> list[str]:
 
 
 def prepare(layout: Layout, means: Means) -> None:
-    """Create the lab's directories, and mount a tmpfs on the runtime directory if permitted."""
+    """Create the lab's directories.
+
+    `means` says where secret files will go. With `Means.KERNEL`, a new tmpfs is mounted on the
+    runtime directory. With `Means.SHARED`, directories are created on an existing tmpfs.
+    """
     for part in _FRESH[:-1]:
         (layout.state / part).mkdir(mode=0o700, parents=True, exist_ok=True)
     # Another user could have planted this directory, so `mkdir` must fail if it exists.
@@ -171,10 +178,11 @@ def remove_all(layout: Layout, *, keep: bool) -> None:
 
 
 def return_to_user(layout: Layout, *, everything: bool = False) -> None:
-    """Make the user who ran sudo the owner of the lab's `env` file and client configuration.
+    """If the lab runs under sudo, give its client files back to the user who ran sudo.
 
-    The user needs these files to run `strongroom` in a second terminal. If `everything` is true,
-    change the owner of the whole state directory. Without sudo, do nothing.
+    The `env` file and the CLI's configuration would otherwise belong to root, and the user needs
+    them to run `strongroom` in a second terminal. If `everything` is true, the user gets the whole
+    state directory.
     """
     shared = [layout.state / "env", layout.config, *layout.config.rglob("*")]
     _give_to_sudo_caller(chain([layout.state], layout.state.rglob("*") if everything else shared))
@@ -198,7 +206,11 @@ def unmount_below(directory: Path) -> list[str]:
 
 
 def _refuse_foreign_directory(directory: Path) -> None:
-    """Raise LabError unless it is safe for the lab to delete the contents of `directory`."""
+    """Raise LabError if `directory` might contain files that the lab must not delete.
+
+    A symbolic link or another user's directory is always refused. Any other directory must be empty
+    or contain the lab's marker file.
+    """
     if not directory.exists():
         return
     if directory.is_symlink() or directory.stat().st_uid not in {os.geteuid(), *_sudo_caller()}:

@@ -51,9 +51,10 @@ def start(lab: Lab, command: Sequence[str]) -> str:
 
 
 def announce(lab: Lab, address: str, what: str) -> None:
-    """Print the URL in `address`, and open it in a browser if possible.
+    """Tell the user about a web page, and open it in a browser if possible.
 
-    `what` is the caption to print with the URL. Does nothing if `address` is empty.
+    `address` is the page's URL, and `what` describes the page. An empty address means that the
+    server did not start, so nothing is printed.
     """
     if not address:
         return
