@@ -169,8 +169,7 @@ class Secret:
     def set_by_hand(
         self, number: int, value: str, overlap_s: float | None, earliest: float, latest: float
     ) -> None:
-        """Record that an operator made version `number` primary, by a manual rotation or a
-        rollback.
+        """Record that an operator's manual rotation or rollback made version `number` primary.
 
         This happened between the times `earliest` and `latest`. No hook runs, so the operator is
         responsible for the passwords in Redis.

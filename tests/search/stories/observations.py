@@ -14,9 +14,12 @@ from tests.search.stories.stage import initial_model
 
 
 def observation(now=0.0, db=("first-db",), logins=None, report=None, files=None, **changes):
-    """Return a fake observation of a newly set up cluster.
+    """Return a fake observation of a newly set up cluster, modified by the arguments.
 
-    The argument `db` has the value of each version of the secret "db", oldest first.
+    Three arguments describe the secret "db". `db` lists its values, oldest first. `logins` lists
+    the passwords that Redis accepts for it. `report` overrides fields of its `SecretReport`.
+
+    `files` overrides the contents of files, and `changes` overrides any field of the observation.
     """
     model = initial_model(0.0)
     model.services[PLACED].nodes = ("n1",)

@@ -57,9 +57,11 @@ def _action_names(text: str) -> list[str]:
 
 
 def prepare_product(options: argparse.Namespace, bugs: Mapping[str, Bug], place: Path) -> Path:
-    """Copy the checkout to `place`, and return the Python interpreter that runs the copy.
+    """Copy the checkout to the directory `place`; return an interpreter that runs the copy.
 
-    Tests run on the copy, so that the original can be edited during a run.
+    Tests use the copy, so that the checkout can be edited during a run. With `--plant`, the named
+    bug from `bugs` is planted in the copy. With `--commit`, the product's code comes from that
+    commit.
     """
     python = plant_tree(bugs[options.plant].edits if options.plant else (), place)
     if options.commit:

@@ -99,7 +99,10 @@ def _check_nodes(model: Model, seen: Observation) -> Iterator[Violation]:
 
 
 def _check_passwords(model: Model, seen: Observation) -> Iterator[Violation]:
-    """Check that a routine rotation revokes nothing until some task has the new version."""
+    """Check that Redis still accepts an old password if no task has received the new one.
+
+    This matters when a routine rotation happens while nodes are unreachable.
+    """
     for secret in model.secrets.values():
         if not (model.away and secret.hook and secret.replaced):
             continue

@@ -22,7 +22,10 @@ class Outages:
     returning: set[str] = field(default_factory=set)
     """The nodes that have just recovered from an outage; cleared once the cluster is stable."""
     sent_to: set[str] = field(default_factory=set)
-    """The nodes that were reported as ready when the cluster was last stable."""
+    """The nodes to which managers may still send secrets, because they consider them ready.
+
+    The set comes from the latest observation, and can include a node that has just failed.
+    """
     has_slow_disks: bool = False
 
     @property

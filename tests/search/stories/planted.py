@@ -22,10 +22,10 @@ class Bug:
     """The kind of violation that reveals the bug, or "any"."""
     edits: tuple[Replacement, ...]
     first: int = 0
-    """The index of the first story (random test sequence) to run when searching for this bug.
+    """The number of the story (random test sequence) at which the search for this bug starts.
 
-    For a bug that few stories reveal, this skips ahead. Otherwise a slow machine might run out of
-    time before it reached such a story.
+    Set it if the earlier stories do not reveal the bug, so that a slow machine does not use up its
+    time on them.
     """
 
 

@@ -210,9 +210,10 @@ class ProcessStage(Stage):
         return Credential(identity.chain_pem, identity.key_pem, identity.bundle.control)
 
     def _trusting(self, credential: Credential) -> Credential:
-        """Return a copy of `credential` that trusts the cluster's current CAs.
+        """Return a copy of a client's `credential` that trusts the cluster's current CAs.
 
-        A failed TLS handshake then means that the manager rejected the client, not the reverse.
+        Such a client always accepts the manager. So if a TLS handshake fails, the test knows that
+        the manager rejected the client.
         """
         return replace(credential, control=self.credential("admin").control)
 

@@ -57,11 +57,12 @@ def names(finding: str, name: str) -> bool:
 
 
 def is_reported(secret: Secret, seen: Observation, subject: str) -> bool:
-    """Return whether `strongroom status` reports a problem with `secret`.
+    """Return whether `strongroom status` reported a certain problem with `secret` in `seen`.
 
-    The message must name the secret and match the regular expression `subject`. Sometimes `status`
-    only counts the failing rotations, and refers to `secret ls`. That is accepted if `secret ls`
-    shows this secret as failing.
+    Either of these counts:
+
+    - A message names the secret, and matches the regular expression `subject`.
+    - A message about failing rotations refers to `secret ls`, which shows this secret as failing.
     """
     if any(
         names(finding, secret.name) and re.search(subject, finding) for finding in seen.findings
@@ -141,10 +142,10 @@ def _check_programs(model: Model, seen: Observation) -> Iterator[Violation]:
 def _check_revoked_pin(
     model: Model, secret: Secret, number: int, seen: Observation
 ) -> Iterator[Violation]:
-    """Check that `status` warns about each service that pins a revoked version.
+    """Check that `status` warns about each service that pins the revoked version `number`.
 
-    `number` is the revoked version. A pin normally prevents revocation. However, one team's pin
-    cannot keep another team's exposed password valid.
+    Pinned versions are normally not revoked. It does happen if the password was exposed, and the
+    pinning service belongs to a different team than the secret.
     """
     value = secret.versions[number].value
     is_stored_twice = sum(version.value == value for version in secret.versions.values()) > 1

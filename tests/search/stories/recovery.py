@@ -26,7 +26,10 @@ class Recovery:
     awaited: set[str]
     """The nodes that have not yet been admitted after the restore."""
     distrusting: set[str]
-    """The unadmitted nodes that cannot connect, because of a CA rotation since the backup."""
+    """The nodes that cannot connect to the restored cluster, because TLS verification fails.
+
+    This happens if a CA was rotated after the backup was made.
+    """
     passwords: dict[str, frozenset[str]]
     """The passwords that each Redis account accepted at the time of the restore."""
     decided: set[Place] = field(default_factory=set)
@@ -43,7 +46,10 @@ class Recovery:
         return {place: held for place, held in self.files.items() if place not in self.decided}
 
     def retained(self) -> dict[Place, HeldFile]:
-        """Return the files that must stay, because they may be the last copy of a value."""
+        """Return the files with lost versions that the operator has not yet replaced or discarded.
+
+        The nodes must retain these files, because each may be the last copy of its value.
+        """
         return {place: held for place, held in self.undecided().items() if held.is_lost}
 
     def reported(self) -> dict[Place, HeldFile]:

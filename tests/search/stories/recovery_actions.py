@@ -37,8 +37,8 @@ def create_backup(story: Story, kind: str) -> None:
 def restore(story: Story, backup: str, key: str) -> None:
     """Destroy the data of all managers, and restore a backup while the agents keep running.
 
-    `key` selects the "unlock" or "recovery" key for decrypting the backup. If the backup has no
-    recovery key, the unlock key is used.
+    `backup` is "newest" or "oldest". `key` says whether to decrypt it with the "unlock" or the
+    "recovery" key. If the backup has no recovery key, the unlock key is used.
     """
     stage, lost = story.stage, story.model
     require(story.backups and lost.redis_runs)
@@ -98,13 +98,15 @@ def recover_quorum(story: Story) -> None:
 
 
 def _keys_after_restore(story: Story, in_backup: Keys, used: str) -> Keys:
-    """Return the unlock key and the recovery key that are valid after a restore.
+    """Predict which unlock key and recovery key are valid after a restore.
 
-    `in_backup` holds the keys at the time of the backup. `used` says which of them decrypted the
-    backup. With "unlock", that key stays valid. With "recovery", the restore creates a new unlock
-    key.
+    `in_backup` holds the keys from the time of the backup. `used` is the key that decrypts the
+    backup:
 
-    The recovery key stays valid only if it has not changed since the backup.
+    - "unlock": the restored cluster keeps the backup's unlock key.
+    - "recovery": the restored cluster gets a new unlock key.
+
+    The cluster keeps its recovery key only if that key has not changed since the backup.
     """
     keys = copy.deepcopy(story.model.keys)
     is_new = used == "recovery"
@@ -143,7 +145,11 @@ def _held_files(story: Story, restored: Model, survivors: set[str]) -> dict[Plac
 
 
 def _forget_ended_overlaps(story: Story, held: dict[Place, HeldFile]) -> None:
-    """Remove from `held` the `.previous` files that expired after the last observation."""
+    """Update `held`, the list of the nodes' files, for overlaps that have just ended.
+
+    A node deletes a file `NAME.previous` when its overlap ends. This can happen between listing the
+    files and destroying the managers. Such files are removed from `held`.
+    """
     for place in held.keys() - story.stage.read_files().keys():
         version = story.model.secrets[held[place].secret].versions.get(held[place].version)
         if place[2].endswith(PREVIOUS) and version and version.valid_until <= story.model.now:
@@ -168,7 +174,10 @@ def _restore_passwords(story: Story, backup: Backup, model: Model) -> dict[str, 
 
 
 def _admit_rights(story: Story) -> None:
-    """Check that former operators have no access after a restore, then admit the team members."""
+    """Give the team members their access back after a restore, which has disabled it.
+
+    First check that the cluster refuses all operator certificates from before the restore.
+    """
     stage = story.stage
     for operator, credential in stage.former_operators.items():
         detail = f"the certificate that {operator} had before the restore is accepted"
@@ -244,7 +253,11 @@ def delay_admission(story: Story) -> None:
 
 
 def replace_lost(story: Story, which: str, value: str) -> None:
-    """Replace a lost version with the value that survived on a node, or with a new value."""
+    """Resolve a lost version by rotating its secret by hand.
+
+    `which` selects the "first" or the "last" file with a lost version. If `value` is "surviving",
+    the value is exported from that file and stored again. Otherwise a new value is stored.
+    """
     model, recovery = story.model, story.model.recovery
     place, held = _choose_lost(story, which)
     modelled = model.secrets[held.secret]
@@ -269,7 +282,10 @@ def replace_lost(story: Story, which: str, value: str) -> None:
 
 
 def discard_lost(story: Story, which: str) -> None:
-    """Run `backup lost --discard`, after which the nodes get the restored store's versions."""
+    """Give up lost versions with `backup lost`, so that the nodes get the backup's versions.
+
+    `which` is "all", or selects the secret of the "first" or "last" file with a lost version.
+    """
     recovery = story.model.recovery
     require(story.seen.lost)
     secret = None if which == "all" else _choose_lost(story, which)[1].secret

@@ -36,7 +36,10 @@ def allow_held_files(model: Model, assigned: dict[Place, Contents]) -> dict[Plac
 
 
 def name_wrong_file(model: Model, place: Place) -> str:
-    """Return the kind of violation to report if this file has unexpected content."""
+    """Return the name of the violation to report if the file at `place` has the wrong content.
+
+    An example is "changed-before-admission".
+    """
     if model.recovery and place[0] in model.recovery.awaited:
         return "changed-before-admission"
     if model.recovery and place in model.recovery.retained():

@@ -24,9 +24,9 @@ from tests.search.stories.story import NotApplicableError, Story, ViolationError
 
 STORIES_PER_SEED: Final = 1_000
 SHORT_PATIENCE_S: Final = 4.0
-"""A shorter timeout for the cluster to match the model.
+"""How long to wait for a violation to go away, if the run has reported its kind before.
 
-It applies to types of violation that this run has already found, so that repeats waste little time.
+This is shorter than the normal timeout, so that known failures waste little time.
 """
 
 
@@ -138,7 +138,11 @@ class Runner:
         *,
         is_patient: bool = False,
     ) -> Outcome:
-        """Perform up to `limit` steps on a new cluster; keep its logs after a violation."""
+        """Perform up to `limit` of `steps` on a new cluster, and stop at the first violation.
+
+        After a violation or a replay, the cluster's logs are saved in the directory `logs`. If
+        `is_patient` is true, known kinds of violation get the full timeout, not `SHORT_PATIENCE_S`.
+        """
         options = self._options
         with ExitStack() as stack:
             try:

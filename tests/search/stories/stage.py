@@ -101,7 +101,10 @@ class Stage(abc.ABC):
         self._connections: dict[str, KeptOpen] = {}
         self._credentials: dict[str, Credential] = {}
         self._revision = ""
-        """The newest store revision that any command saw, and the minimum for later reads."""
+        """The newest store revision that any command has seen.
+
+        It is sent with later requests, so that no manager responds with older data.
+        """
         self._wakes = self._rests = 0
 
     @abc.abstractmethod
@@ -216,9 +219,10 @@ class Stage(abc.ABC):
     def call(
         self, method: str, path: str, body: Any = None, by: str = "admin", at: str = ""
     ) -> dict[str, Any]:
-        """Send an API request without logging it in `transcript`, and return the response body.
+        """Send an API request as the operator `by`, and return the response body.
 
-        Raises ConnectionError if the request fails.
+        `at` names the manager to ask; the default is `self.observed`. The request does not appear
+        in the transcript. Raises ConnectionError if it fails.
         """
         headers = {"strongroom-revision": self._revision} if self._revision else {}
         connection = self.connect(at or self.observed)

@@ -73,11 +73,12 @@ def parse_steps(text: str) -> list[Step]:
 def draw_steps(
     seed: int, without: Sequence[str] = (), table: Mapping[str, int] = ON_PROCESSES
 ) -> Iterator[Step]:
-    """Yield an endless, reproducible sequence of random test steps.
+    """Yield an endless sequence of random test steps, determined by `seed`.
 
-    `table` has the relative frequency of each action. Each seed disables some actions and favours
-    one secret. This makes long chains of related steps more likely than uniform sampling would
-    (Groce et al., "Swarm Testing", ISSTA 2012).
+    `table` has the relative frequency of each action. The actions in `without` are never chosen.
+
+    Each sequence also omits a random set of actions, and favours one secret. This makes long chains
+    of related steps more likely (Groce et al., "Swarm Testing", ISSTA 2012).
     """
     draws = random.Random(seed)
     theme = _THEMES[seed % len(_THEMES)] if table is SIMULATED else set()
@@ -125,10 +126,11 @@ def shrink(
 
 
 def _reductions(steps: list[Step], size: int) -> Iterator[tuple[list[Step], int]]:
-    """Yield shorter or simpler variants of `steps`, with the largest removals first.
+    """Yield shorter or simpler variants of the failing `steps`, for `shrink` to try.
 
-    `size` is the maximum length of a block of steps to remove. Each item is (variant, new size). If
-    the caller continues with that variant, it should pass the new size.
+    Most variants omit a block of consecutive steps. The block length starts at no more than `size`,
+    and is then halved repeatedly. Each item is (variant, current block length), so that the next
+    call can resume at that length.
     """
     last = len(steps) - 1  # the step that showed the failure stays
     for secret in _secrets(steps):
