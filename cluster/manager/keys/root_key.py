@@ -212,7 +212,9 @@ class RootKeyDuty:
         self._shares = shares
         self._drop_epochs = drop_epochs
         self._dropping = ""
-        """The new root key's id when `drop_epochs` was last called, to call it once per rotation.
+        """The key id of the last rotation for which `drop_epochs` was called.
+
+        It prevents a second call during the same rotation.
         """
 
     async def run(self) -> None:
