@@ -30,10 +30,10 @@ class Ports:
         return self._listeners
 
     def reserve_peer(self) -> None:
-        """Reserve etcd's peer port, if it is free, until `release_peer` is called.
+        """Occupy the port on which etcd talks to other managers, until `release_peer`.
 
-        A manager without etcd data reserves nothing. It does not use the port, so other managers on
-        the same machine may be configured with the same one.
+        Nothing happens if the port is busy, or if this manager has no etcd data. A manager without
+        etcd does not need the port, and must leave it to other managers on the machine.
         """
         if self._peer is None and has_member_log(self._config):
             with contextlib.suppress(Unavailable):

@@ -29,7 +29,10 @@ Undoing a join takes time, because etcd refuses to remove a member in the first 
 """
 EXIT_TIMEOUT_S: Final = 15.0
 PROMOTION_DELAY_S: Final = 0.5
-"""The time allowed for the local etcd member to learn that it was promoted to a voter."""
+"""How long to wait after a failed join before asking the local etcd if it is a voter.
+
+The news of a promotion takes a moment to reach the local etcd.
+"""
 
 log = structlog.get_logger(__name__)
 
@@ -42,14 +45,15 @@ class JoinAttempt:
         self._config = config
         self.background = Background(changing)
         self.abandoned = asyncio.Event()
-        """Set when the join is abandoned, to stop the requests for promotion to an etcd voter."""
+        """Set when the join is given up. The manager then stops asking to become an etcd voter."""
         self._promoting = asyncio.Lock()
 
     @contextlib.asynccontextmanager
     async def promoting(self, started: StartedEngine) -> AsyncIterator[None]:
-        """Return a context manager for the stage in which this manager becomes an etcd voter.
+        """Protect the `with` block, in which this manager becomes a voting member of etcd.
 
-        If the block raises an exception after the promotion, this manager removes itself from etcd.
+        A shutdown waits for the block to end. If the block fails when the manager is already a
+        voter, the manager removes itself from etcd. `started` is the local etcd.
         """
         async with self._promoting:
             try:

@@ -59,7 +59,10 @@ R = TypeVar("R")
 
 
 class _Pending(msgspec.Struct, frozen=True):
-    """The HPKE key pair with which a joining manager receives the cluster's keys."""
+    """A temporary key pair that exists while this manager's join is pending.
+
+    The cluster encrypts its own keys with this public key (HPKE) before it sends them.
+    """
 
     hpke_private: bytes
     hpke_public: bytes
@@ -170,8 +173,9 @@ class Joiner:
     def become_learner(self, admitted: Admitted, *, fresh: bool) -> tuple[dict[str, str], bool]:
         """Ask the cluster to add this manager to etcd as a non-voting member (a learner).
 
-        `fresh` means that this manager has no etcd data, even though it may already be a member.
-        Returns the peer addresses of all members by name, and whether this call added the learner.
+        Pass `fresh=True` if this manager has no etcd data on disk. Returns `(members, added)`.
+        `members` maps each etcd member's name to its address. `added` is False if this manager is
+        still a member from an earlier attempt.
         """
         body = manager_api.LearnerRequest(fresh=fresh)
         members = self._send(admitted, manager_api.add_learner(body=body))
@@ -279,9 +283,10 @@ async def start_learner(
 
 
 async def _require_peer(peer_addresses: list[str]) -> None:
-    """Raise Unavailable if no etcd member is reachable at any of `peer_addresses`.
+    """Raise Unavailable unless this machine can reach another manager's etcd.
 
-    etcd connects only to these advertised addresses, so the join could not succeed.
+    `peer_addresses` are the addresses that the etcd members advertise. The local etcd will try no
+    others, so the join needs at least one of them to work.
     """
     for _ in range(PEER_PROBES):
         if await engine_start.find_reachable(peer_addresses):
@@ -297,9 +302,10 @@ async def _require_peer(peer_addresses: list[str]) -> None:
 async def _request_learner(
     joiner: Joiner, admitted: Admitted, *, fresh: bool
 ) -> tuple[dict[str, str], bool]:
-    """Call `joiner.become_learner`, retrying if this manager's new certificate is rejected.
+    """Ask to be added to etcd, by calling `joiner.become_learner` with retries.
 
-    The manager that handles the request might not have learned of the admission yet.
+    This manager's certificate has only just been issued. Another manager may not know it yet, and
+    may reject the first requests.
     """
     for _ in range(ADMISSION_ATTEMPTS):
         try:
@@ -345,8 +351,8 @@ async def wait_for_promotion(
 def require_joined(config: Config, contents: unlock.SealFileContents) -> None:
     """Check that this manager has joined a cluster and still has its storage engine's data.
 
-    Raises Conflict if the join is unfinished. Raises IntegrityError if the data are missing,
-    because etcd would then create a new cluster.
+    Raises Conflict if the seal file's `contents` show an unfinished join. Raises IntegrityError if
+    the data are missing. Starting etcd without its data would create a new, empty cluster.
     """
     if contents.pending and not (contents.manager_id and engine_start.has_engine_log(config)):
         raise _make_incomplete_error()

@@ -105,7 +105,11 @@ class BackupWhileWaiting:
         )
 
     async def _copy_member(self, place: RecoveryDirectory) -> tuple[SealFileContents, SealKey]:
-        """Stop the local etcd, copy its data directory, and restart etcd to await a quorum."""
+        """Copy etcd's data directory to `place.survivor`, stopping etcd during the copy.
+
+        Afterwards the manager goes back to waiting for a quorum. Returns the seal file's contents
+        and the key that encrypts that file.
+        """
         life, old = self.life, self.life.engine()
         contents, seal_key = await life.pause(State.RECOVERING)
         failure = None

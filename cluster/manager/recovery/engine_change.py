@@ -150,9 +150,13 @@ class EngineChanges:
         report: ReportProgress,
         require_space: Callable[[], None],
     ) -> None:
-        """Pause the manager, call `change`, and resume with the storage engine `change` returns.
+        """Pause the manager, replace its storage engine by calling `change`, and resume.
 
-        `state` is the state that the manager reports during the pause.
+        `change` receives the current engine. It returns the engine to use next, and an error or
+        None. That error is raised after the manager has resumed.
+
+        `state` is the state to report during the pause. `require_space` raises an error if there is
+        too little disk space; it is called first, and again after a failure.
         """
         await asyncio.to_thread(require_space)
         started = self.life.engine()

@@ -76,9 +76,16 @@ class _Survey:
     checkpoint: AuditCheckpointRecord | None = None
     last_sequences: dict[str, int] = field(default_factory=dict)
     manager_id: str = ""
-    """The id of any one manager in the backup."""
+    """The id of an arbitrary manager in the backup.
+
+    The restore adds an audit chain, and every chain must belong to some manager.
+    """
     digests: dict[str, bytes] = field(default_factory=dict)
-    """Maps the record id of each secret value to its digest, computed with the new keyring."""
+    """A digest of each secret value in the backup, keyed by the id of the value's record.
+
+    The digests let the restored cluster recognise these stolen values. They are computed with the
+    new keyring.
+    """
     recorded: set[str] = field(default_factory=set)
     """The record ids of the secret values that the backup already lists as exposed."""
     parked: waiting_rights_format2.ParkedKeys = field(
@@ -175,14 +182,14 @@ class RekeyedBackup(OpenBackup):
         )  # fmt: skip
 
     def check(self) -> int:
-        """Return the approximate number of records in the backup, including audit records.
+        """Return roughly how many records the restore will write, including audit records.
 
-        Nothing is checked here, because `create` has already verified the backup.
+        The base class also checks the backup in this method. Here, `create` has already done so.
         """
         return self.survey.count + len(self.survey.digests)
 
     def founding_records(self) -> tuple[ClusterRecord, AuthorityRecord]:
-        """Return the cluster's record and the record of the new control authority."""
+        """Return the two records that identify the cluster: its own, and its new control CA's."""
         return self.cluster, next(record for record in self.authorities if record.role == "control")
 
     def entries(self) -> Generator[Sealed, None, None]:
@@ -217,7 +224,11 @@ class RekeyedBackup(OpenBackup):
         return self.original.export_pieces()
 
     def _replace_record(self, record: Record) -> Iterator[Record]:
-        """Yield the records that take the place of one record of the backup."""
+        """Yield the records to restore in place of `record`, which comes from the backup.
+
+        Most records are unchanged. But a secret's versions are marked as exposed, and nodes and
+        managers lose their references to old keys.
+        """
         match record:
             case secrets.SecretRecord():
                 secret = replace(record, versions=tuple(map(self._mark_version, record.versions)))
@@ -279,7 +290,11 @@ class RekeyedBackup(OpenBackup):
 def _build_former_authorities(
     backup: OpenBackup, cluster: ClusterRecord, survey: _Survey, now_s: float
 ) -> FormerAuthorities:
-    """Return the data needed to verify old audit records after the cluster's keys are replaced."""
+    """Collect what the restored cluster must remember about its old CAs and keys.
+
+    That includes the old control CA certificates, and where the old audit chains ended. The cluster
+    needs these facts to verify its audit log from before the restore.
+    """
     checkpoint = survey.checkpoint
     has_destroyed_values = bool(survey.recorded - survey.digests.keys())
     return FormerAuthorities(
@@ -297,5 +312,8 @@ def _build_former_authorities(
 
 
 def digest_checkpoint(checkpoint: AuditCheckpointRecord) -> bytes:
-    """Return the SHA-256 of a checkpoint without its revision, which changes in a restore."""
+    """Return the SHA-256 of the record that says how far the audit log has been trimmed.
+
+    The record's `revision` field is ignored, because a restore changes it.
+    """
     return sha256(encode(msgspec.structs.replace(checkpoint, revision=0))).digest()

@@ -75,12 +75,18 @@ log = structlog.get_logger(__name__)
 
 _BLOCK: Final = 512
 SPARE_BYTES: Final = 80 * 1024**2
-"""Extra disk space that a recovery needs for etcd's preallocated log file and etcd's restart."""
+"""The free disk space that a recovery needs in addition to the copies of etcd's data.
+
+etcd allocates its log file in advance, and needs some room to restart.
+"""
 COPIES: Final = 2
 """The number of copies of etcd's data directory that a quorum recovery makes."""
 
 QUORUM_POLL_S: Final = 1.5
-"""How long to wait for a quorum: twice the time that a majority needs to elect a leader."""
+"""How long etcd gets to show that it has a quorum, before the quorum counts as lost.
+
+This is twice the time that the election of a leader takes.
+"""
 START_S: Final = 15.0
 OPEN_S: Final = 120.0
 """How long to wait for an engine to start, which may have to replay a large log first."""
@@ -114,7 +120,10 @@ class RecoveryDirectory:
         return self.config.engine_dir / "given-up"
 
     def require_space(self, what: str = "the recovery", copies: int = COPIES) -> None:
-        """Raise Conflict unless there is room to copy etcd's data directory `copies` times."""
+        """Raise Conflict unless the disk has room for more copies of etcd's data directory.
+
+        `copies` says how many. `what` names the operation in the error message.
+        """
         member_bytes = 0
         for path in self.member.rglob("*"):
             with suppress(FileNotFoundError):  # a running member deletes old logs
@@ -127,10 +136,10 @@ class RecoveryDirectory:
         shutil.copytree(self.member, self.survivor)
 
     def decide(self) -> None:
-        """Commit the recovery durably, so that the recovered etcd data replace the old data.
+        """Make the recovery final, by renaming etcd's old data directory to `given-up`.
 
-        The commit is atomic: after a crash, either the old or the recovered data are used. Both the
-        old and the new etcd instance must already be stopped.
+        A crash before the rename leaves the old data in use. After it, the recovered data are used.
+        Both the old and the new etcd must already be stopped.
         """
         _flush_tree(self.recovered)
         flush_directory(self.config.engine_dir)
@@ -199,7 +208,7 @@ def _flush_tree(top: Path) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """The state of a lost quorum, as a surviving manager sees it."""
+    """What a surviving manager knows after the cluster has lost a majority of its managers."""
 
     own: str
     """The etcd peer address (host:port) of this surviving manager."""
@@ -286,9 +295,10 @@ class Recovery:
     voters: tuple[str, ...]
     """The peer addresses (host:port) of all voting etcd members before the recovery."""
     unlock_key: UnlockKeyHalf | None = None
-    """The public half of the key that unlocked this manager.
+    """The public part of the unlock key with which this manager was unlocked.
 
-    After the recovery, all other unlock keys are disabled until an admin confirms them.
+    This key stays valid. The recovery disables the other unlock keys until an admin confirms them,
+    because a lost write may have removed one of them.
     """
     awaits_admission: bool = False
     """Whether the recovery locks out operators and nodes until they are admitted again."""
