@@ -109,9 +109,9 @@ def derive(key: SecretBytes, salt: bytes, info: bytes, size: int = KEY_SIZE) -> 
 
 
 def blind(index_key: SecretBytes, label: bytes) -> bytes:
-    """Return the 32-byte HMAC-SHA256 of `label`, keyed with `index_key`.
+    """Blind (hide) `label`, such as a record's name, by returning its 32-byte HMAC-SHA256.
 
-    The result reveals nothing about `label` to anyone who lacks `index_key`.
+    `index_key` is the HMAC key. Without that key, the result reveals nothing about `label`.
     """
     return Blinder(index_key).blind(label)
 
@@ -154,11 +154,11 @@ def open_salted(key: SecretBytes, info: bytes, sealed: bytes, associated: bytes)
 
 
 def is_counted(sealed: bytes) -> bool:
-    """Return whether `sealed` probably shares its derived key with other messages.
+    """Return whether the nonce in the message `sealed` seems to start with a counter.
 
-    Only such keys are worth caching. A `Sealer` uses one key for many messages, and starts each
-    nonce with a small counter. This function looks for that counter. Release 0.1.0 instead used a
-    new key and a random nonce for each record.
+    A counter shows that a `Sealer` encrypted the message. Other messages then probably have the
+    same derived key, so the key is worth caching. Release 0.1.0 used a random nonce and a new key
+    for each record, so caching those keys would gain nothing.
     """
     return int.from_bytes(sealed[SALT_SIZE : SALT_SIZE + _COUNT_SIZE]) < SEALS_PER_SALT
 

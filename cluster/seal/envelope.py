@@ -36,9 +36,10 @@ MAX_GENERATION = 2**64 - 1
 
 _HEADER = struct.Struct(">BIQ")
 _FRAMED_STATE = struct.Struct(">IIIQ")
-"""How a record's epoch and generation are encoded in the associated data of AES-GCM.
+"""Packs a record's epoch and generation for the associated data of AES-GCM.
 
-Each number is prefixed with its length, as in `aead.frame`.
+The four integers are 4, the epoch, 8 and the generation. The 4 and the 8 are length prefixes, like
+those that `aead.frame` adds.
 """
 
 
@@ -92,9 +93,10 @@ def reseal_record(
     sealed: bytes,
     entropy: Entropy,
 ) -> bytes:
-    """Decrypt the record `sealed` with `keyring`, and encrypt it again with `successor`.
+    """Re-encrypt the record in `sealed` with the current key of the keyring `successor`.
 
-    Raises OpenFailed if decryption fails.
+    `keyring` must have the key that decrypts the record; otherwise OpenFailed is raised. The record
+    keeps its generation.
     """
     header, padded = _open(keyring, kind, engine_key, sealed)
     return _seal(successor, kind, engine_key, header.generation, padded, entropy)
@@ -160,7 +162,10 @@ def _open(keyring: Keyring, kind: str, engine_key: bytes, sealed: bytes) -> tupl
 
 @cache
 def _encode_kind(kind: str) -> tuple[bytes, bytes]:
-    """Return the HKDF `info` and the associated data prefix for records of type `kind`."""
+    """Return the two inputs to encryption that are the same for all records of one `kind`.
+
+    The first is the `info` for deriving the key. The second is the start of the associated data.
+    """
     return b"strongroom record 1|" + kind.encode(), aead.frame(FORMAT.to_bytes(1), kind.encode())
 
 

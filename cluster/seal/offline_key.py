@@ -33,7 +33,7 @@ from strongroom.cluster.seal import aead
 
 ID_SIZE: Final = 5
 OVERHEAD: Final = aead.KEY_SIZE + aead.TAG_SIZE + aead.SALTED_OVERHEAD
-"""The number of bytes by which the result of `seal` is longer than the plaintext."""
+"""How many bytes `seal` adds to the length of the plaintext."""
 _CHECK_SIZE: Final = 3
 _GROUP_SIZE: Final = 7
 _TEXT_SIZE: Final = 56
@@ -68,10 +68,12 @@ def seal(
     bound: bytes,
     entropy: Entropy,
 ) -> bytes:
-    """Encrypt `secret` so that only the holder of an unlock key or recovery key can read it.
+    """Encrypt `secret` so that only the holder of an offline key can read it.
 
-    `public_key` and `proof_key` are derived from the holder's key. `open_sealed` needs the same
-    `purpose`, `info` and `bound` (the associated data).
+    `public_key` and `proof_key` are derived from that offline key, and each encrypts one layer.
+    `purpose` and `info` are constants that name the secret's use, for the outer and the inner
+    layer. `bound` is the associated data: it is authenticated, but not included in the result.
+    Decryption needs the same `purpose`, `info` and `bound`.
     """
     inner = aead.seal_salted(proof_key, info, secret.reveal(), bound, entropy)
     return aead.hpke_seal(public_key, purpose, bound, SecretBytes(inner))
@@ -85,7 +87,11 @@ def open_sealed(
     sealed: bytes,
     bound: bytes,
 ) -> SecretBytes:
-    """Decrypt the secret that `seal` encrypted into `sealed`. Raises OpenFailed."""
+    """Decrypt `sealed`, a result of `seal`, or raise OpenFailed.
+
+    `private_key` and `proof_key` are derived from the offline key. `purpose`, `info` and `bound`
+    must be the values that were passed to `seal`.
+    """
     inner = aead.hpke_open(private_key, purpose, bound, sealed)
     return SecretBytes(aead.open_salted(proof_key, info, inner.reveal(), bound))
 
@@ -96,9 +102,9 @@ class KeyText:
 
     prefix: bytes
     label: bytes
-    """A constant that identifies this type of key in the checksum.
+    """A constant that is hashed together with the key to compute the checksum.
 
-    It ensures, for example, that a recovery key cannot pass as an unlock key.
+    Each type of key has its own constant. So a recovery key fails the checksum of an unlock key.
     """
     article: str
     name: str

@@ -67,10 +67,10 @@ _TEXT = KeyText(b"SRUNLK-1-", b"strongroom unlock key 1", "an", "unlock key")
 
 @dataclass(frozen=True, slots=True)
 class UnlockKeyHalf:
-    """The values that the cluster stores in place of an unlock key, derived from that key.
+    """The cluster's half of an unlock key: two derived values that do not reveal the key.
 
-    With them, a manager can verify the unlock key and encrypt data for its holder, but cannot
-    decrypt that data.
+    With these values, a manager can check an unlock key that a person enters. It can also encrypt
+    data for the unlock key, but cannot decrypt that data.
     """
 
     public_key: bytes
@@ -99,7 +99,9 @@ class UnlockKeyHalf:
     ) -> bytes:
         """Encrypt `secret` so that only the holder of the unlock key can decrypt it.
 
-        `UnlockKey.open` needs the same `purpose`, `info` and `bound` (the associated data).
+        `purpose` and `info` are constants that name the secret's use. `bound` is the associated
+        data: it is authenticated, but not included in the result. To decrypt, pass the same three
+        values to `UnlockKey.open`.
         """
         return offline_key.seal(
             self.public_key, self.verifier, purpose, info, secret, bound, entropy
@@ -141,7 +143,10 @@ class UnlockKey:
         return UnlockKeyDraft(public_key=self.half.public_key, verifier=unlock_verifier(self))
 
     def open(self, purpose: str, info: bytes, sealed: bytes, bound: bytes) -> SecretBytes:
-        """Decrypt a secret that `UnlockKeyHalf.seal` encrypted. Raises OpenFailed."""
+        """Decrypt `sealed`, a result of `UnlockKeyHalf.seal`, or raise OpenFailed.
+
+        `purpose`, `info` and `bound` must be the values that were used for encryption.
+        """
         proof = SecretBytes(unlock_verifier(self))
         return offline_key.open_sealed(self._private_key, proof, purpose, info, sealed, bound)
 
@@ -166,7 +171,10 @@ class SealFileContents:
     trust_domain: str
     cluster_id: str
     pending: SecretBytes = field(default_factory=lambda: SecretBytes(b""))
-    """The serialised state of this manager's unfinished join, which may include a private key."""
+    """The data with which this manager can resume an unfinished attempt to join a cluster.
+
+    The data is serialised, and may include a private key.
+    """
     next_root_key: SecretBytes = field(default_factory=lambda: SecretBytes(b""))
     """The new root key during a root key rotation; otherwise empty.
 
@@ -185,7 +193,7 @@ class SealFileContents:
 
 @dataclass(frozen=True, slots=True)
 class SealKey:
-    """The key that encrypts a seal file's body, with an encrypted copy for each unlock key.
+    """The seal key, which encrypts a seal file's body, together with the file's header.
 
     An unlocked manager keeps this object so that it can rewrite the seal file without an unlock
     key.
@@ -207,9 +215,11 @@ class SealKey:
         )
 
     def for_keys(self, halves: Iterable[UnlockKeyHalf], entropy: Entropy) -> "SealKey":
-        """Return a new `SealKey` for a seal file that only the unlock keys in `halves` can decrypt.
+        """Return a new `SealKey` for a changed set of unlock keys.
 
-        The seal key itself is replaced, because the holder of a removed unlock key might know it.
+        `halves` describes the unlock keys that may decrypt the seal file from now on. The result
+        has a new random seal key, because the holder of a removed unlock key might know the old
+        seal key.
         """
         key = SecretBytes(entropy.token(aead.KEY_SIZE))
         slots = [
@@ -300,11 +310,11 @@ def open_seal_file(path: Path, unlock_key: UnlockKey) -> tuple[SealFileContents,
 def seal_beside(
     seal_key: SealKey, info: bytes, secret: SecretBytes, bound: bytes, entropy: Entropy
 ) -> bytes:
-    """Encrypt `secret` for the cluster's only unlock key, without having that key.
+    """Encrypt `secret` with the seal key, and put a copy of the seal file's slot beside it.
 
-    Backups need this while the cluster has no stored list of unlock keys. The seal file is then in
-    format 1, and its slot contains the seal key, encrypted with the unlock key. So this function
-    encrypts `secret` with the seal key, and puts a copy of the slot in front.
+    The holder of the unlock key can get the seal key from the slot, and so decrypt `secret`. This
+    lets a manager encrypt a backup for an unlock key that the manager does not have. Use it only
+    while the cluster stores no list of unlock keys, so that the seal file is in format 1.
 
     `open_beside` needs the same `info` (the purpose) and `bound` (the associated data).
     """
@@ -323,7 +333,7 @@ def open_beside(unlock_key: UnlockKey, info: bytes, sealed: bytes, bound: bytes)
 
 
 def _open_slot(unlock_key: UnlockKey, slot: bytes) -> SecretBytes:
-    """Decrypt a format 1 key slot, and return the key for the seal file's body.
+    """Decrypt the `slot` of a seal file in format 1, and return the seal key.
 
     Raises OpenFailed if `unlock_key` is wrong.
     """
@@ -331,9 +341,10 @@ def _open_slot(unlock_key: UnlockKey, slot: bytes) -> SecretBytes:
 
 
 def _open_start(unlock_key: UnlockKey, start: bytes) -> SecretBytes:
-    """Decrypt and return the key for a seal file's body, given the file's header `start`.
+    """Find the slot for `unlock_key` at the start of a seal file, and return the seal key.
 
-    Raises OpenFailed if `unlock_key` decrypts none of the header's key slots.
+    `start` is everything before the file's body. Raises OpenFailed if `unlock_key` decrypts no
+    slot.
     """
     if start.startswith(_HEADER):
         return _open_slot(unlock_key, start.removeprefix(_HEADER))
@@ -346,9 +357,10 @@ def _open_start(unlock_key: UnlockKey, start: bytes) -> SecretBytes:
 
 
 def _measure_start(content: bytes) -> int:
-    """Return the offset of the encrypted body in the seal file `content`.
+    """Return the number of bytes at the start of a seal file, before the encrypted body.
 
-    Raises IntegrityError if the file is too short for its number of key slots.
+    `content` has the file's bytes. Raises IntegrityError if the file is too short for the number of
+    slots that it declares.
     """
     if content.startswith(_HEADER):
         return len(_HEADER) + _SLOT_SIZE
@@ -359,7 +371,7 @@ def _measure_start(content: bytes) -> int:
 
 
 def _split_slots(start: bytes) -> list[bytes]:
-    """Split the header `start` of a format 2 seal file into key slots, one per unlock key."""
+    """Return the slots of a seal file in format 2. `start` is everything before the body."""
     slots = start[len(_HEADER_2) + 1 :]
     return [slots[at : at + _SLOT_SIZE_2] for at in range(0, len(slots), _SLOT_SIZE_2)]
 
