@@ -37,7 +37,11 @@ _OPTIONAL_BY_TYPE: Final = {
     "redis": {"config_rewrite", "replica"},
 }
 _PERMISSIONS: Final = ("cleartext_check", "config_rewrite", "replica")
-"""The settings in a hook's configuration file whose value is "allow" or "refuse"."""
+"""The settings with which an operator permits a hook to do something risky.
+
+For example, `cleartext_check` permits a test login that sends the password without TLS. Each
+setting is "allow" or "refuse" (the default).
+"""
 MANUAL: Final = "docs/how-to/hooks.md#rotate-a-database-password"
 NO_MYSQL: Final = "MySQL has no built-in hook; see docs/how-to/hooks.md#write-a-hook"
 GENERATED: Final = re.compile(r"[\w-]{24,}", re.ASCII)
@@ -90,7 +94,11 @@ class Server:
 
 
 def read_server(description: Path, fields: dict[str, str]) -> Server:
-    """Parse the server settings from a hook's configuration file. Raises HookFailed."""
+    """Validate a database hook's settings, and return them as a `Server`.
+
+    `description` is the path of the hook's configuration file, and `fields` is its parsed content.
+    Raises HookFailed if a setting is invalid.
+    """
     if fields["type"] not in PORTS:
         hint = f"; {NO_MYSQL}" if fields["type"].lower() == "mysql" else ""
         raise HookFailed(f"type of {description.name} takes {', '.join(PORTS)}{hint}")
@@ -211,9 +219,10 @@ def _password(directory: Path, fields: dict[str, str]) -> SecretBytes | None:
 
 
 def _read_authorities(description: Path, fields: dict[str, str], host: str) -> str | None:
-    """Return the certificates in `ca_file`, or None for a connection without TLS.
+    """Read the CA certificates that the hook's `ca_file` setting names, and return them as PEM.
 
-    To connect to a remote host without TLS, `ca_file` must be set explicitly to "".
+    Returns None if the hook should connect without TLS. For a remote `host`, the operator must
+    request that by setting `ca_file` to "". Merely omitting the setting raises HookFailed.
     """
     if fields.get("ca_file"):
         return read_ca_file(description.parent / fields["ca_file"])

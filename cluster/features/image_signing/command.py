@@ -163,7 +163,10 @@ def _submit(args: Namespace, connection: Connection, document: str) -> int:
 
 
 def _find_digests(images: Sequence[str]) -> list[str]:
-    """Return an image's digests. `images` is either one image name or a list of digests."""
+    """Return the digests of the one image that the command-line arguments in `images` identify.
+
+    The user gives either the digests themselves, or a single name, which is looked up in Docker.
+    """
     digests = [digest for digest in map(digest_of, images) if digest]
     if len(digests) == len(images):
         return list(dict.fromkeys(digests))

@@ -19,10 +19,13 @@ def read_public_key(file: str) -> SigningKey:
 
 
 def read_signature(file: str) -> str:
-    """Return the image signature in `file`, as text to send to a manager.
+    """Read an image's signature from `file`, and return it as text to send to a manager.
 
-    For a FILE.sig from ssh-keygen, the content of the signed FILE is prepended. Verification is
-    left to the manager, so that an invalid signature is recorded in the audit log.
+    ssh-keygen writes the signature of FILE to a separate FILE.sig. Given such a file, this function
+    returns the content of both.
+
+    The signature is not verified here. The manager does that, and records a failure in the audit
+    log.
     """
     content = _read_file(file, "signature")
     signed = file.removesuffix(".sig")
@@ -38,9 +41,12 @@ def read_signature(file: str) -> str:
 
 
 def _read_file(file: str, what: str) -> bytes:
-    """Read at most `MAX_SIGNATURE_BYTES + 1` bytes, so that an oversized file can be detected.
+    """Return the content of a key or signature file. `-` means standard input.
 
-    Error messages omit `file`, because the user may have passed a private key instead of a path.
+    At most `MAX_SIGNATURE_BYTES + 1` bytes are read, which is enough to detect an oversized file.
+
+    Error messages describe the file by `what`, such as "signature". They never quote `file`,
+    because the user may have pasted a private key instead of a path.
     """
     if file == "-":
         return sys.stdin.buffer.read(MAX_SIGNATURE_BYTES + 1)

@@ -17,18 +17,19 @@ The limit is needed because every pair of entries is compared. URLs are shorter 
 """
 _SHORTEST: Final = 4
 _UNIQUE_LENGTH: Final = 12
-"""The minimum length at which a password found in another value always counts as a copy.
+"""The length from which a password is unlikely to occur in another value by chance.
 
-A shorter password could equal a user or host name by chance, so it counts only after a hint such as
-`password=`.
+A shorter password might also be a user or host name. It is treated as a copy only where a password
+is expected, for example after `password=`.
 """
 
 
 def find_copies(entries: Sequence[Entry], attached: Collection[str]) -> Iterator[tuple[Entry, str]]:
-    """Yield each entry whose value contains another secret, with that secret's variable name.
+    """Yield (entry, variable name) whenever an entry contains a secret variable's value.
 
-    For example, DATABASE_URL may contain DB_PASSWORD. `attached` names the variables that the
-    service already has from earlier imports.
+    For example, the entry DATABASE_URL may contain the value of DB_PASSWORD. That variable is
+    either among `entries` too, or in `attached`: the variables that earlier imports gave to the
+    service.
     """
     texts = {
         entry.key: _read_start(entry) for entry in entries if not is_part_of(entry.key, entry.field)
@@ -60,10 +61,10 @@ def _read_start(entry: Entry) -> str:
 
 
 def _find_expanded(entry: Entry, text: str) -> Iterator[str]:
-    """Yield the names of the secret variables that were expanded into an entry's value.
+    """Yield the names of the secret variables that an entry refers to, as in `${DB_PASSWORD}`.
 
-    A variable counts as secret if it looks like a credential, or is used as a password, as in a
-    URL.
+    `text` is the beginning of the entry's expanded value. A variable counts as secret if it looks
+    like a credential, or if it is in a password's position, for example in a URL.
     """
     if not entry.expansions:
         return
@@ -76,7 +77,11 @@ def _find_expanded(entry: Entry, text: str) -> Iterator[str]:
 
 
 def describe_copy(entry: Entry, key: str, *, has_service: bool) -> str:
-    """Return the warning that an entry contains a copy of a secret, and how to fix that."""
+    """Return a warning that `entry` contains a copy of the secret variable named `key`.
+
+    The warning suggests flags that fix this. `has_service` says whether `--service` was already
+    given.
+    """
     repair = "import with --templates" + ("" if has_service else " and --service NAME")
     if all(expansion.key != key for expansion in entry.expansions):
         repair = (

@@ -65,7 +65,10 @@ def find_encryption(content: bytes) -> Encryption | None:
 
 
 def find_whole_encryption(content: bytes) -> Encryption | None:
-    """Return the tool that encrypted all of the content."""
+    """If `content` is encrypted as a whole, as by PGP, return the tool that encrypted it.
+
+    Otherwise return None, even if single values inside the content are encrypted.
+    """
     if _is_binary_pgp_message(content):
         return _PGP
     return next((tool for tool, pattern in _AT_START.items() if pattern.match(content)), None)

@@ -16,7 +16,10 @@ _JSON_SPACE: Final = re.compile(r"[ \t\r\n]*")
 
 
 class Expansion(NamedTuple):
-    """The byte range of a value that came from expanding the variable `key`."""
+    """A place in an imported value where `${NAME}` was replaced by that variable's value.
+
+    `key` is the variable's name. `start` and `end` are byte offsets in the resulting value.
+    """
 
     key: str
     start: int
@@ -45,9 +48,9 @@ class Entry(NamedTuple):
     name `password`.
     """
     expansions: tuple[Expansion, ...] = ()
-    """The variables that were expanded into the value, with their positions.
+    """The places in the value where a reference such as `${NAME}` was replaced, left to right.
 
-    They are ordered from left to right, and a variable precedes the variables nested in it.
+    If an inserted variable itself refers to other variables, the outer variable is listed first.
     """
     ambiguity: str = ""
     """The part of this value that `.env` parsers disagree on, such as "a backslash", if any."""

@@ -59,18 +59,23 @@ _OTHER_FORMATS: Final = {
     ".yaml": "YAML",
     ".yml": "YAML",
 }
-"""Formats whose lines can look like those of a .env file, but have other quotes and escapes."""
+"""The names of unsupported file formats, by file extension.
+
+These files can look like `.env` files, but have different rules for quotes and escapes. Reading
+them as `.env` files could import wrong passwords.
+"""
 
 
 def read_entries(source: str, form: str | None, keys: Collection[str] = ()) -> list[Entry]:
     """Read the entries to import from `source`: a file, a folder, or `-` for standard input.
 
     `keys` selects entries by name; if it is empty, all are read. `form` is a format in `READERS`,
-    or None to detect the format. For the output of `backup export`, the limits on size and entry
-    count apply to each JSON line instead of the whole input.
+    or None to detect the format.
 
-    Raises InvalidRequest. Error messages omit `source`, because the user may have typed a secret
-    value instead of a file name.
+    Raises InvalidRequest if the input is malformed, is too large, or has too many entries. The
+    output of `backup export` may be of any length, because only its individual lines are limited.
+    Error messages never quote `source`, because the user may have typed a secret value instead of a
+    file name.
     """
     if source != "-" and _is_folder(source):
         if form is not None:
