@@ -69,7 +69,10 @@ class FairSlots:
 
     @contextmanager
     def occupy(self, principal: Principal, busy: str) -> Iterator[None]:
-        """Hold a slot for an operator during a `with` block. Raises TooManyRequests."""
+        """Hold a slot for an operator while the `with` block runs.
+
+        Raises TooManyRequests, with `busy` as the message, if the operator can get no slot.
+        """
         release = self.acquire(principal, busy)
         try:
             yield

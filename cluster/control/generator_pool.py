@@ -23,10 +23,11 @@ class GeneratorPool:
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def make(self, made: Recipe, caller: str) -> SecretBytes:
-        """Generate a secret value in a worker thread. `made` says what kind of value.
+        """Generate a secret value in a worker thread.
 
-        Requests with the same `caller` run one at a time, so that one client cannot occupy all
-        threads.
+        `made` is the recipe that says what to generate, such as an RSA key. `caller` identifies the
+        client. Each client's values are generated one at a time, so that one client cannot occupy
+        all threads.
         """
         turn = self._turns.setdefault(caller, asyncio.Lock())
         async with turn:

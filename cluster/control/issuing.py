@@ -194,10 +194,10 @@ def bundle_response(bundle: TrustBundle) -> Bundle:
 
 
 def newest_two(known: tuple[str, ...], new: str) -> tuple[str, ...]:
-    """Return the two certificate serial numbers to accept after a renewal.
+    """Return the serial numbers of a renewed certificate and of the certificate before it.
 
-    `known` has the serial numbers accepted so far. The latest of them stays valid beside `new`,
-    because its owner may still be using that certificate.
+    `new` is the renewed certificate's number. `known` holds the numbers accepted so far, newest
+    first. The previous certificate stays valid because its owner may still be using it.
     """
     return (new, *known[:1])
 
@@ -218,7 +218,7 @@ def _to_base64(ders: Sequence[bytes]) -> list[str]:
 
 
 def authority_ends(view: View) -> list[tuple[str, datetime]]:
-    """Return role and expiry of each active authority."""
+    """Return a (role, expiry time) pair for each active CA, with a role such as "control"."""
     return [
         (
             stored.record.role,

@@ -32,9 +32,11 @@ class Revoker:
     caller: HookCaller
 
     async def attempt(self, stored: Stored[SecretRecord], owed: OwedRevocation) -> None:
-        """Try once to revoke a version through its hook, storing the attempt and its result.
+        """Call a hook once to revoke an old version of the secret in `stored`.
 
-        Raises StaleVersion if the secret was changed concurrently.
+        `owed` is the outstanding revocation, which names the version and the hook. The attempt is
+        stored before the call, and the result after it. Raises StaleVersion if the secret was
+        changed concurrently.
         """
         secret, attempts = stored.record, owed.attempts + 1
         next_try_at = self.holder.clock.now_s() + back_off_s(attempts)

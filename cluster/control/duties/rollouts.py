@@ -63,9 +63,10 @@ class RolloutDuty:
     commit: Commit
     is_due: bool = True
     open_targets: int = 0
-    """The number of tasks in unfinished rollouts that are stored as a single record.
+    """The number of tasks ("targets") in unfinished rollouts, as a measure of update cost.
 
-    Each update rewrites the whole record, so this number measures the cost of an update.
+    Only rollouts that are stored as a single record count, because each update rewrites all their
+    tasks.
     """
     judging_s: float = 0.0
     """The seconds that the last evaluation of rollouts took.
@@ -143,9 +144,12 @@ class RolloutDuty:
     def _step_window(
         self, rollout: RolloutRecord, window: RolloutWindow | None, changed: Changed, facts: Facts
     ) -> RolloutRecord | None:
-        """Compute a large rollout's next state by evaluating only the tasks in `window`.
+        """Compute a large rollout's next state without evaluating all of its tasks.
 
-        Returns None if all of the rollout's tasks must be evaluated instead.
+        `window` tracks the few tasks that need evaluating. `changed` says which records have
+        changed since the last pass, and `facts` holds the current records.
+
+        Returns None if the window is missing or outdated, so that all tasks must be evaluated.
         """
         monotonic_s = self.clock.monotonic_s()
         if window is None or not window.is_valid(rollout, changed, self.store.view, monotonic_s):
@@ -193,7 +197,10 @@ class RolloutDuty:
     async def _roll_back(
         self, view: View, stored: Stored[RolloutRecord], after: RolloutRecord, now_s: float
     ) -> None:
-        """Begin the rollback of a rollout; if it cannot be rolled back, pause it."""
+        """Start to roll back the rollout in `stored`, or pause it if a rollback is impossible.
+
+        `after` is the rollout's newly computed state, which contains the reason for the rollback.
+        """
         try:
             steps = rollbacks.begin(view, stored, after.reason, now_s)
             detail = f"{after.name} rolled back"
@@ -209,9 +216,10 @@ class RolloutDuty:
         _log_state(stored.record, after)
 
     def _schedule_round(self, due_at: float | None, now_s: float) -> None:
-        """Make sure that the rollouts are checked again no later than `due_at`, if it is set.
+        """Make sure that the rollouts are checked again within `due_at - now_s` seconds.
 
-        Each rollout can have its own clock (see `RecordClocks`). Take both times from that clock.
+        Does nothing if `due_at` is None. Both times must come from the same clock, because each
+        rollout can have its own (see `RecordClocks`).
         """
         if due_at is not None:
             at_s = self.clock.monotonic_s() + due_at - now_s

@@ -135,9 +135,10 @@ class RotationMoves:
         await self._change_primary(stored, secret, after, secrets.RotationStep.CONFIRM, gone)
 
     async def _revert(self, stored: Stored[secrets.RotationRecord]) -> None:
-        """Make the secret's previous version primary again.
+        """Undo a rotation by making the secret's previous version primary again.
 
-        The abandoned new version does not stay valid for an overlap period.
+        Normally a replaced version stays valid for an overlap period. The abandoned version gets
+        none.
         """
         secret = self._secret(stored.record)
         after = made_primary(
@@ -270,7 +271,8 @@ class RotationMoves:
 def _overlap_s(rotation: secrets.RotationRecord, secret: secrets.SecretRecord) -> float | None:
     """Return how long the old version stays valid after this rotation of a secret.
 
-    This is the requested overlap, or 0 if the old version was exposed after the rotation started.
+    Normally this is the overlap that was requested. It is 0 if a node that had the old version was
+    evicted during the rotation, because a thief may then know that version.
     """
     exposed_at = secret.primary.exposed_at
     is_exposed_since = exposed_at is not None and exposed_at > rotation.started_at
@@ -308,7 +310,11 @@ SPREAD_S: Final = 30.0
 Rotations that are at least `OVERDUE_S` late get this delay, so that they do not all start at once.
 """
 CLOCK_MARGIN_S: Final = 10.0
-"""The clock skew between managers that is tolerated in the scheduled time of a secret rotation."""
+"""The allowance for clock skew when checking the time of a secret's next rotation.
+
+If that time is further away than one rotation period plus this margin, it is assumed to come from a
+wrong clock, and is corrected.
+"""
 STALE_READY_S: Final = 25.0
 """How long a newly elected manager doubts the stored "ready" states of nodes.
 
@@ -322,9 +328,10 @@ _CONCERNS: Final = reconcile_loop.changes_of(
 
 
 class _Lane(Enum):
-    """A category of secret rotation work that has its own concurrency limit.
+    """A category of work: urgent rotations, ordinary rotations, or revocations.
 
-    Hooks that hang in one category therefore cannot delay the other categories.
+    Each category has its own concurrency limit, like a separate lane of a road. So hooks that hang
+    in one category cannot delay the others.
     """
 
     URGENT = auto()
@@ -437,11 +444,13 @@ class RotationDuty:
     def _next_revocation(
         self, secret: secrets.SecretRecord, now_s: float
     ) -> secrets.OwedRevocation | None:
-        """Choose an old version of `secret` to revoke now; return its pending revocation or None.
+        """Return the outstanding revocation of `secret` that should be attempted now, or None.
 
-        If a rotation of the secret is running, the version that it will revoke itself is skipped.
-        Other revocations get their first attempt as usual. But they are retried only while the
-        rotation is idle, so that failures do not hold it up.
+        Two rules apply while the secret is being rotated:
+
+        - The rotation's own revocation is skipped, because the rotation carries it out.
+        - A failed revocation is retried only while the rotation is waiting anyway, so that the
+          retries do not delay the rotation.
         """
         view = self._store.view
         running = rotation_rules.get_open(view, SecretId(secret.id))
@@ -567,8 +576,9 @@ class RotationDuty:
     def _must_wait(self, secret: secrets.SecretRecord, now_s: float) -> bool:
         """Return whether a secret's scheduled rotation must be postponed.
 
-        There are two reasons. Rotations are paused after a restore. And a hook should not change a
-        password while none of the nodes that use it is ready.
+        It is postponed while rotations are paused after a restore. It is also postponed if a hook
+        would change the password while no node that uses the secret is ready to receive the new
+        value.
 
         The stored "ready" states may be outdated when this duty starts. So for the first
         `STALE_READY_S`, only newly connected nodes count as ready.
@@ -585,10 +595,13 @@ class RotationDuty:
     async def _get_idle_secret(
         self, secret_id: str, now_s: float, *, is_scheduled: bool
     ) -> Stored[secrets.SecretRecord] | None:
-        """Return the secret's record if a new rotation of the secret can start, or else None.
+        """Return a secret's record if the secret is free for a new rotation, or else None.
 
-        An unfinished rotation blocks the new one. If the rules allow it, this method ends that
-        rotation early. The result is still None, and the new rotation can start in the next pass.
+        `is_scheduled` is true if the new rotation comes from the secret's schedule.
+
+        If an earlier rotation is unfinished, the result is None. This method then also ends the
+        earlier rotation if `end_for_next` allows that, so that the next pass can start the new
+        rotation.
         """
         view = self._store.view
         stored, running = (
@@ -645,9 +658,11 @@ class RotationDuty:
     async def _run_move(
         self, operation: str, work: Callable[[], Coroutine[None, None, None]]
     ) -> None:
-        """Await `work`, one action of a secret's rotation or revocation, and log expected errors.
+        """Run `work`, which performs one action of a secret's rotation or revocation.
 
-        After a write conflict, the next pass of the duty decides what to retry.
+        `operation` is the id of that rotation or revocation. Expected errors are logged, not
+        raised. After a write conflict or an outage, the duty's next pass tries again. An
+        IntegrityError halts the rotation.
         """
         try:
             await work()

@@ -22,7 +22,8 @@ _PAUSE: Final = reconcile_loop.Pause(60.0)
 async def end_unchecked_access(holder: reconcile_loop.DutyHolder) -> None:
     """Revoke the certificates of all operators who log in through LDAP; run until cancelled.
 
-    Each transaction handles one operator, and wakes the loop for the next operator.
+    This manager lacks LDAP support, so it cannot check whether these people are still in the
+    directory. Each operator is handled in a separate transaction.
     """
 
     async def reconcile() -> reconcile_loop.Pause:
