@@ -48,9 +48,9 @@ class Scenario:
     init_options: tuple[str, ...] = ()
     """Extra flags for `strongroom init`."""
     cast: str = ""
-    """A phrase for the scenario's introduction that lists the components that will run.
+    """Who takes part in the scenario, as a phrase such as "one manager and two agents".
 
-    If it is empty, the introduction describes the lab's standard cluster.
+    The scenario's introduction prints it. If it is empty, the lab's standard cluster is described.
     """
     needs_etcd: bool = False
     """Whether the scenario cannot run on SQLite at all."""

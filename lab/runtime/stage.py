@@ -28,7 +28,11 @@ PERIOD_S = 0.1
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """One of the lab's services."""
+    """One of the lab's example services, such as `red`.
+
+    It runs on `node` with the user id `uid`, and gets the secret named `secret` as a file named
+    `target`.
+    """
 
     name: str
     node: str
@@ -58,7 +62,10 @@ class Lab:
     """Extra flags for `strongroom init`."""
     storage: Storage = field(default_factory=Storage)
     agent_program: tuple[str, ...] = ()
-    """A command that replaces `strongroom-agent run`, and receives that command's flags."""
+    """The command that starts a modified agent; empty to use the normal agent.
+
+    It must accept the same flags as `strongroom-agent run`.
+    """
 
     # --- waiting --------------------------------------------------------------------------------
 
@@ -153,7 +160,11 @@ class Lab:
         return [*program, *places, *given]
 
     def exec_words(self, service: Service, *command: str) -> list[str]:
-        """Wrap a command so that it runs in a service's sandbox, if isolation is available."""
+        """Return the command line that runs `command` in the sandbox of `service`.
+
+        It uses `strongroom-agent exec`. If the lab has no sandboxes on this machine, `command` is
+        returned unchanged.
+        """
         if self.capabilities.means is not Means.KERNEL:
             return list(command)
         agent = ["strongroom-agent", "exec", "--run-dir", str(self.layout.run_dir(service.node))]
@@ -217,9 +228,8 @@ class Lab:
     def program_pid(self, service: Service) -> int:
         """Return the pid of the application process of `service`.
 
-        If the service runs in a sandbox, this is not the process that the lab started. The lab
-        starts `strongroom-agent exec`, which starts the sandbox's init process, which starts the
-        application.
+        In a sandbox, the application is a grandchild of the process that the lab started:
+        `strongroom-agent exec` starts an init process, and that starts the application.
         """
         started = self.processes[service.name].popen.pid
         if self.capabilities.means is Means.SHARED:
@@ -228,7 +238,11 @@ class Lab:
         return next(program for child in below_exec for program in children_of(child))
 
     def digest_in_place(self, service: Service) -> str:
-        """Return the SHA-256 of a service's secret file, or an empty string if it is unreadable."""
+        """Return the SHA-256 of the secret file that `service` currently sees.
+
+        The file is read inside the service's sandbox, if it has one. Returns an empty string if the
+        file cannot be read.
+        """
         done = self.shell.look(*self.exec_words(service, "sha256sum", self.secret_path(service)))
         return _digest(done)
 
@@ -256,7 +270,11 @@ def copy_programs(layout: Layout) -> None:
 
 
 def write_environment(layout: Layout, context: str) -> None:
-    """Write the shell script `env`, which users source to reach the lab from another terminal."""
+    """Write the shell script `env`, which sets the variables needed to use this lab.
+
+    A user sources it in a second terminal. `strongroom` commands there then use the CLI context
+    named `context`.
+    """
     lines = [
         "# Source this in a second terminal while the lab is up.",
         "unset STRONGROOM_DEV",
@@ -324,7 +342,10 @@ class Step:
     """An alternative introduction for a lab that runs on SQLite, and so has only one manager."""
     question: Question | None = None
     promises_isolation: bool = False
-    """Whether the step's introduction is true only if services are isolated from each other."""
+    """Whether `text` tells the learner that services are isolated from each other.
+
+    On a machine that cannot isolate them, the lab then prints a notice instead of `text`.
+    """
     sequel: "Step | None" = None
     """An optional second part of this step, which is shown after a pause.
 
@@ -346,9 +367,11 @@ def on_node(service: Service, node: str) -> Service:
 
 
 def start_copy(lab: Lab, copy: Service, words: Sequence[str] = ()) -> str:
-    """Start a service's program on a node, print the command, and return the process's name.
+    """Start an instance of a service's program, and wait for its first output.
 
-    `words` is a command to run instead of the service's usual program.
+    `copy` is the service with the node to run it on, as `on_node` returns it. `words` is a command
+    to run instead of the usual program. Prints the command and the output, and returns the
+    process's name, such as "red-node2".
     """
     name = f"{copy.name}-{copy.node}"
     command = lab.exec_words(copy, *words) if words else lab.service_command(copy)

@@ -29,13 +29,15 @@ class Storage:
     etcd: Path | None = None
     """The path of etcd; None on SQLite, or if the managers locate etcd themselves."""
     why_sqlite: str = ""
-    """A message that tells the user how to run the lab on etcd instead of SQLite.
+    """What the user must do to get etcd instead of SQLite; empty if the lab uses etcd.
 
-    It completes a sentence that starts with "To run it, ". It is empty if the lab already uses
-    etcd.
+    The text is printed at the end of a sentence, as in "To run it, leave out `--engine sqlite`."
     """
     untested_minor: str = ""
-    """etcd's minor version, such as "3.7", if newer than all tested versions; otherwise empty."""
+    """The version of etcd, such as "3.7", if it is too new to have been tested.
+
+    The managers then need `--allow-untested-etcd`. Empty for a tested version.
+    """
 
     @property
     def manager_flags(self) -> tuple[str, ...]:

@@ -1,7 +1,8 @@
-"""`strongroom-agent run` for a lab that may not mount; it takes the same flags.
+"""Runs an agent for a lab that has no permission to mount file systems.
 
-As in `strongroom dev`, each service gets a directory on a tmpfs that the user may write to, and all
-of them belong to that user. The agent's own command offers no such mode.
+It takes the same flags as `strongroom-agent run`, which has no such mode. As in `strongroom dev`,
+each service gets a directory on an existing tmpfs. All these directories belong to the current
+user, so the services can read each other's secrets.
 """
 
 import argparse

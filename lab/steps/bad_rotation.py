@@ -121,7 +121,11 @@ def _list_healthy_nodes(lab: Lab) -> list[str]:
 
 
 def _list_released_nodes(done: Done) -> list[str]:
-    """Parse the output of `secret rotate`; return the nodes that got the new value, in order."""
+    """Return the nodes to which a rotation released (sent) the new value, in that order.
+
+    `done` is the finished `secret rotate` command, whose output is parsed. Raises LabError if it
+    lists no node.
+    """
     end = " (service twitter): released"
     found = [line.removesuffix(end) for line in done.stdout.splitlines() if line.endswith(end)]
     if not found:

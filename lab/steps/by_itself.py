@@ -107,7 +107,10 @@ def rotation(lab: Lab) -> dict[str, object]:
 
 
 def _write_hook(lab: Lab, line: str) -> None:
-    """Replace the hook's script atomically, because a manager may run it at any time."""
+    """Install a rotation hook that consists of the shell command in `line`.
+
+    The script is replaced atomically, because a manager may run it at any time.
+    """
     lab.layout.hooks.mkdir(mode=0o700, exist_ok=True)
     new = lab.layout.private / "hook.new"
     new.write_text(f"#!/bin/sh\n{line}\n")

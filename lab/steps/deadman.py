@@ -120,9 +120,10 @@ def _plug_in_again(lab: Lab) -> None:
 
 
 def _is_back(lab: Lab, before: int) -> bool:
-    """Return whether the log of node2's agent shows that the agent has reconnected.
+    """Return whether node2's agent has reconnected to the manager, according to its log.
 
-    `before` is the number of older log lines to skip.
+    `before` is how many lines the log had before the connection was restored. Only later lines
+    count.
     """
     return any("assignments.applied" in line for line in output_of(lab, _NODE)[before:])
 

@@ -17,7 +17,7 @@ from strongroom.lab.terminal.shell import Done
 _FIRST, _SECOND = MANAGERS[:2]
 """The names of the original manager, and of the manager on which the backup is restored."""
 _MOVES, _LOST = NODES
-"""The node that survives the simulated disaster, and the node that goes down with the manager."""
+"""Two nodes: `_MOVES` survives and moves to the second site; `_LOST` fails with the first."""
 _CONTEXT = "second"
 _LATE = "invoice-key"
 _STILL_WAITING = 4
@@ -187,9 +187,9 @@ def _list_ready_nodes(lab: Lab, *words: str) -> set[str]:
 
 
 def _fetch_restore_finding(lab: Lab) -> str:
-    """Return the warning in `strongroom status` that a restored copy of the cluster exists.
+    """Return the original cluster's warning that it has been restored somewhere else.
 
-    Return an empty string if there is no such warning.
+    The warning comes from `strongroom status`. Returns an empty string if there is none.
     """
     findings: list[dict[str, Any]] = lab.status()["findings"]
     return " ".join(

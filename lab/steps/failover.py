@@ -19,9 +19,9 @@ _STILL_ROTATES = "a rotation reached blue without the old leader"
 
 
 class FileWatch:
-    """A context manager that measures when a new value arrives in a service's secret file.
+    """Records when the secret file of `service` first contains the value in `wanted`.
 
-    A background thread polls the file.
+    Use it in a `with` block, during which a thread polls the file. The result is in `seen_at`.
     """
 
     def __init__(self, lab: Lab, service: Service, wanted: bytes) -> None:

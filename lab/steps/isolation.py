@@ -13,13 +13,17 @@ from strongroom.lab.runtime.stage import BLUE, RED, TWITTER, Idea, Lab, Question
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """A control experiment, which repeats a blocked attack as a user who has access."""
+    """Says how to repeat a blocked attack as a user for whom it should succeed.
+
+    This control experiment proves that the attack itself works. `who` names that user in the
+    output.
+    """
 
     who: str
     prefix: tuple[str, ...]
     """The command that wraps the attack, such as `setpriv` with the victim's uid."""
     words: tuple[str, ...] = ()
-    """The attack's arguments for the control experiment; empty to reuse the original arguments."""
+    """The arguments for `attacker.py`; empty to use the same ones as in the blocked attack."""
 
 
 ROOT = Control("root", ())
@@ -60,9 +64,9 @@ def _show_file_protection(lab: Lab) -> None:
 
 
 def try_neighbour(lab: Lab, attacker: Service, victim: Service) -> None:
-    """Run four attacks in which `attacker` tries to read the secret of `victim`.
+    """Check that `attacker` cannot read the secret of `victim`, a service on the same node.
 
-    Both services must be on the same node.
+    It tries four ways: the secret's file, /proc, a debugger, and the victim's socket.
     """
     mount = lab.mount_of(victim) / victim.target
     pid = lab.program_pid(victim)
@@ -89,8 +93,8 @@ def as_uid_of(service: Service) -> tuple[str, ...]:
 def attempt(lab: Lab, attacker: Service, way: str, words: list[str], control: Control) -> None:
     """Check that an attack fails in the sandbox of `attacker`, but works with enough rights.
 
-    `words` are the arguments for `attacker.py`, and `way` describes the attack in the output.
-    `control` specifies the user for whom the attack must succeed.
+    `words` are the arguments for `attacker.py`. `way` is a phrase for the output, such as "through
+    /proc". `control` says which user repeats the attack outside the sandbox, where it must succeed.
     """
     program = [PYTHON, "-I", lab.app("attacker.py")]
     done = lab.shell.attempt(*lab.exec_words(attacker, *program, *words))
