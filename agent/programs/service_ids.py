@@ -96,11 +96,9 @@ class NodeIds:
     ) -> Collection[ServiceAssignment]:
         """Check each service's uid and gid, and return the services in a form that is safe to run.
 
-        If a service's uid or gid is not allowed, the result depends on `mounted`, the ids of the
-        services that already have their files:
-
-        - A mounted service keeps its files, but loses its health check and on-change command.
-        - A new service is refused. Its `fault` field says why.
+        If a service's uid or gid is not allowed, it loses its health check and on-change command. A
+        new service can also be refused entirely, with the reason in its `fault` field. `mounted`
+        has the ids of the services that are not new, and so keep their files.
         """
         self.have_checked = True
         if is_late := self.has_late_result:

@@ -34,7 +34,8 @@ def run_with_variables(
 ) -> int:
     """Run a program with its secret files as environment variables; return its exit code.
 
-    The variables named in `overridden` are not set from files.
+    `run` is the function that runs the program. `overridden` names the variables that the user set
+    with `--env`, which take priority over the files.
     """
     with closing(WipeWatch(launch.mount_path)) as watch:
         code = run(
@@ -97,7 +98,11 @@ def variable_name(target: str) -> str:
 
 
 def _has_all_files(directory: Path, parent: int | None = None) -> bool:
-    """Return whether `directory` has all of a service's files, with none lost to lease expiry."""
+    """Return whether a service's files have been written to `directory`, and none is missing.
+
+    A file goes missing when its lease expires, for example. If `parent` is given, `directory` is
+    relative to that file descriptor.
+    """
     current = directory / _CURRENT
     is_published = os.access(current, os.F_OK, dir_fd=parent, follow_symlinks=False)
     return is_published and not os.access(current / _INCOMPLETE, os.F_OK, dir_fd=parent)
@@ -127,7 +132,11 @@ def read_variables(directory: Path, overridden: Collection[str] = ()) -> dict[by
 
 
 def _list_targets(generation: Path, overridden: Collection[str]) -> Mapping[str, Path]:
-    """Map environment variable names to the files in the directory `generation`."""
+    """Return {environment variable name: path} for the files in the directory `generation`.
+
+    Variables named in `overridden` are skipped with a warning. Raises ValueError if two files would
+    set the same variable.
+    """
     targets: dict[str, Path] = {}
     for path in sorted(generation.iterdir()):
         name = variable_name(path.name)

@@ -100,8 +100,8 @@ def plan(
     Removals come first, because they free names and uids and must happen even if a later action
     fails. A service whose new assignment is refused keeps its current files.
 
-    `share_uid` allows several services to have the same uid. This suits given volumes, whose files
-    are owned by the agent and the volume's group.
+    Normally each service needs its own uid. `share_uid` lifts that rule. This is safe if Docker
+    mounts the volumes, because the files there do not belong to the service's uid.
     """
     wanted = {service.service_id: service for service in desired}
     refused = {i: fault for i, service in wanted.items() if (fault := find_fault(service))}
@@ -143,9 +143,10 @@ def _find_clashes(
     *,
     share_uid: bool,
 ) -> dict[str, str]:
-    """Return an error message, by service id, for each service whose name or uid is taken.
+    """Find the services in `wanted` that have the same name or uid as another service.
 
-    Services that are already in `refused` are skipped.
+    Returns {service id: error message}. In a clash, a service that is already in `mounted` wins.
+    Services in `refused` are not reported again. With `share_uid`, only names can clash.
     """
     unchanged = [mounted[i] for i in refused if i in mounted]
     names = {service.name for service in unchanged}
@@ -196,10 +197,11 @@ def _list_actions(
 
 
 def _owner(service: wire.ServiceAssignment) -> tuple[str, int, int, bool]:
-    """Return a service's name, uid, gid, and whether it has an image signing policy.
+    """Return the settings of a service that cannot change without creating a new mount.
 
-    If any of these changes, the service needs a new mount. For example, when a signing policy is
-    added, the agent becomes the owner of the files, and running programs must lose access.
+    They decide who owns the mount: the service's name, uid and gid, and whether it requires signed
+    container images. If it does, the agent owns the files, so that only checked containers get
+    them.
     """
     return (service.name, service.uid, service.gid, service.signing is not None)
 

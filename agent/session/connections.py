@@ -44,7 +44,10 @@ class Connection:
     The suite and the session id are authenticated together with each value.
     """
     received: wire.RevisionPair | None = None
-    """The revision that the next Delta must build on; None before the first Snapshot."""
+    """The store revision of the last assignments received on this connection, or None.
+
+    The manager's next list of changes (Delta) must start from this revision.
+    """
     resyncs: int = 0
     is_cut_off: bool = False
     """Whether the manager has reported that it has no majority."""
@@ -55,9 +58,9 @@ class Connection:
     capabilities: tuple[str, ...] = ()
     """The capabilities that the manager announced in its Welcome."""
     held_parts: tuple[wire.Held, ...] = ()
-    """The messages with the node's secret versions that did not fit into the Hello message.
+    """Further messages that list the node's secret versions, if not all fit into Hello.
 
-    The agent sends them after it receives the manager's Welcome message.
+    The agent sends these messages after the manager has replied to Hello.
     """
     parts: list[tuple[wire.ServiceAssignment, ...]] = field(default_factory=list)
     """The services from each ManifestPart message, buffered until the manifest is complete."""
@@ -65,7 +68,10 @@ class Connection:
 
 @dataclass(frozen=True, slots=True)
 class HelloFacts:
-    """The parts of a Hello that do not change during the agent's life."""
+    """The facts about this agent that it sends in Hello, the first message of each session.
+
+    They do not change while the agent runs.
+    """
 
     agent_version: str
     boot_id: str
@@ -84,8 +90,9 @@ class HelloFacts:
     ) -> wire.Hello:
         """Return the Hello message that opens a session.
 
-        `held` lists secret versions that this node has. `held_parts` is the number of further
-        messages needed for the rest of that list.
+        `held` lists secret versions that this node has. If the list is too long for one message,
+        `held_parts` says how many more messages will follow. `highest` is the newest store revision
+        that the node has seen.
         """
         enforced = (wire.SIGNED_IMAGES,) if self.checks_images else ()
         return wire.Hello(
@@ -117,7 +124,10 @@ class HelloFacts:
 
 @dataclass(slots=True)
 class Renewal:
-    """The progress of replacing the connection to a manager, such as for a new certificate."""
+    """The progress of renewing the node's certificate and switching to a new connection.
+
+    The agent also uses this state when it switches connections only to reach another manager.
+    """
 
     asked_until_s: float | None = None
     successor_at_s: float | None = None
@@ -132,7 +142,10 @@ class Renewal:
 
 
 class Backoff:
-    """The delay before the next connection attempt. `draw` returns random numbers in [0, 1]."""
+    """Computes the growing delay between attempts to connect to a manager.
+
+    `draw` returns a random number from 0 to 1, which is used for jitter.
+    """
 
     def __init__(self, draw: Callable[[], float]) -> None:
         self._draw = draw
@@ -230,7 +243,10 @@ class SessionConnections:
         return [effects.Close(old, reason)]
 
     def search(self, now_s: float, *, is_needed: bool) -> None:
-        """Start or stop looking for another manager while the current connection stays open."""
+        """Start looking for another manager if `is_needed` is true, and otherwise stop looking.
+
+        The search uses a second connection, so the current connection stays open.
+        """
         renewal = self.renewal
         if is_needed and len(self._connections) == 1 and renewal.successor_at_s is None:
             renewal.successor_at_s = now_s
@@ -238,7 +254,11 @@ class SessionConnections:
             renewal.successor_at_s = None
 
     def tick_renewal(self, now_s: float) -> _Todo:
-        """Abandon a timed-out certificate request, or open a replacement connection when due."""
+        """Check the timers of a certificate renewal, and return the actions that are due.
+
+        A certificate request that has timed out is dropped, so that a new one can be sent. If it is
+        time to replace the connection, the result tells the caller to open the new connection.
+        """
         renewal = self.renewal
         if renewal.asked_until_s is not None and now_s >= renewal.asked_until_s:
             self.renewal = Renewal()  # the loop sends a new request

@@ -17,7 +17,10 @@ from msgspec.structs import replace
 from strongroom.cluster.protocol import wire
 
 _USUAL_LEASE_S: Final = 60.0
-"""The duration assumed, when comparing leases, for a file that sets no lease duration."""
+"""The assumed length of a file's lease if the file does not specify a length.
+
+It is used only to find out which of several files has the shortest lease.
+"""
 _Leased = TypeVar("_Leased", wire.FileSpec, wire.Inserted)
 
 
@@ -28,10 +31,10 @@ def list_targets(service: wire.ServiceAssignment) -> set[str]:
 
 
 def as_assigned(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-    """Return `service` with all the files that it should have.
+    """Return `service` with all of its assigned files in `files`, even undelivered ones.
 
-    If the node has no room for a service's files, the manager lists them in `withheld` instead of
-    `files`. The result has them in `files`.
+    If the node has no room for a service's files, the manager lists them in the field `withheld`
+    instead. This function copies them back.
     """
     return service if service.withheld is None else replace(service, files=service.withheld)
 
@@ -61,10 +64,11 @@ def find_other_secrets(earlier: wire.ServiceAssignment, secret_ids: AbstractSet[
 def select_remaining(
     earlier: wire.ServiceAssignment, newer: wire.ServiceAssignment
 ) -> wire.ServiceAssignment:
-    """Return the old assignment, `earlier`, without the files that must be erased at once.
+    """Return the part of a service's old assignment that may remain after `newer` arrives.
 
-    Those files contain a secret that was removed in `newer`. A file remains if `newer` only puts
-    another secret under the same file name. The remaining files get their leases from `newer`.
+    This is `earlier` without the files that contain a detached (removed) secret. An old file may
+    remain if `newer` just puts another secret under the same file name. The leases of the remaining
+    files are updated from `newer`.
     """
     if newer.fault and newer.uid < 0 and newer.withheld is None:
         return earlier  # a manager's placeholder that does not say what is assigned
@@ -92,10 +96,10 @@ def select_remaining(
 
 
 def _choose_lease(file: wire.FileSpec, assigned: Sequence[wire.FileSpec]) -> wire.FileSpec:
-    """Choose the lease for an old `file` that an update renames or replaces.
+    """Return the file whose lease should apply to an old `file` that was renamed or replaced.
 
-    `assigned` lists the new files. Those with the same secret or file name are compared with
-    `file`, and the file with the shortest lease is returned.
+    The candidates are `file` itself, and the new files in `assigned` that have the same secret or
+    the same file name. The candidate with the shortest lease wins.
     """
     related = [f for f in assigned if f.secret_id == file.secret_id or f.target == file.target]
     leased = (candidate for candidate in (file, *related) if candidate.wipe_on_lease_loss)
