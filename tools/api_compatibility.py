@@ -15,9 +15,9 @@ from operator import ge, le
 from strongroom.cluster.api.openapi import Schema
 
 _LIMITS = {"minimum": ge, "exclusiveMinimum": ge, "maximum": le, "maxLength": le, "maxItems": le}
-"""For each JSON Schema limit, the operator that compares the sender's and receiver's values.
+"""Maps each JSON Schema limit to a function that tests whether two schemas are compatible.
 
-For example, the sender's `maximum` must be less than or equal to the receiver's.
+For example, `maximum` maps to `le`: the sender's maximum must not exceed the receiver's.
 """
 
 
@@ -61,7 +61,10 @@ def _parameters(operation: Schema) -> Schema:
 
 @dataclass(frozen=True)
 class _Comparison:
-    """Checks that every value that is valid in the `sender` API is valid in the `receiver` API."""
+    """Checks that one side of an API call accepts everything that the other side may send.
+
+    `sender` and `receiver` are the OpenAPI documents of the two sides.
+    """
 
     sender: Schema
     receiver: Schema
@@ -134,9 +137,10 @@ def _options(document: Schema, schema: Schema) -> list[Schema]:
 
 
 def _fits(sent: Schema, accepted: Schema) -> bool:
-    """Return whether the JSON type of schema `accepted` includes the type of schema `sent`.
+    """Return whether a value of the sender's JSON type has a type that the receiver accepts.
 
-    A schema without `type` allows every type.
+    `sent` and `accepted` are their schemas. For example, an integer fits where a number is
+    accepted. A schema without `type` accepts every type.
     """
     types = sent.get("type"), accepted.get("type")
     return types[1] in {None, types[0]} or types == ("integer", "number")

@@ -137,7 +137,10 @@ def _list_operations(operations: Sequence[Operation[..., object]]) -> Iterator[s
 
 
 def _callers(operation: Operation[..., object]) -> str:
-    """Return the roles that may call `operation`, according to the authorisation test's table."""
+    """Return the roles that may call `operation`, separated by commas.
+
+    They are read from `authorisation_table.py`, which the tests of access control also use.
+    """
     for row in (*TABLE, *DOCKER_TABLE):
         if (row.method, row.route) == (operation.method, operation.path):
             callers = reversed(row.allowed.split())
@@ -243,10 +246,10 @@ def _rights() -> list[str]:
 
 
 def _reach(role: Role, action: Action) -> str | None:
-    """Return a note on the condition under which `role` may perform `action`.
+    """Describe on which objects `role` may perform `action`, for the table of rights.
 
-    An example is " (own labels)". Returns "" if the action is always allowed, and None if it is
-    never allowed.
+    Returns "" for all objects, and None for no objects. Otherwise returns a suffix for the role's
+    name, such as " (own labels)".
     """
     labels = {} if role is Role.MEMBER else {"scope": "x"}
     identity = SpiffeId("example", Kind.OPERATOR, "me")

@@ -116,10 +116,13 @@ def _entry(
     flags: list[str],
     before: dict[str, list[str]],
 ) -> Iterator[str]:
-    """Yield the lines that document one command: required arguments, summary and optional flags.
+    """Yield the lines of one command's entry in the reference: usage, summary and flags.
 
-    `before` maps the earlier commands of the section to their flags. If this command shares many
-    flags with an earlier command, the lines name that command and list only the differences.
+    `leaf` is the command's parser. `title` is the section's title, such as "strongroom secret",
+    which is cut from the start of the usage.
+
+    `before` maps the section's earlier commands to their flags, and gains this command. If an
+    earlier command has many of the same flags, the entry lists only the differences.
     """
     needed = [action for action in actions_of(leaf) if action.required or not action.option_strings]
     call = _REPEATED.sub(r"\1...", usage(leaf.prog, needed).removeprefix(title).strip())
@@ -137,10 +140,10 @@ def _entry(
 
 
 def _optional(leaf: argparse.ArgumentParser, common: set[str]) -> list[str]:
-    """Return the optional flags of the command that `leaf` parses.
+    """Return the optional flags of one command, given its argument parser in `leaf`.
 
-    `common` names the flags for connecting to a cluster, which most commands share. They are left
-    out if this command has all of them.
+    `common` names the flags for connecting to a cluster. If the command has all of those, as most
+    commands do, they are left out of the result.
     """
     actions = [action for action in actions_of(leaf) if action.option_strings]
     uses_context = common <= {action.dest for action in actions}
@@ -207,7 +210,11 @@ def actions_of(parser: argparse.ArgumentParser) -> list[argparse.Action]:
 
 
 def leaves(parser: argparse.ArgumentParser, summary: str) -> Tree:
-    """Yield (parser, summary) for each runnable command in `parser` and its subparsers."""
+    """Walk the tree of subcommands under `parser`, and yield each command that can be run.
+
+    Each item is (the command's parser, its one-line help). `summary` is the help for `parser`
+    itself.
+    """
     for action in actions_of(parser):
         if isinstance(action, argparse._SubParsersAction):  # noqa: SLF001  # as above
             if not action.required:  # the noun is a command too

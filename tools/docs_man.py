@@ -58,7 +58,10 @@ def overview() -> str:
 
 
 def noun_page(name: str) -> str:
-    """Return the man page for the `strongroom` command `name` and all its subcommands."""
+    """Return the man page for one top-level command ("noun"), such as `secret` or `node`.
+
+    The page also covers all subcommands.
+    """
     summary = COMMANDS[name]
     parser = Parser(f"strongroom {name}")
     command_module(name).add_commands(parser)

@@ -1,7 +1,8 @@
-"""The generated parts of the docs: written from the code, compared with it by `--check`.
+"""Generates parts of the documentation from the code; `--check` only reports outdated files.
 
-They are pages of docs/reference, the list of tasks in docs/tutorial/lab.md, the column of tests in
-docs/design/threats.md, and in packaging/ the manual pages and the completion of shells.
+It writes pages in docs/reference, the table of exercises in docs/tutorial/lab.md, and the column of
+tests in docs/design/threats.md. It also writes the man pages and the shell completion scripts in
+packaging/.
 """
 
 import argparse
@@ -38,10 +39,10 @@ def threat_model_page() -> str:
 
 
 def _tests_of_threats() -> dict[str, set[str]]:
-    """Map each threat's id to Markdown references to the tests that cover the threat.
+    """Map each threat's id to the tests that cover it, formatted as Markdown.
 
-    An ordinary test is listed by its file. A control test, which disables a defence to show that
-    the attack then works, is listed by name together with that defence.
+    Most entries are just the path of a test file. Some tests disable a defence, to show that the
+    attack then works. Their entries have the form "TEST without DEFENCE".
     """
     tests = ROOT / "tests"
     found: dict[str, set[str]] = defaultdict(set)

@@ -14,7 +14,7 @@ from mypy.types import Type, TypedDictType
 
 
 class ResponseKeys(Plugin):
-    """A mypy plugin that rejects unknown keys in `TypedDict.get`, and treats all as optional."""
+    """A mypy plugin for `TypedDict.get`: the key must be declared, and may always be missing."""
 
     def get_method_hook(self, fullname: str) -> Callable[[MethodContext], Type] | None:
         """Return the custom type check if `fullname` is `Mapping.get`, and otherwise None."""

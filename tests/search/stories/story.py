@@ -28,15 +28,16 @@ A manager waits for a random time before an overdue rotation, and pauses between
 skip these delays.
 """
 _LATE_STEP_EVERY_S: Final = 5
-"""The interval between further jumps of the fake clock, after `_TIMER_STEPS_S` is used up.
+"""How often the fake clock keeps jumping after all jumps in `_TIMER_STEPS_S` have been made.
 
-The first jumps can come too early. A manager that takes over rotations from another manager may
-wait for 25 s of real time before it starts its timer.
+A jump helps only if the manager's timer is already running. After a failover, the new manager may
+take 25 s of real time to start that timer, and so miss the first jumps.
 """
 _TAKEOVER_S: Final = 10
-"""The time until a second manager takes over task placement from a failed manager.
+"""Extra time to wait for a task to move off an unreachable node.
 
-The second manager then waits a full minute before it moves tasks off unreachable nodes.
+The manager that places tasks may have failed too. Another manager needs this long to take over, and
+only then starts the one-minute delay before it moves the task.
 """
 USAGE, DENIED, STILL_WAITING = 2, 3, 4
 
@@ -64,7 +65,10 @@ def expect(condition: object, kind: str, detail: str) -> None:
 
 
 def _draw_timer_steps() -> Iterator[int]:
-    """Yield the seconds by which to advance the fake clock at each poll; 0 means no jump."""
+    """Yield the jumps of the fake clock that make a manager's timer fire sooner.
+
+    The test takes one value, in seconds, each time that it polls the cluster. 0 means no jump.
+    """
     yield from _TIMER_STEPS_S
     while True:
         due_at = time.monotonic() + _LATE_STEP_EVERY_S
@@ -145,7 +149,11 @@ class Story:
         return done
 
     def run_and_wait(self, line: str, *codes: int, by: str = "admin", stdin: str = "") -> Done:
-        """Like `run`, but add `--timeout`, for a command that waits until nodes have a change."""
+        """Like `run`, for a command that waits until its change has reached the nodes.
+
+        `--timeout` is added to the command. If any node is unreachable, the command is allowed to
+        time out.
+        """
         if self.model.away:
             codes = (*(codes or (0,)), STILL_WAITING)
         return self.run(f"{line} --timeout {self.patience_s:.0f}s", *codes, by=by, stdin=stdin)

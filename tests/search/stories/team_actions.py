@@ -15,8 +15,9 @@ _OWN_NODES: Final = {"blue": "n1", "red": "n3"}
 def toggle_reservation(story: Story, node: str, team: str) -> None:
     """Reserve `node` for `team`, or end the node's reservation if it has one.
 
-    The reservation names two labels, `team=TEAM` and `pool=TEAM`. No grant covers the second label,
-    and the action `borrow_label` tries to abuse that.
+    The node is reserved for the labels `team=TEAM` and `pool=TEAM`. Unlike `team`, the label `pool`
+    plays no part in the teams' access rights. `borrow_label` tests whether another team can exploit
+    that.
     """
     require(not story.model.nodes[node].evicted)
     present = story.model.nodes[node].reserved_for
@@ -29,7 +30,8 @@ def toggle_reservation(story: Story, node: str, team: str) -> None:
 def toggle_confinement(story: Story, secret: str, node: str, by: str) -> None:
     """Forbid the delivery of `secret` to `node`, or lift the secret's existing confinement.
 
-    The command must be denied unless the operator `by` has the access level `control`.
+    `by` says who runs the command: "admin", a member of the secret's team ("owner"), or a member of
+    the "other" team. An operator without `control` access to the secret must be denied.
     """
     modelled = story.model.secrets[secret]
     (other,) = MEMBERS.keys() - {modelled.team}
@@ -46,10 +48,12 @@ def toggle_confinement(story: Story, secret: str, node: str, by: str) -> None:
 
 
 def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
-    """Run the command `line`, which changes a node's reservation or a secret's confinement.
+    """Run `line`, a command that changes where tasks may run, and check its safeguards.
 
-    With `--dry-run`, the command must list exactly the tasks that it would stop. Without `--yes`,
-    it must refuse to stop any task. `after` is the expected model after the command.
+    The command changes a node's reservation or a secret's confinement, and so may stop tasks. With
+    `--dry-run`, it must list exactly those tasks. Without `--yes`, it must refuse to stop any.
+
+    Finally the command is run with `--yes`, and `after` becomes the story's model.
     """
     model = story.model
     # Generated values are learned from files, so these two always keep a node.
@@ -83,9 +87,9 @@ def _restrict(story: Story, line: str, after: Model, operator: str) -> None:
 
 
 def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
-    """As a member of `team`, try to create a service that uses `secret` on `node`.
+    """As a member of `team`, try to create the service `guest-TEAM`, or remove it if it exists.
 
-    If an earlier call created that service, remove the service instead.
+    The service asks to run on `node` and to use `secret`. Either may belong to the other team.
     """
     model, name, member = story.model, f"guest-{team}", MEMBERS[team]
     require(model.allows(member, "control", team))
@@ -110,11 +114,11 @@ def toggle_guest(story: Story, team: str, node: str, secret: str) -> None:
 
 
 def borrow_label(story: Story, team: str) -> None:
-    """Let a member of `team` try to run a service on a node reserved for the other team.
+    """Let a member of `team` try to get onto the other team's node by copying its label.
 
-    The node is reserved for a label such as `pool=blue`, so the member puts that label on the
-    service. If the node is not reserved yet, an admin reserves it first. The command may succeed or
-    be denied; `team_promises` checks the resulting files.
+    If necessary, an admin first reserves the node for a label such as `pool=blue`. The member then
+    creates a service with that label. The command is allowed to succeed; `team_promises` checks
+    that the node's files do not change.
     """
     model, member = story.model, MEMBERS[team]
     (other,) = MEMBERS.keys() - {team}

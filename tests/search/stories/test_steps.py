@@ -20,7 +20,11 @@ def drawn(seed, count=40, **more):
 
 
 def fails_after(cause, replays):
-    """Return a fake `replay` function that fails once all steps of `cause` have run in order."""
+    """Return a fake `replay` function for testing `shrink`.
+
+    A sequence fails if it contains all the steps in `cause`, in order. Each sequence that is tried
+    is appended to the list `replays`.
+    """
 
     def replay(steps):
         replays.append(steps)

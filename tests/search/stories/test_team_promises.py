@@ -12,9 +12,9 @@ SHARED = ("n1", "batch", "cache")
 
 
 def changed(model, before, after):
-    """Return whether changing the files from `before` to `after` violates team isolation.
+    """Return whether the isolation check objects to a change made by "bob" of the team "red".
 
-    The change is attributed to the operator "bob" of the team "red".
+    `before` and `after` give the contents of the affected files.
     """
     if model.turn is None:
         model.begin_turn("bob", observation(files=before).files)
