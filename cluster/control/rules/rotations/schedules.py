@@ -27,19 +27,20 @@ BY_SCHEDULE: Final = "schedule"
 """The value of `started_by` in a rotation that the schedule started."""
 RETRY_S: Final = 3_600.0
 MAX_FAILING_FOR_RETRY: Final = 5
-"""The number of failing revocations at which a secret's rotation is no longer retried early.
+"""A failed rotation is not retried early once its secret has this many failing revocations.
 
-While the third party is unreachable, each retry adds a failing revocation. Without this limit, the
-count would soon reach `revocations.MAX_FAILING`, which stops all rotations of the secret.
+While the third party is unreachable, each retry fails, and so does the attempt to revoke its new
+value. These failures would soon add up to `revocations.MAX_FAILING`, which blocks routine
+rotations.
 """
 
 
 def waits_for_node(view: View, secret: SecretRecord, ready_since_s: float = 0.0) -> bool:
-    """Return whether a scheduled rotation with a hook must wait for a node to be ready.
+    """Return whether a scheduled rotation must wait because no node could get the new value.
 
-    The rotation waits if tasks use `secret` but none of their nodes is ready to receive the new
-    value. It never waits if the primary version is exposed. A node counts as ready only if its
-    session opened at or after `ready_since_s`.
+    This applies if the secret has a hook and tasks use it, but none of their nodes is ready. A node
+    that connected before `ready_since_s` does not count as ready. The rotation never waits if the
+    current version is exposed.
     """
     # Before format 3, a queued request makes the schedule due, also one that has no period.
     has_period = secret.schedule is not None and secret.schedule.every_s > 0
@@ -52,11 +53,13 @@ def waits_for_node(view: View, secret: SecretRecord, ready_since_s: float = 0.0)
 def with_retry(
     secret: SecretRecord, failed: RotationRecord, now_s: float, entropy: Entropy
 ) -> SecretRecord | None:
-    """Return a copy of `secret` whose next rotation is scheduled within `RETRY_S` seconds.
+    """Return `secret` with its next rotation brought forward, in order to retry `failed`.
 
-    `failed` is a rotation whose `prepare` step failed on every attempt. Returns None if the
-    schedule should not change. In particular, a rotation that an operator requested is not retried,
-    because the operator was told of the failure and decides when to try again.
+    `failed` is a rotation that never got past the hook's `prepare` step. The retry is due within
+    `RETRY_S` seconds.
+
+    Returns None if the schedule should stay as it is. For example, a rotation that an operator
+    requested is not retried: the operator sees the failure, and decides when to try again.
     """
     schedule = secret.schedule
     if schedule is None or schedule.next_at is None or failed.started_by != BY_SCHEDULE:
@@ -74,9 +77,9 @@ def is_due_soon_after(secret: SecretRecord, at_s: float) -> bool:
 
 
 def _find_nodes(view: View, secret_id: SecretId) -> set[NodeId]:
-    """Return the nodes whose tasks follow the secret's primary version.
+    """Return the nodes that would receive a new version of the secret.
 
-    If there are no such nodes, return the nodes whose tasks pin a version of the secret.
+    If there are none, the nodes that use a pinned version are returned instead.
     """
     return {task.node_id for task, _ in affected_tasks(view, secret_id)} or {
         task.record.node_id

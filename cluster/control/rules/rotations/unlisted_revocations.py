@@ -50,9 +50,10 @@ def listing_steps(view: View) -> Iterator[Step]:
 
 
 def first_hook_steps(view: View) -> list[Step]:
-    """Return a write step that marks the one-time search as done, if no secret has a hook.
+    """Return a write step that creates the marker `LISTED` when the first hook is set.
 
-    A store without hooks has no pending revocations, so it need not be searched for any.
+    Until a secret has a hook, no revocation can be pending, so the search for old revocations can
+    be marked as done. The list is empty if the marker exists, or if any secret already has a hook.
     """
     return [Create(LISTED)] if _lacks_mark(view) and not _has_hooks(view) else []
 
@@ -87,10 +88,11 @@ def _with_unlisted(view: View, secret: secrets.SecretRecord) -> secrets.SecretRe
 
 
 def _may_be_accepted(version: secrets.SecretVersion, last: secrets.RotationRecord | None) -> bool:
-    """Return whether an old version may still work at the third party, and needs revoking.
+    """Return whether an old version needs revoking, because its password may still work.
 
-    A destroyed version is skipped, because it can no longer be revoked. `last` is the secret's
-    latest rotation.
+    That is assumed if the version is active or exposed, or if the latest rotation (`last`) replaced
+    it without revoking it. Versions that are already revoked are excluded. So are versions whose
+    value is destroyed, because they can no longer be revoked.
     """
     if (
         version.state is secrets.VersionState.PRIMARY

@@ -28,9 +28,10 @@ _ALPHABETS: Final = {
     "h": b"0123456789abcdef",
 }
 LEAST_BITS: Final = 96
-"""The minimum entropy, in bits, of the strongest random part of a format such as `pw-{b:32}`.
+"""How many random bits at least one placeholder in a format must have.
 
-The shortest password that can be generated has the same entropy.
+For example, `{b:32}` is the placeholder in `pw-{b:32}`. The shortest allowed generated password has
+this many bits too.
 """
 MOST_CHARACTERS: Final = 4_096
 """The maximum total number of random characters in a format such as `{a:8}-{b:32}`."""

@@ -42,10 +42,11 @@ def is_exposed(secret: SecretRecord, number: int | None) -> bool:
 
 
 def owner_decides(secret: SecretRecord, before: int | None = None) -> bool:
-    """Return whether a rotation ignores the health and update policy of other teams' services.
+    """Return whether only the services of the secret's owner can hold up its rotation.
 
-    The result is true if `secret.owner_decides` is set, or if the rotation replaces an exposed
-    version. `before` is the version that tasks keep until the rollout reaches them.
+    If so, the health checks and update policies of other teams' services are ignored. This applies
+    if `secret.owner_decides` is set, or if an exposed version is being replaced. `before` is the
+    number of the version that the rollout replaces.
     """
     left = versions.previous_primary(secret)
     is_left_exposed = left is not None and left.exposed_at is not None
@@ -64,8 +65,11 @@ class Ownership:
     def is_foreign(self, secret: SecretRecord, service_id: str) -> bool:
         """Return whether a service belongs to someone other than the secret's owner.
 
-        This looks at the teams and deployers that control the service. It is foreign if any of them
-        has only `use` access to the secret. It is also foreign if none of them controls the secret.
+        A service's owners are the teams and deployers that control it. The service is foreign in
+        either of these cases:
+
+        - One of its owners may use the secret, but not control it.
+        - None of its owners controls the secret.
 
         A service that only admins control is never foreign.
         """
@@ -88,7 +92,10 @@ class Ownership:
     def followers(
         self, rollout: RolloutRecord, services: Iterable[ServiceId]
     ) -> frozenset[ServiceId]:
-        """Return the subset of `services` whose health and update policy `rollout` ignores."""
+        """Return those of `services` that only follow `rollout`, and cannot hold it up.
+
+        If `owner_decides` applies, these are the services of other teams. Otherwise there are none.
+        """
         stored = self._view.secrets.get(rollout.secret_id) if rollout.secret_id else None
         if stored is None or not owner_decides(stored.record, rollout.before_version):
             return frozenset()

@@ -26,10 +26,10 @@ from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 MAX_DROPPED_ROLLBACKS: Final = 64
-"""The maximum number of services that can lose their rollback when a secret is removed.
+"""The maximum number of services whose rollback the removal of one secret may disable.
 
-If a service's previous settings use the secret, those settings must be discarded. All of this has
-to fit into one transaction.
+A service cannot roll back to settings that use a removed secret, so those settings are deleted
+together with the secret. The limit keeps that within one transaction.
 """
 _NAMED: Final = 5
 
@@ -66,7 +66,7 @@ def referring_services(view: View, principal: Principal, secret_id: SecretId) ->
 
 
 def rollback_only_services(view: View, secret_id: SecretId) -> list[Stored[ServiceRecord]]:
-    """Return the services that have a secret or config only in their previous spec."""
+    """Return the services that would need a secret or config only after a rollback."""
     holding = {service.id for service in holding_services(view, secret_id)}
     referring = view.services_referring_to(secret_id)
     return [stored for stored in referring if stored.record.id not in holding]
@@ -75,11 +75,13 @@ def rollback_only_services(view: View, secret_id: SecretId) -> list[Stored[Servi
 def removal_obstacle(
     view: View, principal: Principal, secret_id: SecretId, more: Sequence[str] = ()
 ) -> str:
-    """Return a text that lists what prevents the removal of a secret or config, or "".
+    """Return a text that lists what still needs a secret or config, or "" if nothing does.
 
-    A service prevents the removal if it uses the object, even if only in an unfinished update. So
-    does a removed service's task that may still have the file. `more` holds further reasons to
-    list.
+    Anything listed prevents the removal:
+
+    - services that use it, or would use it if an unfinished update were rolled back;
+    - tasks of removed services, if their nodes may still have the file;
+    - any further items that the caller passes in `more`.
     """
     visible, others = services_in_reach(principal, holding_services(view, secret_id))
     uses = [_describe_use(service, secret_id) for service in visible]
@@ -104,10 +106,10 @@ def name_services(principal: Principal, services: Iterable[Stored[ServiceRecord]
 
 
 def drop_rollbacks(principal: Principal, services: Sequence[Stored[ServiceRecord]]) -> list[Step]:
-    """Return the write steps that discard the previous spec of each of `services`.
+    """Return write steps to delete the previous settings of `services`.
 
-    Raises PermissionDenied unless `principal` controls all the services, and Conflict if there are
-    more than `MAX_DROPPED_ROLLBACKS` services.
+    The services can then no longer be rolled back. Raises PermissionDenied unless `principal`
+    controls all of them, and Conflict if there are more than `MAX_DROPPED_ROLLBACKS`.
     """
     foreign = [
         stored
@@ -169,12 +171,14 @@ def check_label_change(
 def is_handed_back(
     view: View, principal: Principal, before: Mapping[str, str], after: Mapping[str, str]
 ) -> bool:
-    """Return whether a change of labels just takes an object out of the operator's project.
+    """Return whether a change of labels merely leaves a shared object to its other owners.
 
-    Operators normally cannot remove the label that gives them control of an object. But they also
+    `before` and `after` are the old and new labels. The change must only remove labels of the
+    operator's projects, and another team or deployer must still control the object.
+
+    Operators normally cannot give up control of an object. This exception is needed because they
     cannot delete an object that another team's service uses, so it would count against their quota
-    forever. They may therefore remove the project's label, provided that another team or deployer
-    still controls the object.
+    for ever.
     """
     return (
         after.items() < before.items()
@@ -215,7 +219,10 @@ def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None
 
 
 def _advise_removal(view: View, service: ServiceRecord, source: VersionedRecord, verb: str) -> str:
-    """Return advice on how to detach a secret or config from a service."""
+    """Return advice on how to detach `source`, a secret or config, from a service.
+
+    The advice normally has the form "<verb> first with <command>".
+    """
     if not _refers(service, SecretId(source.id)):
         return (
             f"first finish the update of service {service.name}, which can still be rolled back "
@@ -244,9 +251,10 @@ def _templates_inserting(view: View, service: ServiceRecord, source: VersionedRe
 def _sources_used_by(
     view: View, team: TeamRecord
 ) -> Iterable[tuple[ServiceRecord, VersionedRecord]]:
-    """Yield (service, source) pairs, where the source is a secret or config of the service.
+    """Yield the uses of secrets and configs that a change to `team` could affect.
 
-    A pair is included only if `team` has a grant on the service or on the source.
+    Each use is a pair: a service, and a secret or config that it uses. A pair is included if the
+    team has a grant for either of the two.
     """
     scopes = [{key: value} for key, value in map(label_of, team.grants)]
     for table in (view.secrets, view.configs):
@@ -265,9 +273,10 @@ def _is_entitled(
     service: frozenset[tuple[str, str]],
     source: frozenset[tuple[str, str]],
 ) -> bool:
-    """Return whether one of `parties` both controls a service and may use a secret or config.
+    """Return whether any of a service's owners is allowed to use a secret or config.
 
-    `service` has the labels of the service, and `source` has the labels of the secret or config.
+    `service` and `source` are the labels of the service and of the secret or config. The owners are
+    those of `parties` who control the service.
     """
     return any(
         in_reach(party, dict(service), Level.CONTROL) and in_reach(party, dict(source), Level.USE)
@@ -276,10 +285,10 @@ def _is_entitled(
 
 
 def find_parties(view: View, changed: TeamRecord | None = None) -> list[Principal]:
-    """Return a principal for each distinct set of rights among teams, members and deployers.
+    """Return a `Principal` for every team, team member and deployer.
 
-    An operator's rights include the grants of all their teams. To preview a change to a team, pass
-    the team's new record as `changed`.
+    Parties with identical rights are listed only once. To preview a change to a team, pass the
+    team's new record as `changed`.
     """
     teams = {stored.record.id: stored.record for stored in view.teams.values()}
     if changed is not None:

@@ -21,9 +21,9 @@ from strongroom.cluster.store.records.members import Level
 from strongroom.cluster.store.records.secrets import SecretRecord, ValueMark
 
 MAX_MISMATCHES: Final = 10
-"""The maximum number of failed comparisons with the mark (keyed digest) of a version's value.
+"""How many times a client may send a wrong digest when testing a version's value.
 
-A successful comparison does not reset the count.
+This limits guessing. A correct digest does not reset the count.
 """
 
 
@@ -51,9 +51,9 @@ def with_mark(secret: SecretRecord, mark: ValueMark | None) -> SecretRecord:
 
 
 def may_compare(principal: Principal, secret: SecretRecord) -> bool:
-    """Return whether `principal` may compare a digest with the stored digest of a secret's value.
+    """Return whether `principal` may test whether a secret has a certain value.
 
-    The principal must have created the primary version, and must still control the secret.
+    Only the operator who stored the current version may, and only while they control the secret.
     """
     is_own = secret.primary.created_by == principal.name
     return is_own and in_reach(principal, secret.labels, Level.CONTROL)

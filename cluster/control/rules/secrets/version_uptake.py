@@ -27,11 +27,13 @@ class Uptake(Enum):
 
 
 def uptake_of(notice: str, *, has_hook: bool = False) -> Uptake:
-    """Translate an agent's report on restarts and notifications into an `Uptake`.
+    """Return how far a task's programs are in switching to their new files.
 
-    The agent retries a failed notification, but it may never succeed. So a rollout normally does
-    not wait for it. It does wait if the secret has a hook (`has_hook`), because the hook would
-    otherwise revoke a value that the program still uses.
+    `notice` is the agent's report on restarting and notifying the programs.
+
+    A failed notification is normally ignored, because the agent's retries may never succeed. With
+    `has_hook`, it counts as still in progress. Otherwise the secret's hook would revoke a value
+    that the program still uses.
     """
     parts = notices.parts_of(notice)
     if notices.RESTART_FAILED in parts:
@@ -44,10 +46,10 @@ def uptake_of(notice: str, *, has_hook: bool = False) -> Uptake:
 
 
 def is_routine(secret: SecretRecord, changed_at: float) -> bool:
-    """Return whether programs have time to switch to the secret's new primary version.
+    """Return whether the secret's last change of version was a routine rotation.
 
-    `changed_at` is when the primary version changed. The result is false after a rollback or an
-    urgent rotation, because the old version then stops being valid immediately.
+    In a routine rotation, the old version stays valid while programs switch. In an urgent rotation
+    or a rollback, it does not. `changed_at` is the time of the change.
     """
     left = previous_primary(secret)
     if left is None or left.exposed_at is not None:

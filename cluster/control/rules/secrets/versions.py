@@ -86,10 +86,12 @@ def expiry_of(terms: VersionTerms, now_s: float) -> float | None:
 def overlap_of(
     terms: VersionTerms, replaced: secrets.SecretVersion, expires_at: float | None, now_s: float
 ) -> float | None:
-    """Return the overlap in seconds that `terms` requests, or None to use the secret's default.
+    """Validate and return the overlap that a rotation request asks for, in seconds.
 
-    `replaced`: the version that stays active during the overlap. `expires_at`: when the new version
-    expires. Raises InvalidRequest if either version expires before the overlap ends.
+    `terms` holds the request's options. None means that the secret's default applies.
+
+    Raises InvalidRequest if the old or the new version would expire during the overlap. `replaced`
+    is the old version, and `expires_at` is the new version's expiry time.
     """
     if not terms.overlap_s:
         return terms.overlap_s
@@ -179,7 +181,7 @@ def first_version(
     *,
     request_id: str = "",
 ) -> secrets.SecretVersion:
-    """Return the first version of a new secret: number 1, and primary."""
+    """Return the metadata for version 1 of a new secret, whose value has `size` bytes."""
     return secrets.SecretVersion(
         VersionNumber(1),
         secrets.VersionState.PRIMARY,
@@ -204,13 +206,13 @@ def rotated(
 ) -> secrets.SecretRecord:
     """Return a copy of `secret` with a new primary version; the old primary becomes active.
 
-    Only the value's `size` is recorded here. The calling code stores the value in the same write.
+    This records only the value's `size`. Store the value itself in the same transaction.
 
-    `overlap_s` is how long the old primary stays active. None selects the secret's default overlap,
-    or no overlap if the old primary is exposed.
+    `overlap_s` is how long the old version stays valid. It defaults to the secret's setting, but an
+    exposed version gets no overlap by default.
 
-    `first_version` is the lowest version number to use, and comes from the cluster's record. A
-    restore increases this number, so that the numbers of lost versions are not reused.
+    The new version's number is at least `first_version`, which comes from the cluster's record. A
+    restore raises that minimum, so that the numbers of lost versions are not reused.
     """
     number = max(secret.next_number, first_version)
     # It is added as active, so that `made_primary` serves for a rotation as for a rollback.
@@ -237,12 +239,14 @@ def made_primary(
     taken_back: bool = False,
     request_id: str = "",
 ) -> secrets.SecretRecord:
-    """Return a copy of `secret` with version `number` as primary; the old primary becomes active.
+    """Return a copy of `secret` in which the existing version `number` is primary.
 
-    `overlap_s` is how long the old primary stays active; None selects the default. `taken_back`
-    marks the old primary as not working, so that a rollback does not choose it by default.
-    `request_id` identifies the request that caused the change. Nodes log this id when they get the
-    version (ADR 0017).
+    The old primary version stays active for `overlap_s`; None selects the default. Pass
+    `taken_back` if the old version is being replaced because it does not work. Later rollbacks then
+    skip it by default.
+
+    `request_id` identifies the request for this change. Nodes log it when they get the version (ADR
+    0017).
     """
     replaced = secret.primary
     # After a rollback, the numbers no longer show in which order the versions were primary. So each
@@ -297,9 +301,10 @@ def in_overlap(version: secrets.SecretVersion, now_s: float) -> bool:
 def find_overlap_start(
     secret: secrets.SecretRecord, version: secrets.SecretVersion
 ) -> float | None:
-    """Return when an active version's overlap began, or None if that is unknown.
+    """Return when an active version was replaced, which began its overlap; None if unknown.
 
-    The time comes from the same clock as the version's `retire_at`.
+    The manager that recorded this time also set `version.retire_at`, so the two can be compared
+    even if managers' clocks differ.
     """
     if version.retire_at == secret.updated_at:  # a rollback, which creates no version
         return version.retire_at
@@ -329,7 +334,7 @@ def with_overlaps_ended(
 
 
 def passed_over(secret: secrets.SecretRecord, number: int) -> secrets.SecretRecord:
-    """Return a copy of `secret` in which version `number` is never the default for a rollback."""
+    """Return `secret` with version `number` marked so that a rollback skips it by default."""
     versions = tuple(
         msgspec.structs.replace(version, taken_back=True) if version.number == number else version
         for version in secret.versions
@@ -340,11 +345,11 @@ def passed_over(secret: secrets.SecretRecord, number: int) -> secrets.SecretReco
 def rollback_target(
     secret: secrets.SecretRecord, number: int | None = None
 ) -> secrets.SecretVersion:
-    """Return the version that a rollback makes primary.
+    """Return the version to which a rollback should go.
 
-    This is version `number`, if given. The default is the most recent former primary that was not
-    itself rolled back. Raises VersionNotFound if version `number` never existed, and Conflict if
-    the version cannot become primary.
+    This is version `number`, if given. By default it is the previous primary version, skipping any
+    version that an earlier rollback has rejected. Raises VersionNotFound if version `number` never
+    existed, and Conflict if the version cannot become primary.
     """
     if number is None:
         return _find_rollback_default(secret)
@@ -381,7 +386,10 @@ def repair_command(secret: secrets.SecretRecord) -> str:
 
 
 def may_have_revoked(secret: secrets.SecretRecord) -> bool:
-    """Return whether a hook has revoked, or will revoke, versions that a rollback could choose."""
+    """Return whether a rollback of `secret` risks going back to a revoked password.
+
+    The risk exists if the secret has a hook, or if it still stores the value of a revoked version.
+    """
     with_value = (version for version in secret.versions if not version.destroyed)
     return bool(hook_of(secret)) or any(version.revoked is not None for version in with_value)
 
@@ -420,13 +428,15 @@ def retire_due(
     keep: int | None = None,
     retained: Collection[int] = (),
 ) -> RetireResult:
-    """Retire the versions whose overlap has ended, and mark surplus old values as destroyed.
+    """Retire the versions whose overlap has ended, and choose old values to destroy.
 
-    `needed` lists the versions that must not change, because a service's spec, a rollout or a
-    rotation uses them. `keep` is the number of retired versions that keep their values, by default
-    `secret.keep`. `retained` lists the versions that may retire but must keep their values.
+    `keep` says how many retired versions keep their values; the default is `secret.keep`. The
+    others are marked as destroyed. Two sets of version numbers are protected:
 
-    The result has a changed copy of `secret`, or `secret` itself if nothing changed.
+    - Versions in `needed` are still in use, and are neither retired nor destroyed.
+    - Versions in `retained` can be retired, but are not destroyed.
+
+    The result holds an updated copy of `secret`, or `secret` itself if nothing changed.
     """
     retired = {
         version.number
@@ -492,11 +502,11 @@ def pinned_by(secret_id: str, specs: Iterable[ServiceSpec]) -> frozenset[int]:
 def needed_by_specs(
     secret: secrets.SecretRecord, services: Iterable[ServiceRecord]
 ) -> frozenset[int]:
-    """Return the versions that must not retire, because `services` refer to them.
+    """Return the versions that must not be retired, because `services` ask for them.
 
-    All pinned versions are included. A service can also ask for the previous version, with the
-    option `previous`. That version is then included too, unless it has an overlap and so retires at
-    a fixed time.
+    A service asks for a version by pinning it. It can also ask for the version before the primary,
+    with the option `previous`. That option protects a version only if no retirement time is set for
+    it.
     """
     secret_id = SecretId(secret.id)
     all_services = tuple(services)
@@ -513,7 +523,7 @@ def needed_by_specs(
 
 
 def follows_primary(secret_id: SecretId, spec: ServiceSpec) -> bool:
-    """Return whether a spec has a file that follows the secret's primary version."""
+    """Return whether a service's settings use the secret without pinning a version."""
     return any(ref.secret_id == secret_id and ref.version is None for ref in spec.references)
 
 
@@ -560,10 +570,11 @@ def _explain_destroyed(secret: secrets.SecretRecord, number: int) -> str:
 
 
 def _select_beyond_keep(versions: Iterable[secrets.SecretVersion], keep: int) -> set[VersionNumber]:
-    """Return the retired versions whose values are to be destroyed, so that `keep` values remain.
+    """Return the numbers of all retired versions except the `keep` most useful ones.
 
-    The versions that were primary most recently keep their values. Versions that were rolled back
-    lose their values first, so that they do not displace working versions.
+    The returned versions are due to have their values destroyed. The more recently a version was
+    primary, the more useful it is. Versions that a rollback rejected rank last, so that they do not
+    displace working versions.
     """
     retired = [v for v in versions if v.state is secrets.VersionState.RETIRED and not v.destroyed]
     retired.sort(key=lambda v: (not v.taken_back, v.left_turn, v.number), reverse=True)
