@@ -32,9 +32,10 @@ from strongroom.cluster.store.records import audit
 from strongroom.cluster.store.records.codec import decode_audit, encode
 
 AUDIT_KIND: Final = "audit"
-"""The record kind with which audit records are encrypted.
+"""The `kind` to pass to `seal_record` and `open_record` for an audit record.
 
-An audit record has no write counter, so its sequence number serves as its generation.
+Sealing also needs a generation (write counter). An audit record has none, so its sequence number is
+used instead.
 """
 NO_DIGEST: Final = bytes(32)
 """The "previous hash" of the first record in an audit chain, which has no predecessor."""
@@ -65,7 +66,9 @@ class ChainHead:
     ) -> audit.AuditRecord:
         """Build the audit record that would come next in this chain.
 
-        Once the record is committed, pass it to `after` to get the new head of the chain.
+        `entries` are the transaction's log entries. `writes` has a (storage key, generation) pair
+        for each of the transaction's writes. Once the audit record is committed, pass it to `after`
+        to get the new head of the chain.
         """
         return audit.AuditRecord(
             manager_id=self.manager_id,
@@ -102,9 +105,9 @@ class ChainHead:
 
 
 def trimmed_head(head: audit.TrimmedHead) -> ChainHead:
-    """Return the `ChainHead` from which an audit chain continues after old records were trimmed.
+    """Convert `head`, the stored point up to which a chain was trimmed, to a `ChainHead`.
 
-    `head` describes the last record that `audit_trim` removed from the chain.
+    The oldest audit record that remains in the store continues from this point.
     """
     return ChainHead(head.manager_id, head.boot, head.lane, head.sequence, head.digest)
 
@@ -122,11 +125,11 @@ def writes_of(record: audit.AuditRecord) -> Iterator[tuple[bytes, int]]:
 async def read_chain(
     engine: Engine, keyring: Keyring, stream: str, up_to: int | None = None, behind: int = 0
 ) -> AsyncIterator[audit.AuditRecord]:
-    """Yield the decrypted records of the audit chain `stream`, up to store revision `up_to`.
+    """Yield the decrypted records of one audit chain, oldest first.
 
-    Records with sequence numbers up to and including `behind` are skipped without being decrypted.
-    Raises AuditChainBroken if a record cannot be decrypted or is stored under the wrong storage
-    key.
+    `stream` is the chain's name. Reading starts after the sequence number in `behind`, and ends at
+    the store revision in `up_to`. Raises AuditChainBroken if a record cannot be decrypted or is
+    stored under the wrong storage key.
     """
     prefix = keyring.stream_prefix(stream)
     after = keyring.stream_key(stream, behind) if behind else None
@@ -152,9 +155,9 @@ async def read_in_commit_order(
 ) -> AsyncIterator[Entry]:
     """Yield the encrypted records of several audit chains, merged into commit order.
 
-    `behind` maps each chain's name to a sequence number, and reading starts after that number.
-    Reading ends at the store revision given in `up_to`. Only one page of each chain is in memory at
-    a time.
+    The keys of `behind` name the chains to read. Each value is the sequence number of the last
+    record to skip. Reading ends at the store revision in `up_to`. At most `RECORDS_PER_PAGE`
+    records of each chain are in memory at a time.
 
     If `linearizable` is false, only the local etcd member is read. That works without a majority of
     managers.

@@ -212,7 +212,10 @@ def _read_frame(file: BinaryIO) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Archived:
-    """The result of verifying one audit export file. `wrong` is the error, or empty."""
+    """The result of verifying one archived file (audit export).
+
+    `wrong` says what is wrong with the file, and is empty if the file is intact.
+    """
 
     name: str
     audit_record_count: int = 0
@@ -277,12 +280,12 @@ def _verify_file(
 ) -> Archived:
     """Verify the audit export file at `path`, and find out which earlier file it continues.
 
-    `before` has the results for the earlier files. Finding no predecessor among them is not an
-    error. The predecessor can be on another manager, and a crash during trimming can leave a stray
-    file here.
+    `root_keys` are the current and former root keys. `newest` is the store's latest checkpoint. If
+    `newest` names this file, the file must end with the same checkpoint.
 
-    `newest` is the store's latest checkpoint. If it names this file, the file must end with the
-    same checkpoint.
+    `before` has the results for this manager's earlier files. It is no error if this file continues
+    none of them: the previous file may be on another manager. Even an earlier file with the
+    expected number may be a stray file, left by a crash during trimming.
     """
     alone = _read(path, root_keys, None)
     end = alone.checkpoint

@@ -25,12 +25,16 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import checkpoint_of
 
 MAX_OPENED: Final = 10_000
-"""The size limit of the cache of decrypted audit records.
+"""The maximum number of items in the cache of opened (decrypted) audit records.
 
-Each record and each log entry in a record counts as one item, and takes a few hundred bytes.
+A record counts as one item, plus one for each of its log entries. An item takes a few hundred
+bytes.
 """
 MAX_RUN: Final = 500
-"""The maximum number of audit records to decrypt without yielding to the event loop."""
+"""The maximum number of audit records to pass to one call of `AuditIndex.read`.
+
+Decryption blocks the event loop, so each call must be short.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +49,10 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Placed:
-    """An audit record, with the store revision (`position`) at which it was committed."""
+    """A decrypted audit record with its place in the log.
+
+    `position` is the store revision at which the record was committed.
+    """
 
     position: int
     record: AuditRecord
