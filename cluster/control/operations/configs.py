@@ -118,7 +118,11 @@ class Configs(contents.Contents[ConfigRecord, api.Config]):
     async def remove(
         self, context: RequestContext, name: str, *, drop_rollback: bool = False
     ) -> Result[api.ConfigWritten]:
-        """Remove a config and its content. Raises ConfigInUse, which names what still uses it."""
+        """Remove a config and its content.
+
+        Raises ConfigInUse if a service still needs the config, even if only for a rollback. With
+        `drop_rollback`, a service that needs it only for a rollback loses that rollback instead.
+        """
 
         def decide(view: View) -> Decision[api.ConfigWritten]:
             stored = CONFIGS.get(view, name)

@@ -43,10 +43,10 @@ Metadata = TypeVar("Metadata", bound=Mapping[str, object])
 
 @dataclass(frozen=True, slots=True)
 class ContentKind(Generic[R, Metadata]):
-    """The details in which the handling of secrets differs from that of configs.
+    """Describes one kind of stored content: either secrets or configs.
 
-    There is one instance for each. It names the table, the error types and the permissions to
-    check.
+    Code that handles both kinds reads the differences from this object: the store's table, the
+    error classes, and the permissions to check.
     """
 
     record_kind: Kind
@@ -79,7 +79,7 @@ class ContentKind(Generic[R, Metadata]):
         return self.not_found(f"there is no {kind} {name!r}; see `strongroom {kind} ls`")
 
     def resource(self, view: View, name: str) -> Resource:
-        """Return the `Resource` for checking access to the secret or config `name`.
+        """Return the name and labels of a secret or config as a `Resource`, for an access check.
 
         If no such secret or config exists, the resource has no labels.
         """
@@ -107,10 +107,12 @@ class Contents(Generic[R, Metadata]):
     ) -> Result[LabelsChanged]:
         """Change the labels of a secret or config.
 
-        Labels decide who has access. So callers normally cannot remove the labels that give them
-        access. Raises Conflict if a service uses the object and that service's deployers would lose
-        access. `body.keep_services` skips this check, unless the caller is giving up their own
-        access.
+        Labels decide who has access, so there are two checks:
+
+        - The operator normally cannot remove the labels that give them access.
+        - If a service uses the object, that service's deployers must not lose access. Otherwise
+          Conflict is raised. `body.keep_services` skips this check, unless the operator is giving
+          up their own access.
 
         `only_if` is called with the current labels, and may raise to prevent the change.
         """
@@ -199,11 +201,12 @@ class Contents(Generic[R, Metadata]):
     ) -> Sequence[Step]:
         """Return the store operations that remove a secret or config, with its name and values.
 
-        Raises SecretInUse or ConfigInUse if a service or a running task still needs the object.
-        `more` describes any other uses that prevent the removal.
+        Raises SecretInUse or ConfigInUse if a service or a running task still needs the object, or
+        if `more` is not empty. `more` describes other uses for the error message, such as a running
+        rotation.
 
-        A service may need the object only for a rollback. That is an error too, unless
-        `drop_rollback` is true: the service then loses the ability to roll back.
+        The same error is raised if a service needs the object only for a rollback. If
+        `drop_rollback` is true, that service loses the ability to roll back instead.
         """
         kind, name = self._kind.record_kind, stored.record.name
         content_id = SecretId(stored.record.id)
