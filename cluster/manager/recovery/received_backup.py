@@ -96,7 +96,10 @@ class ReceivedBackup:
         return OpenBackup.open(paths[0], key, *paths[1:])
 
     def unpack(self, backup: OpenBackup, engine: str) -> RestoreSize:
-        """Check that there is disk space to restore `backup`, and extract its audit log exports.
+        """Extract the audit log exports from `backup`, if the disk has room for the restore.
+
+        The room needed depends on `engine`, the name of the storage engine. Returns the sizes on
+        which the estimate was based.
 
         Raises StorageFull if space is insufficient, Unavailable for other disk errors, and
         IntegrityError if a backup file was modified.

@@ -170,11 +170,13 @@ class Restorer:
     async def _begin_incarnation(
         self, store: SealedStore, new: NewIncarnation, manager: ManagerRecord, request: Request
     ) -> tuple[FirstOperator, list[Right]]:
-        """Start a new incarnation in the restored store.
+        """Reset who has access to the restored store, and start its new history (incarnation).
 
-        At first, only `manager` and one admin have access. Returns the admin's certificate, and the
-        rights from the backup (such as team memberships) that are disabled until an admin confirms
-        them.
+        Afterwards only `manager` and one admin have access. `request` is that admin's certificate
+        request. Other rights from the backup, such as team memberships, are suspended until an
+        admin confirms them.
+
+        Returns the admin's certificate and the list of suspended rights.
         """
         await commit_in_batches(store, removals(store.view))
         await renew_authorities(store, LOCAL_ROOT, self.clock, self.entropy)
@@ -259,7 +261,10 @@ def _list_members(view: View) -> tuple[list[RestoredNode], list[RestoredOperator
 
 
 def removals(view: View) -> Iterator[Step]:
-    """Yield the store changes that invalidate all certificates and join tokens from a backup."""
+    """Yield the write steps that lock out everybody who had access when the backup was made.
+
+    Managers and join tokens are removed. Nodes and operators lose their certificates.
+    """
     replaced = msgspec.structs.replace
     for token in view.join_tokens.values():
         yield Remove(token)

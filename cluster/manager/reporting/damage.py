@@ -58,9 +58,10 @@ class DamageAnnouncer:
             await asyncio.sleep(POLL_S)
 
     async def _announce(self) -> None:
-        """Hold the storage engine key that marks this manager as having damaged records.
+        """Announce this manager's damage by holding a leased key, until the key is lost.
 
-        Meanwhile, keep checking whether another running manager is free of damage.
+        Meanwhile, track whether some other running manager is undamaged, and so could take over the
+        duties.
         """
         name = DAMAGED_PREFIX + self.manager_id
         leadership = await self.engine.campaign(name, self.manager_id, CAMPAIGN_TTL_S)
@@ -78,7 +79,8 @@ class DamageAnnouncer:
 def damaged_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
     """Return the ids of the managers that have announced a damaged store record.
 
-    `holders` is the result of `Engine.holders`, which maps each campaign to its winner.
+    A manager announces damage by holding a leased key in the storage engine. `holders` maps the
+    names of all leased keys to their holders.
     """
     return campaigning_managers(holders, DAMAGED_PREFIX)
 
@@ -88,8 +90,11 @@ def damage_findings(
 ) -> Iterator[Finding]:
     """Yield the problems that `strongroom status` reports about damaged store records.
 
-    The problems name the record types that are damaged on this manager, the background work
-    suspended as a result, and the other managers that report damage.
+    They say:
+
+    - which types of record are damaged on this manager, whose id is `own_id`;
+    - which background work is suspended as a result;
+    - which other managers have announced damage, according to the leased keys in `holders`.
     """
     # The labels of a damaged record are unknown, so no team may learn its name.
     may_see_names = sees_all(principal) or principal.role is Role.LOCAL_ROOT

@@ -16,7 +16,11 @@ from strongroom.cluster.protocol.finding_codes import Code
 
 
 def version_findings(name: str, version: str, cluster_version: Minor | None) -> Iterator[Finding]:
-    """Yield status warnings about `version`, the etcd version that the manager `name` runs."""
+    """Yield warnings if a manager's etcd is buggy, untested, or only partly upgraded.
+
+    `name` is the manager's name, and `version` is its etcd version. `cluster_version` is the
+    version of etcd's data, which advances only when all managers have been upgraded.
+    """
 
     def finding(code: Code, what: str) -> Finding:
         problem = f"{name} runs etcd {version}, {what}"

@@ -102,10 +102,11 @@ def _on_change_failure_of(status: TaskStatusRecord) -> str:
 
 
 def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield a warning if a container restarts each time its certificate is renewed.
+    """Yield a warning about containers that restart whenever their certificate is renewed.
 
-    Only services that `principal` may see are considered. There is no warning if the lifetime of
-    service certificates has been raised above the default.
+    This happens if a volume has the option `on-change-restart`. The warning names only services
+    that `principal` may see. It is omitted if service certificates last longer than the default,
+    since renewals are then rarer.
     """
     service_ids = frozenset(
         task.record.service_id
@@ -126,7 +127,10 @@ def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def services_without_room(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield status findings for services whose tmpfs cannot hold both old and new versions."""
+    """Yield findings for services whose tmpfs is too small for their next rotation.
+
+    During a rotation, the tmpfs must hold both the old and the new files.
+    """
     counted = "tasks whose tmpfs is too small for the next versions"
     code, named = Code.TMPFS_TOO_SMALL, "has no room for its next versions"
     return _list_task_findings(view, principal, code, lambda status: status.warning, named, counted)
@@ -284,9 +288,10 @@ def paused_rollouts(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _list_rollout_fixes(view: View, rollout: RolloutRecord) -> list[Fix]:
-    """Return the commands that resume or undo a paused rollout, the best first.
+    """Return the commands to suggest for a paused rollout, with the best choice first.
 
-    After a failure, resuming alone would only pause the rollout again.
+    Resuming usually comes first. But if a service has failed and a rollback is safe, the rollback
+    comes first, because a resumed rollout would just pause again.
     """
     if rollout.policy is None:  # it continues by itself once its programs run
         version = rollouts.find_rollback_version(view, rollout)
@@ -338,7 +343,10 @@ def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Find
 
 
 def _advise_on_expired(view: View, down: list[NodeRecord], now: datetime) -> str:
-    """Return advice for the nodes whose certificates expired too long ago to renew, or ""."""
+    """Return advice about the nodes in `down` that cannot reconnect without help, or "".
+
+    Their certificates expired so long ago that they can no longer be renewed.
+    """
     expired = {
         node.name: node.not_after
         for node in down
@@ -355,7 +363,11 @@ def _advise_on_expired(view: View, down: list[NodeRecord], now: datetime) -> str
 
 
 def _is_absent(view: View, node: NodeRecord) -> bool:
-    """Return whether a node is down, or waits for admission and is not ready."""
+    """Return whether the status report should list `node` as missing.
+
+    A node is missing if its state is DOWN. If it is waiting to be admitted after a restore, the
+    state UNKNOWN counts too.
+    """
     status = view.node_statuses.get(node.id)
     states = {NodeState.DOWN, NodeState.UNKNOWN} if node.waits else {NodeState.DOWN}
     return status is not None and status.record.state in states
@@ -369,11 +381,12 @@ def _list_task_findings(
     named_as: str,
     counted_as: str,
 ) -> Iterator[Finding]:
-    """Yield status findings for the services whose tasks have a certain problem.
+    """Yield findings for the services whose tasks have one particular kind of problem.
 
-    `problem_of` returns a task's problem, or "". The first few services each get a finding such as
-    "service web fails on node a", where "fails" comes from `named_as`. A last finding gives the
-    number of remaining tasks. Its message starts with `counted_as`.
+    `problem_of` returns a description of that problem for a task, or "" if the task is fine.
+
+    Up to `MAX_NAMED` services are reported by name: "service web {named_as} on node a". The
+    remaining tasks are only counted: "{counted_as}: 12 more".
     """
     total = 0
     visible: dict[str, dict[str, str]] = {}  # service -> node -> problem
@@ -413,7 +426,10 @@ def _list_task_findings(
 def _with_undo(
     view: View, finding: Finding, principal: Principal, service: ServiceRecord
 ) -> Finding:
-    """Return `finding` with a rollback command, if a change to `service` may be the cause."""
+    """Return `finding`, with a suggested rollback if a recent change may have caused it.
+
+    The change can be an update of `service`, or a rotation of one of its secrets.
+    """
     if finding["code"] == Code.NOTIFICATION_FAILED and service.spec.on_change is None:
         return finding  # it is a volume's notification, which no setting of the service affects
     suspect = undo_advice.find_suspect(view, service)
@@ -467,7 +483,11 @@ def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -
 def _with_fixes(
     finding: Finding, principal: Principal, labels: Mapping[str, str], fixes: list[Fix]
 ) -> Finding:
-    """Return `finding`, adding `fixes` only if `principal` may change objects with `labels`."""
+    """Return `finding` with the suggested commands in `fixes`, if `principal` may run them.
+
+    That depends on `labels`, the labels of the object that the commands would change. Without the
+    permission, `finding` is returned unchanged.
+    """
     may_fix = fixes and in_reach(principal, labels, Level.CONTROL)
     return {**finding, "fixes": fixes} if may_fix else finding
 
@@ -475,10 +495,10 @@ def _with_fixes(
 def _count_rest(
     code: Code, what: str, counts: tuple[int, int, int], kind: str
 ) -> Iterator[Finding]:
-    """Yield a finding such as "...: 12 more" if some affected objects were not named.
+    """Yield a finding that counts the affected objects which were not reported by name.
 
-    `counts` has three numbers: all affected objects, the objects visible to the requesting
-    operator, and the objects already reported by name.
+    It reads "{what}: 12 more". `kind` is the type of the objects, such as "service". `counts` is
+    `(all affected, visible to the operator, already named)`. Nothing is yielded if all were named.
     """
     total, visible, named = counts
     if total > named:

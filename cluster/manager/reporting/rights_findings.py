@@ -68,9 +68,10 @@ def leftovers(view: View, principal: Principal, now_s: float) -> Iterator[Findin
 
 
 def lost_policies(principal: Principal, reports: LostReports) -> Iterator[Finding]:
-    """Yield a status finding for each image signing policy that was lost in a restore.
+    """Yield a finding for each image signing policy that nodes enforce but the store lacks.
 
-    The backup lacked such a policy, but nodes report that they still enforce it.
+    This happens after restoring a backup that is older than the policy. `reports` holds what the
+    nodes have reported since the restore.
     """
     nodes = defaultdict[tuple[str, tuple[str, ...]], list[str]](list)
     for node, policy in reports.collect_policies() if _sees_rights(principal) else ():

@@ -34,7 +34,11 @@ class SlowWrites:
         self._syncs_s = deque([0.0], TESTS)
 
     async def note(self, took_s: float, *, is_written: bool) -> None:
-        """Record a test write's duration. If the write was slow, also time a local disk sync."""
+        """Record that a test write took `took_s` seconds, and update `self.finding`.
+
+        `is_written` says whether the write succeeded. After a slow write, a sync of the local disk
+        is timed too, to show whether that disk is the cause.
+        """
         is_slow = took_s >= SLOW_WRITE_S
         self._writes_s.append(took_s if is_written else 0.0)
         self._syncs_s.append(await asyncio.to_thread(self._measure_sync) if is_slow else 0.0)

@@ -56,9 +56,9 @@ QUOTA_WARNING: Final = 0.75
 UNLOCKING_PAGE: Final = "docs/how-to/managers.md#unlock-without-a-person"
 SECOND_LIFE_PAGE: Final = "docs/how-to/disasters.md#the-lost-cluster-comes-back"
 TWO: Final = 2
-"""The number of managers that triggers a warning to add or remove a manager.
+"""The number of managers that `strongroom status` advises against.
 
-A cluster of two managers loses its quorum if either manager fails.
+Two managers are less reliable than one, because writes stop if either of them fails.
 """
 _CLUSTER: Final = about("cluster")
 _CHECK_MANAGERS: Final = fix("As root, check each manager's machine", "status", "--admin-socket")
@@ -106,10 +106,11 @@ class ClusterStatus:
     async def summary(
         self, principal: policy.Principal = LOCAL_ROOT, more: Iterable[Finding] = ()
     ) -> ClusterSummary:
-        """Return a summary of the cluster's status, appending `more` to its list of problems.
+        """Return a summary of the cluster's status, with the extra findings in `more` added.
 
-        This method does not authorize `principal`. The calling code must do so, except for the root
-        user on the admin socket. A field of the summary is None if it depends on a damaged record.
+        `principal` decides which findings are visible. This method does not check that they may
+        read the status at all, so call `check` first for an operator. A field of the summary is
+        None if it depends on a damaged record.
         """
         engine = await self.started.engine.status()
         holders = await self._fetch_holders()
@@ -236,10 +237,10 @@ class ClusterStatus:
         }
 
     def _key_source(self, record: ManagerRecord) -> str:
-        """Return where the manager described by `record` gets its unlock key.
+        """Return where the manager in `record` gets its unlock key, such as "file" or "tpm".
 
-        Store format 1 does not record the source, so the result is then "" except for the local
-        manager.
+        Returns "" if that is unknown. In the oldest store format, managers do not record this, so
+        each knows only its own source.
         """
         if record.id == self.presence.manager_id:
             return key_source(self.config, lacks_file=self.lacks_key_file()).value
@@ -262,7 +263,11 @@ class ClusterStatus:
         holders: Mapping[str, str],
         etcd_version: Minor | None,
     ) -> Iterable[Finding]:
-        """Yield all problems and warnings that the status report shows to `principal`."""
+        """Yield all problems and warnings that the status report shows to `principal`.
+
+        `holders` lists the leased keys in the storage engine, which show the managers that are
+        running or damaged. `etcd_version` is the version of etcd's data, if known.
+        """
         view = self.store.view
         if reason := self.why_unwritable():
             problem = f"nothing can be changed or issued: {reason}"

@@ -21,11 +21,11 @@ from strongroom.cluster.protocol.errors import ClusterError, Compacted
 log = structlog.get_logger(__name__)
 
 HISTORY_S: Final = 3_000.0
-"""How long old store revisions are retained in a cluster with one manager.
+"""How long old store revisions are retained, before dividing by the number of managers.
 
-With N managers, the time is `HISTORY_S / N`. Each busy manager makes a test write every 3 seconds,
-so this time corresponds to 1,000 revisions. Clients of the event stream may rely on that much
-history.
+Clients of the event stream may rely on 1,000 revisions of history. One busy manager makes a test
+write every 3 seconds, so it produces that many revisions in this time. N managers produce them N
+times as fast.
 """
 LONGEST_PERIOD_S: Final = 300.0
 
@@ -53,9 +53,10 @@ class Compaction:
                 log.info("store.not_compacted", code=error.code)
 
     async def compact(self, periods: int) -> None:
-        """Discard the revisions that are older than the last `periods` compaction intervals.
+        """Write a marker, then discard the revisions from before an earlier marker.
 
-        Each call first writes a marker to the storage engine, which ends the current interval.
+        Every call writes one marker, and `periods` says how many markers to go back. For example,
+        with a call every 5 minutes, `periods=10` retains 50 minutes of history.
         """
         request_id = self.entropy.token(REQUEST_ID_SIZE)
         outcome = await self.engine.transact(request_id, (), (Put(self.key, b"\0"),))
