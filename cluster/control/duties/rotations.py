@@ -271,8 +271,8 @@ class RotationMoves:
 def _overlap_s(rotation: secrets.RotationRecord, secret: secrets.SecretRecord) -> float | None:
     """Return how long the old version stays valid after this rotation of a secret.
 
-    Normally this is the overlap that was requested. It is 0 if a node that had the old version was
-    evicted during the rotation, because a thief may then know that version.
+    Normally this is the overlap that was requested. It is 0 if the old version became known to a
+    thief during the rotation, for example because a node that had it was evicted.
     """
     exposed_at = secret.primary.exposed_at
     is_exposed_since = exposed_at is not None and exposed_at > rotation.started_at
