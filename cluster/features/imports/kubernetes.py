@@ -39,7 +39,10 @@ _TEXT: Final = "tag:yaml.org,2002:str"
 _NULL: Final = "tag:yaml.org,2002:null"
 _MERGE: Final = "tag:yaml.org,2002:merge"
 _NODE_COST: Final = 16
-"""The bytes charged against `EXPANDED_LIMIT` for each visited YAML node, besides its text."""
+"""The fixed number of bytes that each visited YAML node adds to the file's expanded size.
+
+Even a huge number of empty nodes therefore reaches `EXPANDED_LIMIT`.
+"""
 _ITEM_KINDS: Final = {"SecretList": "Secret", "SealedSecretList": "SealedSecret"}
 """Maps the `kind` of a Kubernetes list to the `kind` of its items, which the API omits."""
 _NAMESPACE: Final = re.compile(r"[a-z0-9-]{1,63}")
@@ -178,10 +181,10 @@ class _Reader:
     def _read_fields(
         self, node: yaml.Node | None, prefix: str = "", keys: Collection[str] = ()
     ) -> dict[str, yaml.Node]:
-        """Return the fields of a YAML mapping, including fields merged in with `<<`.
+        """Return the fields of a YAML mapping by name, including fields merged in with `<<`.
 
-        Each name gets `prefix`. If `keys` is not empty, only the names in `keys` are returned. The
-        result is empty if `node` is not a mapping.
+        `prefix` is prepended to each name. If `keys` is not empty, it selects the fields by these
+        prefixed names. The result is empty if `node` is not a mapping.
         """
         fields: dict[str, yaml.Node] = {}
         pending = [node]

@@ -11,22 +11,30 @@ from strongroom.cluster.protocol.api.service_specs import Reference, ReferenceDr
 
 
 def explain_lacking_labels(present: Mapping[str, str], given: Mapping[str, str]) -> str:
-    """Describe which labels in `given` are missing from `present`, or return "" if none are."""
+    """Return a message if an object lacks any of the labels that the user gave, or else "".
+
+    `present` has the object's labels, and `given` has the user's. Both key and value must match.
+    """
     lacking = {key: value for key, value in given.items() if present.get(key) != value}
     labels = f"the labels {cell(dict(present))}" if present else "no labels"
     return f"has {labels}, not {cell(lacking)}" if lacking else ""
 
 
 def explain_conflicting_labels(present: Mapping[str, str], given: Mapping[str, str]) -> str:
-    """Describe which labels in `given` have another value in `present`, or return ""."""
+    """Return a message if an object's labels contradict the labels that the user gave, or "".
+
+    For example, the object (`present`) has `team=a`, but the user (`given`) wrote `team=b`. A label
+    that the object merely lacks is no contradiction.
+    """
     return explain_lacking_labels(present, {key: given[key] for key in given if key in present})
 
 
 def explain_commands(name: str, spec: ServiceSpec, wanted: Iterable[ReferenceDraft]) -> str:
-    """Return an error message if adding `wanted` to a service could leak secrets, or else "".
+    """Return an error message if a service's commands could read newly added files, or "".
 
-    That is the case if the service has a health or on-change command, which could read the new
-    files.
+    `wanted` lists the files that the service should get. Somebody else may have given the service a
+    health or on-change command, which could leak those files. The message asks the user to check
+    that command first.
     """
     commands = [
         words

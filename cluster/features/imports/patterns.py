@@ -41,14 +41,15 @@ _SUSPECT_TEXT: Final = re.compile(
 _LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{12,}")
 _CHANGE_OF_CLASS: Final = re.compile(r"[0-9](?=[A-Za-z])|[A-Za-z](?=[0-9])|[a-z](?=[A-Z].?[A-Z])")
 _RANDOM_CHANGES: Final = 3
-"""How many switches between digits, letters or letter case make a long word look random.
+"""How often the type of character must change within a long word for it to look random.
 
-Ordinary names such as `utf8mb4` are either too short to be tested, or have fewer switches.
+An example of such a change is a digit next to a letter. Ordinary names such as `utf8mb4` are either
+too short to be tested, or have fewer changes.
 """
 _CONTEXT: Final = 80
 """How many characters before a value are searched for a hint such as `password=`."""
 _START: Final = 16
-"""The length of the prefix by which `Needles` indexes each value."""
+"""How many characters from the start of each password `Needles` uses as the lookup key."""
 
 
 class Embedded(NamedTuple):
@@ -154,9 +155,10 @@ class Needles:
         self._sizes = {len(start) for start in self._by_start}
 
     def select(self, text: str) -> list[Needle]:
-        """Return the indexed passwords whose first characters occur in `text`, in index order.
+        """Return the search patterns of the passwords that might occur in `text`.
 
-        These are only candidates. Use `Needle.find` to confirm a match.
+        For speed, only the start of each password is compared. Use `Needle.find` to confirm a
+        match. The patterns are returned in their original order.
         """
         parts = (text[at : at + size] for size in self._sizes for at in range(len(text) - size + 1))
         starts = self._by_start.keys() & parts

@@ -28,13 +28,14 @@ class TemplatePlan:
     secrets: dict[str, Entry] = field(default_factory=dict)
     """The entries to store as secrets, keyed by secret name.
 
-    This includes the pieces into which a value is split when it becomes a template.
+    When a value like `redis://app:${PASSWORD}@db` becomes a template, the pieces of text around the
+    variable are stored as secrets too. They are included here.
     """
     templates: list[Template] = field(default_factory=list)
     left: dict[str, Entry] = field(default_factory=dict)
-    """The entries that are skipped because the service's existing file must not be replaced.
+    """The entries that are not imported, because the service's current file is left as it is.
 
-    They are keyed by the name of the secret or config that supplies that file.
+    Each key names the secret or config from which that file gets its content.
     """
 
 
@@ -48,9 +49,11 @@ class TemplatePlanner:
     replacements: Replacements
 
     def plan(self, named: Mapping[str, Entry], *, adds_templates: bool) -> TemplatePlan:
-        """Decide for each entry in `named` whether to store it as a secret or as a template.
+        """Decide for each imported entry whether to store it as a secret or as a template.
 
-        `named` must be in the same order as the imported file.
+        `named` has the entries by secret name. They must be in the file's order, because an entry
+        can refer to earlier variables. `adds_templates` says whether `--templates` was given.
+        Without that flag, only entries that are already templates remain templates.
         """
         plan, secret_keys = TemplatePlan(), self.service.get_secret_targets()
         for name, entry in named.items():

@@ -109,11 +109,13 @@ class Imports:
     async def compare(
         self, context: RequestContext, marks: Sequence[tuple[str, ValueMark]]
     ) -> Result[api.MarksCompared]:
-        """Find out which secrets still have the values that the client wants to import.
+        """Find out which secrets already have the values that the client wants to import.
 
-        `marks` pairs each secret's name with a keyed digest of the client's value. That digest is
-        compared with the stored digest of the primary version. If the operator lacks the right to
-        compare a secret, it is treated as if it did not exist.
+        The client does not send the values. Instead, `marks` pairs each secret's name with a
+        *mark*, which is a keyed digest of the value. The manager compares it with the mark that was
+        stored with the primary version.
+
+        A secret is skipped if it does not exist, or if the operator is not allowed to compare it.
         """
         principal = context.principal
         self.requests.check(principal, Action.SECRET_COMPARE, _ALL_SECRETS)
