@@ -14,9 +14,9 @@ from strongroom.lab.steps.unlocking import missing, show_all_ready, start_locked
 _EXIT_UNAVAILABLE = 5
 _THIEF = "thief"
 _THIEFS_PORT = 6
-"""The port offset for the manager that a simulated thief starts from a stolen disk.
+"""The first port of the thief's manager, counted from the lab's first port.
 
-That manager uses three spare ports, starting at this offset.
+The thief starts that manager from a stolen disk. It uses three consecutive ports.
 """
 
 

@@ -34,7 +34,10 @@ def _write_needle(lab: Lab, kind: str, text: str) -> None:
 
 
 def _needles(lab: Lab) -> list[Path]:
-    """Return the files with the secret names, labels and values that must not leak."""
+    """Return the files with the strings to search for: a secret's name, a label, and values.
+
+    Each file holds one string.
+    """
     return [
         lab.value_file(name) for name in ("a-secret-name", "a-label", _NAME, *_service_values())
     ]

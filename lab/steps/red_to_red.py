@@ -122,10 +122,10 @@ def _list_failed_requests(lab: Lab) -> list[str]:
 
 
 def _serials(lab: Lab, end: str) -> list[str]:
-    """Return the serial numbers of the certificates that a process got from its TLS peer.
+    """Return the serial numbers of the peer's certificates, from the log of one process.
 
-    `end` is the name of the process: either the client or the server. The oldest number comes
-    first.
+    `end` names that process: the client or the server. Each number appears once, oldest first, so a
+    new number means that the peer's certificate was renewed.
     """
     met = [line.split()[1] for line in output_of(lab, end) if line.startswith(f"{_RED} ")]
     # Red on node1 has called itself once, as a control.

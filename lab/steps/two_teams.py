@@ -25,11 +25,14 @@ It stands in for an account with valuable files, such as postgres.
 """
 _NOT_SHOWN = "teams that share a node"
 _LEFT_S = 5.0
-"""How long to wait for a service's on-change commands to finish after the service is removed."""
-_SLOW = 9
-"""The number of hanging health checks that the attacking team creates.
+"""How long the scenario gives team red's leftover commands to try to read blue's secret.
 
-This exceeds the number of health checks that a node starts at the same time.
+They are the on-change commands of a service that has been removed.
+"""
+_SLOW = 9
+"""How many services with a hanging health check team red creates, to delay blue's checks.
+
+This is more than the number of health checks that a node starts at the same time.
 """
 _CROWD = 150
 """The number of connections that the attacker opens, which exceeds the limit per operator."""

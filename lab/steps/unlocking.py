@@ -57,9 +57,9 @@ def unlock_words(lab: Lab, name: str) -> list[str]:
 def show_all_ready(lab: Lab) -> None:
     """Wait until every manager is ready, and print the status; raise LabError on a timeout.
 
-    A restarted manager can appear ready too early, because the storage engine still lists its old
-    process as alive. If that entry expires, the manager briefly appears down again. So this
-    function waits once more after printing.
+    The function waits a second time after printing, because the first "ready" may be out of date.
+    The cluster considers a killed manager alive for a while, and may then briefly show it as down
+    although it has restarted.
     """
     everyone = list(lab.managers)
     ready: list[str] = []

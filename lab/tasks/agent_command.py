@@ -20,7 +20,9 @@ from strongroom.lab.machine.layout import NODES, Layout
 def main(runtime: str, program: str, *words: str) -> int:
     """Replace this process with the real `strongroom-agent`, adding `--run-dir` if needed.
 
-    If no node of the lab has the service named by `--service`, return an error exit code instead.
+    `runtime` is the lab's runtime directory. `program` is the path of the real agent, and `words`
+    are its arguments. The function returns, with an error code, only if no node has the service
+    named by `--service`.
     """
     service = _service_without_run_dir(words)
     if service is not None:
@@ -38,7 +40,11 @@ def main(runtime: str, program: str, *words: str) -> int:
 
 
 def _service_without_run_dir(words: tuple[str, ...]) -> str | None:
-    """Return the value of `--service` if the command is `exec` without `--run-dir`."""
+    """Return the service for which a `--run-dir` must be added to the arguments in `words`.
+
+    This is the value of `--service`. Returns None if the command is not `exec`, or already has
+    `--run-dir`.
+    """
     if words[:1] != ("exec",):
         return None
     parser = argparse.ArgumentParser(add_help=False)

@@ -105,7 +105,11 @@ class Board:
         return _respond(progress.Response(key=student.key, solutions=group.solutions))
 
     async def report(self, request: Request) -> Response:
-        """Record a student's progress, with the tokens (flags) that prove solved exercises."""
+        """Save the progress report that a student's lab sends.
+
+        The report has a CTF flag (a secret string) as proof of each solved exercise. The response
+        says whether students may read the solutions.
+        """
         try:
             report = msgspec.json.decode(await _read_body(request), type=progress.Report)
             with Class.changing(self._file) as group:

@@ -1,9 +1,10 @@
-"""The agent of a task's nodes: each service and node keeps a copy of all that it is given.
+"""Runs an agent that saves a copy of each value it delivers, so an exercise can check who got it.
 
     copying_agent RUNTIME FLAG ...    the flags of `strongroom-agent run`
 
-An agent calls its volume driver directly after each change of the files, before it reports that
-change. So no value is missed, however briefly a service had it.
+RUNTIME is the lab's runtime directory. The copying is implemented as a volume driver, because the
+agent calls that driver after every change of the secret files, before it reports the change. So no
+value is missed, even if a service had it only briefly.
 """
 
 import argparse

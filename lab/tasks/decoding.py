@@ -19,9 +19,9 @@ from urllib.parse import unquote_to_bytes
 
 _DEPTH = 4
 _LIMIT = 16 << 20
-"""The number of input bytes after which a search stops decoding.
+"""Limits the work of one search: it stops decoding after this many bytes, over all layers.
 
-The output of each decompressed stream is limited to the same size.
+Decompressing a stream also produces at most this many bytes.
 """
 _LARGE_PART = 16
 """The number of consecutive characters of an API key that must be visible to count as a leak.
@@ -63,7 +63,11 @@ def shows_part(data: bytes, key: str) -> bool:
 
 
 def list_readings(data: bytes) -> Iterator[bytes]:
-    """Yield `data`, then the results of decoding it once, then twice, and so on."""
+    """Yield the possible readings of `data`: first `data` itself, then its decoded forms.
+
+    Each result is decoded again, for up to `_DEPTH` layers. This uncovers, for example, a value
+    that was compressed and then encoded as base64.
+    """
     seen, queue, decoded = {data}, deque([(data, 0)]), 0
     while queue:
         reading, depth = queue.popleft()
@@ -89,7 +93,8 @@ def _rearrange(data: bytes) -> Iterator[bytes]:
 def _decode(data: bytes) -> Iterator[bytes]:
     """Yield the results of decoding `data` as base64, base32 and hex.
 
-    Every alignment is tried, because unrelated text may directly precede the encoded value.
+    These encodings work in groups of characters, such as four for base64. Other text may precede
+    the encoded value, so it is unknown where a group starts. Every possible start is tried.
     """
     data = _BLANKS.sub(b"", data)
     for digits, group, decode in (

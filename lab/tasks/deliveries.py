@@ -14,19 +14,19 @@ _SERVICE = "the service "
 
 
 def to_service(name: str) -> Recipient:
-    """Return the recipient that records every value delivered to a service, on any node."""
+    """Return the record of the values delivered to the service called `name`, on any node."""
     return Recipient(f"{_SERVICE}{name}")
 
 
 def to_node(name: str) -> Recipient:
-    """Return the recipient that records every value delivered to a node."""
+    """Return the record of the values delivered to the node called `name`, for any service."""
     return Recipient(name)
 
 
 def to_other_services(layout: Layout, owner: str) -> list[Recipient]:
-    """Return the `Recipient` of every service except the service named in `owner`.
+    """Return the records of the values delivered to all services except the one named `owner`.
 
-    Services that have since been removed are included.
+    There is one `Recipient` per service, including services that have since been removed.
     """
     services = (found for found in list_recipients(layout) if found.name.startswith(_SERVICE))
     return [service for service in services if service != to_service(owner)]

@@ -98,8 +98,8 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
 def _start_page(lab: Lab) -> str:
     """Start the web server for the exercise's page, and return the page's URL.
 
-    Call this before the exercise is set up. The setup may lock the managers, and the web server
-    must have reached the cluster at least once before that happens.
+    Call this before `set_up`. Some exercises lock the managers there, and the web server must first
+    reach the cluster while it is still unlocked.
     """
     layout = lab.layout
     place = map(str, (layout.state, layout.runtime, layout.first_port))
@@ -117,7 +117,11 @@ def _judge(layout: Layout, task: Task, student: Path | None) -> int:
 
 
 def set_stage(lab: Lab, task: Task) -> None:
-    """Start the exercise's cluster, with two nodes and the services red, blue and twitter."""
+    """Start the standard cluster on which the exercise in `task` takes place.
+
+    It has two nodes and the services red, blue and twitter. Does nothing if the exercise needs no
+    managers. Raises LabError if the cluster does not work on this machine.
+    """
     if not task.managers:
         return
     if lab.capabilities.delivery:
@@ -140,7 +144,11 @@ def set_stage(lab: Lab, task: Task) -> None:
 
 
 def set_up(lab: Lab, task: Task, student: Path | None) -> None:
-    """Set up the exercise `task`, deleting the files of the previous exercise."""
+    """Create the problem that the learner must solve in the exercise `task`.
+
+    The files of the previous exercise are deleted. `student` is the key file that identifies the
+    learner in a class, or None outside a class.
+    """
     shutil.rmtree(lab.layout.task, ignore_errors=True)
     lab.layout.task.mkdir(mode=0o700)
     with lab.narrator.briefly():
