@@ -51,9 +51,10 @@ class ReportUse:
 
 @dataclass(frozen=True, slots=True)
 class WipeLapsed:
-    """Wipe the files whose lease has expired, and the services' superseded files.
+    """Wipe the files whose lease has expired.
 
-    `services` lists each affected service with only the files that may remain.
+    `services` has the affected services, each listing only the files that may remain. Their old
+    files from before a recent update are wiped too, because those could contain the same secrets.
     """
 
     services: tuple[wire.ServiceAssignment, ...]

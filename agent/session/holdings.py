@@ -46,10 +46,10 @@ class Verdict(Enum):
     CURRENT = auto()
     OLDER = auto()
     FOREIGN = auto()
-    """The revision comes from another history of the store, such as from before a restore.
+    """The revision belongs to another history of the store, such as the one before a restore.
 
-    Each history (incarnation) has a counter and an id. This revision's counter is lower than the
-    node's, or is equal but comes with a different id.
+    Each restore starts a new history (incarnation), with a higher counter and a new id. A history
+    is foreign if its counter is lower than the one that the node knows, or if only the id differs.
     """
 
 
@@ -78,7 +78,11 @@ class AssignmentState:
         Secrets that have since been removed from the service are omitted.
         """
         self._outdated: tuple[wire.ServiceAssignment, ...] = ()
-        """The mounted services that have files with a lease, and are not up to date yet."""
+        """The old assignments of services whose update has not succeeded yet.
+
+        Their old files are still mounted, so the leases of those files must still be renewed in
+        time. Services without leases are left out.
+        """
         self.unreadable: frozenset[wire.VersionKey] = frozenset()
         """The secret versions that a manager must resend, because their files cannot be read."""
         self._leased = _with_leases(self.desired.values())
@@ -87,9 +91,9 @@ class AssignmentState:
         self._failed: dict[str, tuple[wire.ServiceAssignment, str]] = {}
         """The assignment and error message of each persistently failing service, by its id."""
         self._retries: dict[str, int] = {}
-        """How often the agent has requested each service's values again, by service id.
+        """For each service id, how often its values were discarded and then requested again.
 
-        That is necessary when the agent has discarded the values to save memory.
+        The agent discards values when it is short of memory. Services with fewer retries go first.
         """
         self._request_ids: tuple[str, ...] = ()
         """The ids of the API requests whose changes have not reached the mounts yet."""
@@ -159,10 +163,11 @@ class AssignmentState:
     def with_retained(
         self, services: Mapping[str, wire.ServiceAssignment]
     ) -> dict[str, wire.ServiceAssignment]:
-        """Return `services`, plus the mounted files that the node must keep after a restore.
+        """Add to `services` the existing files that the manager has told the node to retain.
 
-        A restored backup may lack a version that this node has. The manager then tells the node to
-        keep its existing file.
+        After a restore from backup, the cluster may lack a secret version that this node has. The
+        manager cannot assign that version, so it tells the node to go on using its file. Returns a
+        new dict by service id.
         """
         merged = {
             i: with_retained_files(service, self._find_with_lapsed(i))
@@ -173,7 +178,10 @@ class AssignmentState:
         return {i: service for i, service in merged.items() if service is not None}
 
     def lacks(self, services: Iterable[wire.ServiceAssignment], covers: Covers) -> bool:
-        """Return whether a value that `services` need is missing."""
+        """Return whether the node lacks a secret value that it needs for `services`.
+
+        Suspended services are ignored. So are files whose lease has expired, according to `covers`.
+        """
         active = (service for service in services if not self._find_suspension(service))
         return not version_keys(under_lease(active, covers)) <= set(self.held())
 
@@ -205,7 +213,11 @@ class AssignmentState:
         return raised
 
     def work(self, revision: wire.RevisionPair, covers: Covers) -> Apply:
-        """Return the effect that updates the mounts, without files whose lease has ended."""
+        """Return the work for the main loop: an `Apply` effect that updates the mounts.
+
+        `covers` says whether a file's lease is still valid. Files with an expired lease are left
+        out.
+        """
         services = (
             msgspec.structs.replace(service, fault=self._find_suspension(service))
             for service in self.desired.values()
@@ -253,11 +265,11 @@ class AssignmentState:
         self._staged.want_again(version_keys(failed))
 
     def resume_changed(self, services: Mapping[str, wire.ServiceAssignment]) -> None:
-        """Allow a failed service to be retried if its assignment in `services` has changed.
+        """Let failed services be retried if their assignment in `services` has changed.
 
-        The agent discards the values of failed services, but the manager may assume that the node
-        still has them. If a new or changed service needs such a value, it is marked as missing, so
-        that the agent requests it again.
+        This also recovers values that the agent discarded when a service failed. The manager has
+        sent them once, and does not resend them by itself. So if a new or changed service needs
+        such a value, the agent marks it to be requested again.
         """
         if failed := version_keys(service for service, _ in self._failed.values()):
             changed = (s for i, s in services.items() if s != self.desired.get(i))
@@ -266,7 +278,11 @@ class AssignmentState:
         self.resume([s.service_id for s in known if not s.fault and not self._find_failure(s)])
 
     def resume_dropped(self) -> None:
-        """Request again the values discarded to save memory, for as many services as will fit."""
+        """Resume the services whose secret values were dropped because memory was short.
+
+        Their values are marked to be requested again. If the memory limit is too small for all of
+        them, some services keep waiting.
+        """
         waiting = [s for s in self.desired.values() if not s.fault and self._awaits_dropped(s)]
         sizes = {service.service_id: self._unmounted_bytes(service) for service in waiting}
         left = self._staged.limit_bytes or math.inf
@@ -277,7 +293,7 @@ class AssignmentState:
                 self._staged.want_again(version_keys((self.desired[service_id],)))
 
     def uncovered(self, covers: Covers) -> frozenset[tuple[str, str]]:
-        """Return the files whose lease has ended, as pairs of service id and target."""
+        """Return (service id, file name) for each file that a valid lease no longer covers."""
         return frozenset(
             (service.service_id, file.target)
             for service in self._leased
@@ -351,11 +367,13 @@ class AssignmentState:
         self._staged.keep_only(keep)
 
     def _with_known_files(self, service: wire.ServiceAssignment) -> wire.ServiceAssignment | None:
-        """Add a service's existing files to an assignment that the manager sent without files.
+        """Return `service`, with its existing files filled in if the manager listed none.
 
-        A manager lists no files if it cannot deliver them, or if the service's task has moved to
-        another node. The existing files can stay, so the agent must still track when their leases
-        expire. Return None if the mount must be removed.
+        A manager lists no files in two cases: it cannot deliver them, or the service's task has
+        moved to another node. The files that are already here can stay. They must appear in the
+        assignment, so that the agent notices when their leases expire.
+
+        Return None if the service's mount must be removed instead.
         """
         if service.spec_number == wire.FORMER_TASK:
             return with_former_task_files(service, self._find_mounted(service.service_id))

@@ -35,18 +35,19 @@ def has_lease(file: FileSpec) -> bool:
 
 
 def as_lapsed(source: Source) -> Source:
-    """Return a copy of a file or template placeholder with a lease of zero seconds.
+    """Return a copy of `source` that is marked as lapsed, by a lease of zero seconds.
 
-    Such a lease has always expired, so the file is never mounted.
+    `source` describes a file, or a secret that a template uses. A zero lease is always expired, so
+    the file or template is never mounted.
     """
     return msgspec.structs.replace(source, wipe_on_lease_loss=True, lease_s=0.0)
 
 
 def with_lapsed_inserts(files: Iterable[FileSpec]) -> Iterator[FileSpec]:
-    """Yield `files`, with templates marked as expired if they contain an expired secret.
+    """Yield `files`, marking each template as lapsed if it uses a lapsed secret version.
 
-    A secret in `files` counts as expired if its lease is zero seconds. Each *insert* (a template's
-    reference to a secret) of that version gets a zero lease too.
+    The mark is a lease of zero seconds. It is copied from the secret's own file in `files` to the
+    template's *insert*, the entry that says which version fills a placeholder.
     """
     files = tuple(files)
     lapsed = {(file.secret_id, file.version) for file in files if file.lease_s == 0}

@@ -106,15 +106,19 @@ class Lease:
         return self._granted
 
     def is_due(self, connection_id: int, lease_s: float, now_s: float) -> bool:
-        """Return whether a third of `lease_s` has passed since the connection's last request."""
+        """Return whether it is time to send the next lease request on this connection.
+
+        Requests are sent three times per lease, whose length is `lease_s`.
+        """
         newest_s = self._newest_s.get(connection_id)
         return newest_s is None or now_s >= newest_s + lease_s / _REQUESTS_PER_LEASE
 
     def is_response_overdue(self, connection_id: int, lease_s: float, now_s: float) -> bool:
-        """Return whether a lease request has waited so long that another manager is needed.
+        """Return whether the manager is so late renewing the lease that another should be tried.
 
-        The agent normally waits for a third of `lease_s`. With a short lease it gives up sooner, if
-        that leaves it `_SEARCH_S` seconds to find another manager before the lease expires.
+        The timeout is normally a third of the lease's length, `lease_s`. But finding another
+        manager can take `_SEARCH_S` seconds. For a short lease the timeout is therefore reduced,
+        where possible, so that the search ends before the lease expires.
         """
         oldest = min(
             (sent for on, sent in self._asked.values() if on == connection_id), default=now_s

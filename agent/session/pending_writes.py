@@ -41,9 +41,10 @@ class PendingWrites:
         return next((pending.failure for pending in self._pending.values()), "")
 
     def attempt(self, part: str, directory: Path, write: Callable[[], object]) -> bool:
-        """Call `write` to save the named `part` of the agent's state; return True on success.
+        """Call `write` to save a part of the agent's state, and return whether it succeeded.
 
-        A failed write is retried until it succeeds, or until a newer write of the same `part`
+        `part` is a name for that state, such as "certificate". `directory` is where it is saved,
+        for error messages. A failed write is retried later, unless a newer write of the same `part`
         replaces it.
         """
         try:

@@ -38,12 +38,13 @@ def list_files(service: wire.ServiceAssignment) -> list[wire.HeldFile]:
 def with_retained_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
-    """Return the new assignment plus the files that the node must keep after a restore.
+    """Return the new assignment `assigned`, plus the files to retain after a restore.
 
-    A restored backup may lack versions that this node has. The manager lists those secrets in
-    `assigned.retained`, and their files are taken from `mounted`.
+    A restored backup may lack secret versions that this node has. The manager names those secrets
+    in `assigned.retained`. Their files are taken from `mounted`, the service as it is on the node
+    now.
 
-    Return None if the manager only asks the node to keep files, but the service is not mounted.
+    The backup may even lack the whole service. If the node does not have it either, return None.
     """
     if assigned.spec_number == wire.FORMER_TASK:
         return assigned  # see `with_former_task_files`
@@ -70,10 +71,11 @@ def with_retained_files(
 def with_former_task_files(
     assigned: wire.ServiceAssignment, mounted: wire.ServiceAssignment | None
 ) -> wire.ServiceAssignment | None:
-    """Return the assignment for a service whose task has moved to another node.
+    """Return `assigned` with the files that may stay after the service's task has moved away.
 
-    Programs here may still need the service's files. The result has those files from `mounted` that
-    the manager still allows in `assigned`. Return None if the whole mount must be removed.
+    A program on this node may still be using the files. `mounted` describes the files that are here
+    now, and `assigned` says which secret versions the manager still allows. Return None if the
+    whole mount must be removed.
     """
     if mounted is None or mounted.account != assigned.account:
         return None
@@ -105,10 +107,11 @@ def _with_lease(
 
 
 def _with_present_inserts(files: Sequence[wire.FileSpec]) -> Iterable[wire.FileSpec]:
-    """Yield `files`, with each template using the secret versions that are in `files`.
+    """Yield `files`, with templates changed to use the secret versions present on this node.
 
-    For example, after a restore a template may ask for version 3 of a secret, while the node keeps
-    version 5. The template's *insert*, its reference to the secret, is changed to version 5.
+    For example, after a restore the manager assigns a template that inserts version 3 of a secret.
+    But the node retains version 5, which is in `files`. The template is changed to insert version
+    5.
     """
     for file in files:
         if file.template:

@@ -78,10 +78,11 @@ RETRY_FAILED_S: Final = 15.0
 """The delay before the agent retries a failed update of a service's files."""
 RENEWAL_RETRY_S: Final = 30.0
 OLDER_MANAGER_LEASE_S: Final = 18.0
-"""With an older manager, the agent renews its lease as if it lasted at most this long.
+"""The longest lease that the agent assumes when timing its requests to an older manager.
 
-A manager of an older release does not report that it has lost its majority. The agent notices the
-loss only when a lease request gets no response, so requests must be frequent.
+A manager of an older release does not report that it has lost its majority. The agent finds out
+only when a lease request gets no response. Assuming a short lease makes those requests frequent. It
+does not make files expire sooner.
 """
 _INCOMPLETE: Final = "a manifest is incomplete"
 
@@ -215,9 +216,9 @@ class Session:
         return self._evict("evicted") + self._connections.closed(None, now_s)
 
     def on_trusted(self, highest: RevisionPair | None) -> None:
-        """Reset the highest accepted revision to `highest`, after the node used a trust token.
+        """Handle the node's switch to a new identity from `strongroom-agent trust`.
 
-        This may lower the revision.
+        The highest accepted revision is reset to `highest`, even if that is lower than before.
         """
         self._holdings.highest = highest
         self._connections.backoff.reset()
@@ -266,10 +267,14 @@ class Session:
     ) -> _Todo:
         """Record the `results` of updating the mounts, and return effects that send the ack.
 
-        Buffered values are discarded if they are mounted now, or could not be decrypted
-        (`unopened`). `dropped` holds the ids of the removed services. `lasting` holds the ids of
-        the services that will keep failing until their assignment changes or space is freed.
-        `unreadable` holds the mounted secret versions that a manager must send again.
+        - `dropped`: the ids of the services that were removed.
+        - `unopened`: the secret versions whose received value could not be decrypted.
+        - `lasting`: the ids of services that will fail until their assignment changes or space is
+          freed.
+        - `unreadable`: the versions that a manager must resend, because their files could not be
+          read.
+
+        Received values are discarded from memory if they are now mounted, or are in `unopened`.
         """
         is_first_attempt = not self._holdings.unreadable
         self._holdings.unreadable = unreadable
@@ -314,9 +319,9 @@ class Session:
             connection.has_other_time = True
 
     def on_node_change(self, now_s: float) -> _Todo:
-        """Apply the assignments again, after something that a service waited for has arrived.
+        """Apply the current assignments again, because something has changed on this node.
 
-        This is either the service's first certificate or the result of a uid lookup.
+        Either a service's first certificate has arrived, or a slow lookup of a uid has finished.
         """
         return self._apply_again(now_s)
 
@@ -381,7 +386,11 @@ class Session:
     def _take_services(
         self, connection: Connection, last: Iterable[ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
-        """Join the buffered parts of a manifest with its `last` part; return services by id."""
+        """Return all services of a manifest that may have come in several messages, keyed by id.
+
+        `last` has the services from the final message. The earlier ones are taken out of the
+        connection's buffer.
+        """
         parts, connection.parts = [*connection.parts, tuple(map(self._holdings.compact, last))], []
         services = {service.service_id: service for part in parts for service in part}
         return self._holdings.with_retained(services)
@@ -535,7 +544,11 @@ class Session:
         return [self._apply(connection.received, now_s)]
 
     def _resync(self, connection: Connection, now_s: float) -> _Todo:
-        """Request a Snapshot and the missing values, or disconnect if the last Resync failed."""
+        """Ask the manager for all assignments again, and for the values that the node lacks.
+
+        If the agent has just asked that and values are still missing, it closes the connection
+        instead.
+        """
         if connection.resyncs:
             return self._connections.leave(connection, "values are missing", now_s)
         connection.phase, connection.resyncs = connections.Phase.SYNCING, 1
