@@ -27,9 +27,10 @@ Find = Callable[[View, NodeRecord, float], Loss | None]
 
 
 async def suspend_if_ahead(store: SealedStore, node_id: str, find: Find, now_s: float) -> bool:
-    """Suspend a node if `find` detects that the node knows of writes which the store has lost.
+    """Suspend a node if it is ahead of the store; return whether it was suspended.
 
-    A suspended node waits until an operator admits it. Returns whether the node was suspended.
+    A node is ahead if it has seen writes that the store has since lost. `find` is the function that
+    looks for evidence of that. A suspended node waits until an operator admits it.
     """
     loss: Loss | None = None
 

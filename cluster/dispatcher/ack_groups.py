@@ -31,9 +31,10 @@ class AckGroups:
         self._groups: dict[NodeId, _Group] = {}
 
     def expect(self, nodes: Collection[NodeId]) -> None:
-        """Form a group of `nodes`, so that their next acks are stored in one write.
+        """Expect an ack from each of `nodes`, and arrange to store these acks in one write.
 
-        The nodes' receipts were written together. No group is formed for fewer than `FEWEST` nodes.
+        Call this after writing the nodes' receipts together. It has no effect for fewer than
+        `FEWEST` nodes.
         """
         new = {node_id for node_id in nodes if node_id not in self._groups}
         if len(new) >= FEWEST:

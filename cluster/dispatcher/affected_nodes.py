@@ -26,12 +26,15 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View, ViewChange
 
 FEW_TASKS: Final = 64
-"""The threshold above which a changed secret's files are compared task by task.
+"""If at most this many tasks use a changed secret, all their nodes count as affected.
 
-If at most this many tasks use the secret, all their nodes simply count as affected.
+With more tasks, it pays to compare each task's files before and after the change.
 """
 _RESTRICTING: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.ROLLOUT})
-"""The kinds of record whose change may remove the files of a former task from a node."""
+"""The record types that can restrict on which nodes a service's files are allowed.
+
+When such a record changes, nodes that still hold the files of a moved task are checked again.
+"""
 _ASSIGNING: Final = frozenset(
     {Kind.TASK, Kind.RECEIPT, Kind.SERVICE, Kind.SECRET, Kind.NODE, Kind.ROLLOUT}
 )
@@ -41,10 +44,10 @@ _ASSIGNING: Final = frozenset(
 def affected_nodes(
     view: View, change: ViewChange, has_lost_files: Callable[[NodeId], bool]
 ) -> Iterator[tuple[Kind, set[NodeId]]]:
-    """Yield (kind of record, affected nodes) for each changed record that may affect files.
+    """Yield the nodes whose files `change` may affect, as (changed record type, node ids).
 
-    `has_lost_files` returns whether a node retains files that the store lost in a restore. Such a
-    node is affected by every change of its secrets, since the change may replace these files.
+    `has_lost_files` tells whether a node has versions that the store lost in a restore. For such a
+    node, every change to one of its secrets counts, because the change may replace a lost version.
     """
     compared: set[str | None] = set()
     rollouts: list[tuple[Record | None, Record | None]] = []
@@ -75,9 +78,10 @@ def affected_nodes(
 
 
 def _nodes_with_former_tasks(view: View, change: ViewChange) -> Iterator[NodeId]:
-    """Yield the nodes whose former tasks `change` affects.
+    """Yield the nodes that `change` affects because a task was moved during an outage.
 
-    Nodes to which these tasks may have moved are yielded too.
+    This can be the task's old node, which may still have the files. It can also be any node that
+    runs the service now, because that node may have taken the task over.
     """
     histories: list[Record | None] = []
     for kind, record_id, before, after in change.changed:
@@ -111,11 +115,13 @@ def _compare_files(
     after: Record | None,
     has_lost_files: Callable[[NodeId], bool],
 ) -> set[NodeId] | None:
-    """Return the nodes whose files differ after a change to a secret and its rollouts.
+    """Return the nodes whose files really change when a secret's record changes.
 
-    The comparison is made only for a secret that many tasks use. The secret must also be unconfined
-    and have unchanged labels. In all other cases the result is None, and the caller must treat
-    every node that depends on the record as affected.
+    `before` and `after` are the old and the new record. Returns None if no comparison was made; the
+    caller must then assume that every node that depends on the record is affected.
+
+    A comparison is made only if the record is a secret with more than `FEW_TASKS` tasks. It is
+    skipped if the secret is confined to certain nodes, or if its labels have changed.
     """
     if not (isinstance(before, SecretRecord) and isinstance(after, SecretRecord)) or view.faults:
         return None
@@ -157,7 +163,10 @@ def _list_files(
 
 
 def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> RolloutHolds:
-    """Return which tasks were still waiting for a secret's new version before `change`."""
+    """Reconstruct `view.holds` for one secret, as it was before `change`.
+
+    The result says which tasks a rollout was holding at an old version until their turn.
+    """
     rollouts: dict[str, Record | None] = {s.record.id: s.record for s in view.rollouts.values()}
     # A rollout may change twice in one listing; its first change has the state before.
     rollouts |= {

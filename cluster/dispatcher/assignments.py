@@ -62,7 +62,11 @@ def health_assigned(health: services.Health | None) -> wire.HealthCheck | None:
 def with_health(
     status: services.TaskStatusRecord, before: services.TaskStatusRecord | None
 ) -> services.TaskStatusRecord:
-    """Return a task's new status, with the previous health results if they still apply."""
+    """Return a task's new `status`, with the health results copied from its old status.
+
+    The results in `before` are copied only if the task's secret versions and settings are
+    unchanged.
+    """
     if before is not None:
         status = msgspec.structs.replace(status, volumes=before.volumes)
     if before is None or _mounted_versions(before) != _mounted_versions(status):
@@ -110,9 +114,10 @@ class Difference:
 
 
 def resolve(secret: VersionedRecord, wanted: VersionNumber | None) -> VersionNumber | None:
-    """Return the number of the version of `secret` to deliver, or None if it must not be sent.
+    """Return the number of the version of `secret` to deliver.
 
-    `wanted` is a version number, or None for the primary version.
+    `wanted` is a version number, or None for the primary version. Returns None if the wanted
+    version cannot be delivered, for example because it is retired.
     """
     if wanted is None:
         return secret.primary.number
@@ -144,7 +149,11 @@ class Assigned:
     def find(
         self, service: services.ServiceRecord, earlier: EarlierSpec | None, sources: Sources
     ) -> wire.ServiceAssignment | None:
-        """Return the assignment computed from exactly these records, or None."""
+        """Return a service's cached assignment, or None if its inputs have changed.
+
+        `earlier` holds the service's old settings, if a rollout has not reached the task yet.
+        `sources` holds the secrets and configs that the task uses.
+        """
         last = self._last.get(service.id)
         if last is None or last[0] is not service or last[1] is not earlier:
             return None
@@ -175,12 +184,12 @@ def assignments_of(
 ) -> dict[str, wire.ServiceAssignment]:
     """Return the assignment (files and settings) of each task on a node, by service id.
 
-    `refused` has the ids of the services to leave out. Code that delivers files must pass the
-    result of `find_refusals` here. If `refused` is None, the result may be used only for display.
-    `assigned_before` is a cache that is shared by all nodes.
+    `refused` holds the ids of the services that the node must not get. To deliver files, you must
+    pass the result of `find_refusals` here. The default applies fewer rules, and is only for
+    display. `assigned_before` is a cache of assignments, which all nodes can share.
 
-    A reference whose secret or version no longer exists produces no file. The API's operations do
-    not let such a reference arise.
+    If a service refers to a secret or version that no longer exists, that file is left out. The API
+    normally prevents this.
     """
     cache = Assigned() if assigned_before is None else assigned_before
     assigned: dict[str, wire.ServiceAssignment] = {}
@@ -209,7 +218,10 @@ def _get_assignment(
 def _find_source(
     view: View, task: services.TaskRecord, reference: services.SecretReference
 ) -> tuple[VersionedRecord | None, VersionNumber | None]:
-    """Return a reference's secret or config, and the task's version (None for the primary)."""
+    """Return the secret or config that `reference` names, and the version for `task`.
+
+    The version is None if the task should get the primary version.
+    """
     wanted = reference.version
     if wanted is None:
         # The reference is not pinned. But a rollout may keep this task at the older version until
@@ -266,9 +278,10 @@ def files_of(
     secret: VersionedRecord | None,
     wanted: VersionNumber | None,
 ) -> Iterable[wire.FileSpec]:
-    """Yield a reference's file, and the previous version's file if the reference asks for it.
+    """Yield the files that a service gets for one `reference` to a secret or config.
 
-    `wanted`: the version that the reference is pinned to, or that a rollout keeps the task at.
+    The first file holds version `wanted`, or the primary version if that is None. With the option
+    `previous`, a second file holds the version before it.
     """
     if secret is None:
         return

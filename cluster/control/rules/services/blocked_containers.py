@@ -32,9 +32,9 @@ MAX_CONTAINERS: Final = 3
 """The maximum number of containers that one warning of `strongroom status` lists by name."""
 
 Unstored = Mapping[str, EngineState]
-"""The nodes' reports on Docker that exist only in a manager's memory, by node id.
+"""Each node's latest report about containers that wait for their files, by node id.
 
-Older store formats have no field for these reports.
+Older store formats cannot store these reports, so the manager holds them in memory instead.
 """
 _NOTHING: Final[Unstored] = MappingProxyType({})
 
@@ -152,9 +152,10 @@ def manual_start_findings(
 
 
 def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, EngineState]]:
-    """Return a (node, report on Docker) pair for each ready node, sorted by node name.
+    """Return each ready node with its report about its container engine, sorted by name.
 
-    Nodes that are not ready are skipped, because their reports are outdated.
+    A report lists the containers that wait for their files. It comes from the store or, failing
+    that, from `unstored`. Nodes that are not ready are skipped, because their reports are outdated.
     """
     found = []
     for status in view.node_statuses.intact():

@@ -121,7 +121,10 @@ class NodePool:
         self.checking_images: set[str] = set()
 
     def add(self, node: NodeRecord, checks_images: bool | None) -> None:
-        """Add a node that is ready, unless it is drained."""
+        """Add a connected node to the pool. A drained or removed node is ignored.
+
+        `checks_images` says whether the node's agent can verify image signatures.
+        """
         if unfit(node, ()):
             return
         self._ids.add(node.id)
@@ -202,8 +205,9 @@ def best_first(
 ) -> Iterator[NodeRecord]:
     """Yield `candidates` in the order in which they should get new tasks of a service.
 
-    `texts` are the service's placement preferences, and `occupied` are the nodes that already have
-    its tasks. The order assumes that each yielded node gets a task.
+    The order spreads the tasks according to the placement preferences in `texts`, assuming that
+    each yielded node gets a task. `occupied` lists the nodes that already run the service. `rank`
+    breaks ties.
     """
     return _order_by_preferences(sorted(candidates, key=rank), occupied, texts, sign=1)
 
@@ -214,10 +218,11 @@ def worst_first(
     texts: Sequence[str],
     rank: Rank,
 ) -> Iterator[NodeRecord]:
-    """Yield `candidates` in the order in which they should lose their tasks of a service.
+    """Yield `candidates` in the order in which a service's tasks should be taken off them.
 
-    `texts` are the service's placement preferences. `occupied` are all nodes that have its tasks,
-    including `candidates`. The order assumes that each yielded node loses its task.
+    The order keeps the tasks spread according to the placement preferences in `texts`, assuming
+    that each yielded node loses its task. `occupied` lists all nodes that run the service,
+    including the candidates. `rank` breaks ties.
     """
     return _order_by_preferences(
         sorted(candidates, key=rank, reverse=True), occupied, texts, sign=-1
@@ -227,7 +232,11 @@ def worst_first(
 def _order_by_preferences(
     order: Sequence[NodeRecord], occupied: Iterable[NodeRecord], texts: Sequence[str], sign: int
 ) -> Iterator[NodeRecord]:
-    """Yield the nodes in `order`, rearranged to follow the placement preferences in `texts`."""
+    """Yield the nodes in `order`, rearranged to spread a service's tasks evenly.
+
+    `texts` holds the placement preferences, and `occupied` the nodes that already have a task.
+    `sign` is 1 when adding tasks, and -1 when removing tasks.
+    """
     numbered = list(enumerate(order))
     root = _Group(numbered, list(occupied), [_label(text) for text in texts], sign, set())
     for _ in order:
@@ -235,11 +244,11 @@ def _order_by_preferences(
 
 
 class _Group:
-    """A group of nodes that have the same value of a label, used to spread tasks evenly.
+    """A set of nodes with the same value of a label, such as all nodes in one zone.
 
-    If there is a further placement preference, the group has a subgroup for each value of that
-    preference's label. A node is represented by its index in the sorted list of candidate nodes. A
-    cluster can have thousands of nodes, so `take` finds the next node without scanning them all.
+    Groups form a tree, with one level for each placement preference: for example, zones and then
+    racks. `take` descends the tree to pick the next node, which avoids scanning thousands of nodes.
+    A node is identified by its index in the sorted list of candidates.
     """
 
     def __init__(
@@ -250,11 +259,12 @@ class _Group:
         sign: int,
         taken: set[int],
     ) -> None:
-        """Build a group from the (index, node) pairs in `numbered`, subdivided by `labels`.
+        """Build a group, with one level of subgroups for each label key in `labels`.
 
-        `numbered` may be empty only for the top-level group. `sign` is 1 to prefer the subgroup
-        with the fewest tasks, and -1 to prefer the subgroup with the most. `taken` has the indexes
-        of the nodes chosen so far, and is shared by all groups.
+        - `numbered` holds the candidate nodes as (index, node). Only the root group can be empty.
+        - `occupied` holds the group's nodes that already have a task.
+        - `sign` is 1 to prefer the subgroup with the fewest tasks, or -1 for the most tasks.
+        - `taken` collects the indexes of the chosen nodes. All groups share this set.
         """
         self._left = [place for place, _ in reversed(numbered)]
         self._taken = taken
@@ -294,7 +304,10 @@ class _Group:
 def _by_value(
     numbered: Iterable[tuple[int, NodeRecord]], occupied: Iterable[NodeRecord], label: str
 ) -> tuple[dict[str, list[tuple[int, NodeRecord]]], defaultdict[str, list[NodeRecord]]]:
-    """Return two dicts that group `numbered` and `occupied` by each node's value of `label`."""
+    """Group nodes by their value of `label`.
+
+    Returns one dict for the candidate nodes in `numbered`, and another for the nodes in `occupied`.
+    """
     inside = defaultdict[str, list[tuple[int, NodeRecord]]](list)
     holding = defaultdict[str, list[NodeRecord]](list)
     for place, node in numbered:

@@ -54,11 +54,11 @@ MAX_LEASE_S: Final = 24 * 3600.0
 
 
 def checked_lease(source: str, on_loss: services.LeaseLoss, lease_s: float | None) -> float | None:
-    """Validate and return `lease_s`: how long a node may keep a file without reaching a manager.
+    """Validate and return `lease_s`: how long a node may keep a file without a manager.
 
-    `source` is the name of the file's secret or config. Raises InvalidReference if `lease_s` is out
-    of range, or if `on_loss` would keep the file anyway. The agent enforces the lease in
-    `agent.session.lease`.
+    `on_loss` says what happens to the file when the lease expires. Raises InvalidReference if a
+    lease is given but `on_loss` is not `WIPE`, or if `lease_s` is out of range. `source` names the
+    secret or config in the error message. `agent.session.lease` enforces the lease.
     """
     if lease_s is None:
         return None
@@ -157,7 +157,11 @@ The function returns None if the object does not exist, or the requesting operat
 def spec_of(
     body: service_specs.ServiceDraft, ids: Ids, find_source: FindSource
 ) -> services.ServiceSpec:
-    """Return the spec for a request body. Raises InvalidReference, InvalidRequest, InvalidName."""
+    """Validate a service's requested settings, and return them in the form to store.
+
+    `ids` holds the uid, gid and account chosen for the service. `find_source` looks up its secrets
+    and configs. Raises InvalidReference, InvalidRequest, InvalidName.
+    """
     if len(body.references) > service_specs.MAX_REFERENCES:
         raise InvalidReference(
             f"a service takes at most {service_specs.MAX_REFERENCES} references to "
@@ -255,10 +259,11 @@ def _check_inserted(
     *,
     certificate: bool,
 ) -> None:
-    """Check that a service has every secret and config named in a template's placeholders.
+    """Check that a service has all the secrets and configs that `template` inserts.
 
-    Raises InvalidReference if such an object is missing from `references`, or is itself a template.
-    `sources` has the secret or config of each reference, in the same order.
+    Raises InvalidReference if one of them is missing from the service's `references`, or is a
+    template itself. `sources` holds the secret or config for each reference. `certificate` says
+    whether the service gets a certificate, and affects only the error message.
     """
     inserted = [("secret", name) for name in template.template or ()]
     inserted += [("config", name) for name in template.template_configs]

@@ -112,11 +112,14 @@ class Ids(NamedTuple):
 
 
 def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = None) -> Action:
-    """Return the permission that an operator needs to create or update a service.
+    """Return the action for which a request to create or update a service is authorised.
 
-    This is normally `usual`. Running the service under a new Unix account needs `SERVICE_ACCOUNT`
-    instead. So does removing a constraint from a service that has an account: the service could
-    then reach nodes where that account belongs to another team.
+    `body` is the request, and `before` holds the service's current settings, if any. The result is
+    `usual`, except in two cases that need the admin-only `SERVICE_ACCOUNT`:
+
+    - The request assigns a Unix account to the service, or switches to another account.
+    - The service has an account, and the request removes a constraint. The service could then run
+      on more nodes, where an account of that name may belong to another team.
     """
     had = before.account if before is not None else ""
     account = had if body.account is None else body.account
@@ -127,10 +130,10 @@ def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = N
 
 
 def first_ids(view: View, service_id: ServiceId, body: ServiceDraft) -> Ids:
-    """Return the uid, gid and Unix account of a new service.
+    """Choose the uid, gid and Unix account of a new service.
 
-    If `body` requests no ids, the service gets the ids of a removed service with the same name, or
-    else a free uid.
+    The request in `body` may specify them. Otherwise, if a removed service had the same name, its
+    uid and gid are reused. Failing that, an unused number is chosen.
 
     Raises InvalidRequest for an id outside the cluster's range for services. Raises Conflict if
     `body` names an account but the store has not been upgraded to format 2.
@@ -146,13 +149,13 @@ def first_ids(view: View, service_id: ServiceId, body: ServiceDraft) -> Ids:
 
 
 def next_ids(view: View, before: ServiceSpec, body: ServiceDraft, action: Action) -> Ids:
-    """Return the uid, gid and Unix account of a service after the update in `body`.
+    """Return the uid, gid and Unix account that a service will have after an update.
 
-    Values that `body` omits are taken from `before`. Raises InvalidRequest for a new id outside the
-    cluster's range for services.
+    `body` is the request. Anything it omits is taken from the current settings, `before`. Raises
+    InvalidRequest for a new id outside the cluster's range for services.
 
-    `action` is the permission that was checked for this request. Raises Conflict if the service has
-    changed since, so that the update now needs a different permission.
+    `action` is the action for which the request was authorised (see `action_for`). Raises Conflict
+    if the update now needs more than that, because the service has changed meanwhile.
     """
     if action_for(action, body, before) is not action:
         raise Conflict("the service was changed meanwhile; look again and retry")
@@ -167,11 +170,14 @@ def next_ids(view: View, before: ServiceSpec, body: ServiceDraft, action: Action
 
 
 def restored_spec(present: ServiceSpec, former: ServiceSpec) -> ServiceSpec:
-    """Return the spec that a service gets when it is rolled back from `present` to `former`.
+    """Return the settings that a service gets when rolled back from `present` to `former`.
 
-    A rollback must not restore access to a Unix account. So if the account in `former` has since
-    been removed or changed, the result has no account. If the account is unchanged but constraints
-    have been added, the result keeps the constraints of `present`.
+    These are normally `former`. But only an admin may grant the use of a Unix account, so a
+    rollback must not bring such access back:
+
+    - If the former account has since been removed or replaced, the result has no account.
+    - If the service still has that account but has gained constraints, the current constraints
+      stay. Otherwise the service could use the account on more nodes.
     """
     if not former.account:
         return former

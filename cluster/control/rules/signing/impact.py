@@ -19,7 +19,10 @@ from strongroom.cluster.store.view import View
 
 
 class _Affected(NamedTuple):
-    """A service, and the teams whose signatures of the service's images must be checked again."""
+    """A service that is affected by a planned change to signatures or to a signing policy.
+
+    The preview checks whether the service's images would still be signed by all of `teams`.
+    """
 
     service: ServiceRecord
     teams: set[str]
@@ -52,11 +55,12 @@ def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -
 
 
 def find_other_digests(view: View, principal: Principal, digests: set[str]) -> set[str]:
-    """Return all digests of the running images that have one of `digests`.
+    """Return all digests of the running images that are identified by any of `digests`.
 
-    An image can have several digests, and only the nodes' reports show which belong together.
-    Images of services that `principal` may not view are skipped, because their digests could be
-    used to look up other teams' signatures.
+    One image can have several digests. Only the nodes' reports show which belong to the same image.
+
+    Services that `principal` may not view are skipped. Otherwise the operator would learn the
+    digests of other teams' images, and could use them to look up those teams' signatures.
     """
     found: set[str] = set()
     for service in view.services.intact():

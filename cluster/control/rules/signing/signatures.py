@@ -68,8 +68,9 @@ def sees_policy(view: View, principal: Principal, policy: SigningPolicyRecord) -
 def visible_teams(view: View, principal: Principal, *, with_designated: bool) -> set[str] | None:
     """Return the teams whose image signatures `principal` may see, or None for all teams.
 
-    These are the principal's own teams. `with_designated` adds the teams whose signatures are
-    required for a service or secret that the principal may view.
+    Operators see the signatures of their own teams. A signing policy can also designate other teams
+    as required signers. With `with_designated`, those teams are included if the policy covers a
+    service or secret that the operator may view.
     """
     if sees_all(principal):
         return None
@@ -128,8 +129,8 @@ def signature_response(
 ) -> api.Signature:
     """Convert an image signature for an API response to `principal`.
 
-    The response names only the teams in `teams`, unless `teams` is None or `principal` is the
-    signer.
+    A signature counts for one or more teams. `teams` lists the teams that `principal` may see, and
+    the others are omitted. Nothing is omitted if `teams` is None, or if `principal` is the signer.
     """
     if teams is None or signature.signer == operator_name(principal):
         teams = signature.teams
@@ -150,9 +151,10 @@ def signature_response(
 
 
 def signed_by_field(view: View, subject: ServiceRecord | SecretRecord) -> SignedBy:
-    """Return a dict whose item `signed_by` lists the teams that must sign images for `subject`.
+    """Return `{"signed_by": teams}`, to merge into the API response for a service or secret.
 
-    The dict is empty if no signing policy applies. The item is None if a policy is damaged.
+    The listed teams must have signed an image before it can run as that service or get that secret.
+    Returns {} if no signing policy applies. The list is replaced by None if a policy is damaged.
     """
     try:
         if isinstance(subject, ServiceRecord):
