@@ -38,17 +38,17 @@ It is also the timeout of a check while the storage engine has no leader.
 IDLE_WRITE_S: Final = 120.0
 """The interval between test writes to the store while the manager is idle."""
 TESTS_PER_FILLER: Final = 2.4
-"""The number of skipped test writes for which one unit of padding makes up.
+"""How many skipped test writes add one piece of padding ("filler") to the next write.
 
-etcd's log must keep growing, so that old ciphertext is pushed out of it. After skipping test
-writes, a manager therefore pads the next one (see `_take_filler`).
+Old ciphertext leaves etcd's log only when new entries push it out. The padding keeps the log
+growing even though an idle manager skips most test writes.
 """
 SLOW_TEST_S: Final = 15.0
 """The timeout of a test write to the store while the storage engine has a leader."""
 GIVE_UP_S: Final = 8.0
-"""How long writes must fail before this manager gives up the duties.
+"""How long writes must keep failing before this manager gives up the duties.
 
-The value is large enough that a single test write that fails for lack of a leader is tolerated.
+A leader election can make one test write time out. This limit is long enough to tolerate that.
 """
 NO_QUORUM: Final = "the record cannot be written: no quorum"
 FULL: Final = "the record cannot be written: the engine is full"
@@ -77,9 +77,9 @@ class Writability:
     _key: bytes = field(init=False)
     _write_due_s: float = -math.inf
     _moment: int = 0
-    """The store's activity counter, `SealedStore.moment()`, as of the last test write.
+    """The value of `store.moment()` at the last test write, used to detect idleness.
 
-    If the counter has changed since, a transaction was attempted, so the manager is not idle.
+    That counter changes with every attempted transaction. If it is unchanged, the manager is idle.
     """
     _left_out: int = 0
     """The number of test writes skipped since a test write was last sent to the store."""

@@ -60,10 +60,16 @@ UNREADABLE_KEYRING: Final = (
 )
 KEYRING_POLL_S: Final = 0.2
 OWN_VIEW_S: Final = 30.0
-"""The timeout for a response from the local etcd member, which is slow only when overloaded."""
+"""How long to wait for this manager's own etcd to report its cluster id and members.
+
+The response is slow only if etcd is overloaded.
+"""
 POLL_S: Final = 0.2
 UNKNOWN: Final = frozenset({"", "0"})
-"""The placeholder cluster ids for an etcd member that is unreachable or has no cluster id yet."""
+"""The values of an etcd cluster id that mean "unknown".
+
+They occur if a member is unreachable, or has no cluster id yet.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +93,7 @@ class StartedEngine:
         }
 
     def require_starting(self) -> None:
-        """Raise Unavailable if etcd keeps crashing soon after it starts."""
+        """Raise Unavailable if etcd is unable to start, because it crashes on every attempt."""
         if self.member is not None and self.member.keeps_failing:
             raise errors.Unavailable(
                 f"etcd ends at every start; correct what {self.member.settings.log_path} names, "
@@ -160,10 +166,10 @@ def has_engine_data(config: Config) -> bool:
 
 
 def has_engine_log(config: Config) -> bool:
-    """Return whether this manager has an active SQLite store or an etcd write-ahead log.
+    """Return whether this manager has data from which its storage engine can resume.
 
-    An etcd member that was killed before writing its log belongs to no cluster yet, and would
-    create a new cluster if it were started.
+    That is a SQLite store, or etcd's write-ahead log. Other etcd files are not enough: started
+    without its log, etcd would create a new cluster.
     """
     return engine_kind(config) == "sqlite" or has_member_log(config)
 
@@ -207,9 +213,12 @@ async def start_engine(
 ) -> StartedEngine:
     """Start the storage engine and return it, without waiting for a quorum.
 
-    `initial_cluster` maps each etcd member's name to its host:port. `cluster_token` determines
-    etcd's cluster id, and defaults to the Strongroom cluster's id. Both parameters are ignored if
-    etcd already has data.
+    `contents` comes from the seal file. The keyword arguments matter only when etcd starts without
+    data:
+
+    - `initial_cluster` maps each member's name to its host:port.
+    - `state` is "new" to create an etcd cluster, or "existing" to join one.
+    - `cluster_token` is the seed for etcd's cluster id. It defaults to Strongroom's cluster id.
     """
     config.engine_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     if kind == "sqlite":
@@ -281,11 +290,11 @@ async def start_private(
     cluster_token: str = "",
     alone: bool = False,
 ) -> StartedEngine:
-    """Start an etcd member that other members cannot reach.
+    """Start a separate etcd that only this manager can reach, to work on a copy of the store.
 
-    `name` is the name of the subdirectories for the member's data and runtime files. If the member
-    has no data yet, etcd derives a new cluster id from `cluster_token` and the member's address. If
-    `alone` is true, all other members are removed from the stored member list.
+    Its files are in subdirectories called `name`. If there are no data yet, etcd creates a cluster,
+    whose id it derives from `cluster_token` and its address. With `alone`, etcd forgets the other
+    members listed in existing data, so that it has a quorum by itself.
     """
     program = etcd_member.find_etcd(config.etcd)
     nowhere = Path(os.devnull)
@@ -456,10 +465,11 @@ async def require_not_superseded(started: StartedEngine, patience_s: float = OWN
 
 
 async def look_for_successor(started: StartedEngine) -> None:
-    """Raise PermissionDenied if a quorum recovery has excluded this manager from the cluster.
+    """Raise PermissionDenied if a recovered cluster has replaced this manager's cluster.
 
-    Unlike `require_not_superseded`, this function silently skips the check if the local etcd does
-    not respond, so call it repeatedly.
+    A quorum recovery on another manager creates such a successor. `require_not_superseded` makes
+    the same check, but this function skips it if the local etcd does not respond. Call it
+    repeatedly.
     """
     if started.member is None:
         return

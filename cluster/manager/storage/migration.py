@@ -65,10 +65,11 @@ class NewIncarnation:
     async def begin(
         self, engine: Engine, keyring: Keyring, write: Callable[[View, list[Step]], Write]
     ) -> Incarnation:
-        """Start a new incarnation in the copied store in `engine`, and return the incarnation.
+        """Open the store's copy in `engine`, begin a new incarnation, and close it again.
 
-        The callback `write` receives the required record changes, may add more, and returns the
-        `Write` to commit. Raises IntegrityError if the copied store does not match its audit log.
+        Returns the incarnation. The callback `write` receives the steps that begin the incarnation.
+        It may add its own steps, and returns the `Write` to commit. Raises IntegrityError if the
+        copy does not match its audit log.
         """
         store = await self.open(engine, keyring)
         try:
@@ -79,10 +80,11 @@ class NewIncarnation:
     async def begin_in(
         self, store: SealedStore, write: Callable[[View, list[Step]], Write]
     ) -> Incarnation:
-        """Start a new incarnation in `store`, and return the incarnation.
+        """Begin and return a new incarnation, in a `store` that is already open.
 
-        `store` must come from the method `open`, and must contain this manager's record. The
-        callback `write` turns the required record changes into the `Write` to commit.
+        Open the store with the method `open`, and make sure that it has a record for this manager.
+        The callback `write` receives the steps that begin the incarnation. It may add its own
+        steps, and returns the `Write` to commit.
         """
         if not self.is_complete:
             resets = self._reset_outdated(store.view)
@@ -115,13 +117,12 @@ class NewIncarnation:
         return store
 
     def _reset_outdated(self, view: View) -> Iterator[Step]:
-        """Yield the record changes for a copy of the store that may lack recent writes.
+        """Yield write steps that make an outdated copy of the store safe to use.
 
-        Every node's state becomes unknown. Rotations are paused if `pauses_rotations` is set.
-
-        The lost writes may have created secret versions, whose numbers must not be used again. In
-        store format 1, this method therefore raises each secret's next version number. Newer
-        formats need no such change, because the cluster's record has one minimum for all secrets.
+        - Each node's state is set to unknown.
+        - Automatic rotations are paused, if `pauses_rotations` is set.
+        - In store format 1, each secret's version counter jumps ahead, so that the numbers of lost
+          versions are not reused. Newer formats do this with one field in the cluster's record.
         """
         now_s, replaced = self.clock.now_s(), msgspec.structs.replace
         for status in list(view.node_statuses.values()):

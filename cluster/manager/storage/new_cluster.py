@@ -67,7 +67,11 @@ class DataDirectory:
         return self.config.seal_file.exists()
 
     def require_no_data(self) -> None:
-        """Raise AlreadyExists if there are engine data without a seal file."""
+        """Raise AlreadyExists if the directory has a store that a new cluster would overwrite.
+
+        Call this when there is no seal file. Data left by an interrupted `strongroom init` are
+        ignored.
+        """
         if engine_start.has_engine_data(self.config) and not self._mark.exists():
             raise AlreadyExists(
                 "the data directory has engine data but no seal file; restore the seal file, or "
@@ -90,10 +94,10 @@ class DataDirectory:
         self._mark.touch(mode=0o600)
 
     def end_founding(self) -> None:
-        """Remove the marker file that shows that a cluster is being created, if it exists.
+        """Mark the creation of the cluster as finished, by removing the marker file.
 
-        Call this once the seal file exists. If the marker remained and the seal file were lost, a
-        later `strongroom init` would delete the cluster's data.
+        Call this once the seal file exists. The marker declares the store to be disposable. If it
+        remained and the seal file were ever lost, `strongroom init` would delete the store.
         """
         self._mark.unlink(missing_ok=True)
 
@@ -132,7 +136,12 @@ class Founder:
         service_ttl_s: float = 3_600.0,
         service_ids: IdRange = _SERVICE_IDS,
     ) -> Founding:
-        """Return a new cluster with `operator` as its first admin. Raises InvalidRequest."""
+        """Generate the keys and records that found a new cluster. Nothing is stored yet.
+
+        `operator` is the first admin's name, and `csr` is their certificate request. `node_ttl_s`
+        and `service_ttl_s` are certificate lifetimes. `service_ids` is the range of uids and gids
+        for services. Raises InvalidRequest if an argument is invalid.
+        """
         check_name(operator)
         check_lifetimes(node_ttl_s, service_ttl_s)
         now = self.clock.now_s()
@@ -224,7 +233,11 @@ class Founder:
     def manager(
         self, cluster: ClusterRecord, control: ca.Authority, now: float
     ) -> tuple[ManagerRecord, unlock.SealFileContents]:
-        """Return the record and the new keys of a cluster's first manager."""
+        """Create a cluster's first manager, and return its record and its seal file's contents.
+
+        The contents include a new root key, etcd CA and TLS key. `control` is the CA that signs the
+        manager's certificate.
+        """
         manager_id = self.entropy.id()
         key = new_key()
         leaf = ca.issue_leaf(

@@ -40,9 +40,10 @@ class PausableManager(Protocol):
     async def resume(
         self, contents: SealFileContents, seal_key: SealKey, started: StartedEngine, *, wait: bool
     ) -> None:
-        """Start serving requests again, using the storage engine `started`.
+        """Serve requests again after `pause`, which returned `contents` and `seal_key`.
 
-        If `wait` is true, return only when the manager is serving.
+        `started` is the running storage engine to use from now on. If `wait` is true, return only
+        when the manager is serving.
         """
         ...
 

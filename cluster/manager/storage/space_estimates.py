@@ -21,7 +21,7 @@ etcd extends its write-ahead log by this many bytes at a time.
 
 class _Need(NamedTuple):
     factor: float
-    """The disk space needed for each byte of sealed records."""
+    """How many bytes of disk space the storage engine uses per byte of encrypted records."""
     fixed_bytes: int
 
 

@@ -39,7 +39,10 @@ log = structlog.get_logger(__name__)
 TOLERANCE_S: Final = 10.0
 """The largest difference at which two clocks count as agreeing."""
 TIMEOUT_S: Final = 2.0
-"""The timeout for asking another manager for the time, and thus the maximum measuring error."""
+"""The timeout for asking another manager for the time.
+
+A response can be this old when it arrives, so the timeout also limits the measuring error.
+"""
 COMPARE_S: Final = 10.0
 RETRY_S: Final = 1.0
 """The interval between clock comparisons while no majority agrees with the local clock."""
@@ -62,10 +65,11 @@ def agree(first_s: float, second_s: float) -> bool:
 
 
 def find_majority(origins_s: Sequence[float], managers: int) -> float | None:
-    """Return the first value in `origins_s` on which a majority of managers agrees, or None.
+    """Return the first clock reading that a majority of the managers agrees with, or None.
 
-    Each value is this machine's boot time according to one manager's clock. `managers` is the total
-    number of managers.
+    `origins_s` has one reading per manager whose clock is known. A reading is expressed as the time
+    at which this machine booted, according to that clock. `managers` counts all managers, including
+    those without a reading.
     """
     for origin_s in origins_s:
         if 2 * sum(agree(origin_s, other_s) for other_s in origins_s) > managers:
@@ -167,18 +171,20 @@ class ClockWatch:
             self._choose_time()
 
     def allows_duties(self) -> bool:
-        """Return whether the system clock is reliable enough for this manager to run the duties.
+        """Return whether the system clock is trustworthy enough for this manager to run duties.
 
-        The duties run hooks and open TLS connections to LDAP servers and databases, all of which
-        use the uncorrected system clock.
+        It is not if a majority disagrees with it, or while the comparison at startup is pending.
+        Correcting the time inside this process would not help, because the duties rely on hooks and
+        on OpenSSL, which read the system clock directly.
         """
         return not self.is_outvoted and self.clock.boottime_s() >= self._starts_until_s
 
     def wrap(self, app: ASGIApp) -> ASGIApp:
-        """Wrap `app` in middleware that adds the system time to responses from `/healthz`.
+        """Return `app` wrapped in middleware that supports the comparison of clocks.
 
-        If the system clock has jumped or has not been verified yet, the middleware delays all other
-        requests until the managers' clocks have been compared.
+        Responses from `/healthz` get a header with the system time, for other managers to read. Any
+        other request first waits for a new comparison if the system clock has jumped or is still
+        unverified.
         """
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:

@@ -27,7 +27,11 @@ TIME_HEADER: Final = "strongroom-time"
 FAILURES: Final = (OSError, ClusterError, BrokenResponse, ValueError, OverflowError)
 _OK: Final = 200
 _NO_CHECK_TIME: Final = 0x200000
-"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which `ssl` has no name."""
+"""The OpenSSL flag that ignores a certificate's dates (X509_V_FLAG_NO_CHECK_TIME).
+
+A manager with a wrong clock needs it to connect to the others and learn the right time. Python's
+`ssl` module has no constant for it.
+"""
 
 
 def add_time(send: Send, machine: Clock) -> Send:
@@ -74,9 +78,10 @@ async def fetch_time_s(view: View, manager: ManagerRecord) -> float:
 
 
 def require_identity(server: SpiffeId, manager: ManagerRecord) -> None:
-    """Raise PermissionDenied unless the TLS identity `server` belongs to `manager`.
+    """Raise PermissionDenied unless the server that responded really is `manager`.
 
-    This prevents one manager from being counted several times when clocks are compared.
+    `server` is the identity in the server's certificate. Without this check, one manager could
+    respond at several addresses, and its clock would get several votes.
     """
     if server.subject != manager.id:
         raise PermissionDenied
