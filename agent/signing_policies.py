@@ -50,8 +50,9 @@ class SigningPolicies:
     def find(self, name: str) -> wire.SigningPolicy | None:
         """Return the image signing policy for the mounted files of service `name`, or None.
 
-        The policy includes every team whose signature was required when the files were mounted.
-        This holds even if a newer assignment requires fewer teams but could not be applied.
+        This can be stricter than the latest policy. Suppose that an update removes a team from the
+        policy, but fails to replace the files. That team's signature is then still required for the
+        old files.
         """
         mounted = next(
             (service for service in self._table.mounted.values() if service.name == name), None
@@ -86,9 +87,9 @@ class SigningPolicies:
         return self._is_lost or name in self._known or self.applies(name)
 
     def list_assigned(self) -> list[wire.HeldPolicy]:
-        """Return the image signing policies last received, to report them after a restore.
+        """Return the image signing policies that the managers last assigned to this node.
 
-        A store that was restored from a backup may lack these policies.
+        The agent reports them after the cluster was restored from a backup, which may lack them.
         """
         return [
             wire.HeldPolicy(name, tuple(team.team for team in policy.teams), policy.incarnation)
@@ -99,7 +100,11 @@ class SigningPolicies:
     def record(
         self, services: Iterable[wire.ServiceAssignment]
     ) -> tuple[wire.ServiceAssignment, ...]:
-        """Save the image signing policies of `services`, and return the assignments to mount."""
+        """Save the image signing policies of `services`, and return the services ready to mount.
+
+        The returned services lack the image digests, which only this class stores. A service is
+        left out if it has a policy that this agent cannot enforce.
+        """
         assigned = tuple(services)
         names = {service.name for service in assigned}
         known = {n: _without_digests(policy) for n, policy in self._known.items() if n not in names}
@@ -115,10 +120,10 @@ class SigningPolicies:
 
 
 def _prepare_for_mount(service: wire.ServiceAssignment) -> wire.ServiceAssignment:
-    """Return `service` in the form in which it is mounted.
+    """Adjust a service that has a signing policy for mounting; return others unchanged.
 
-    If the service has a signing policy, the image digests are removed, and any health check that
-    runs a command is disabled.
+    The policy's image digests are removed, because they are stored separately. A health check
+    command is disabled, because it could read the files from outside a signed image.
     """
     if service.signing is None:
         return service

@@ -46,14 +46,16 @@ class TrustHandover:
     def request(
         self, token: JoinToken, addresses: Sequence[str] = (), name: str = ""
     ) -> AgentIdentity:
-        """Exchange a trust token for a new node identity, and save it for installation.
+        """Exchange a trust token for a new node identity, and save it for `install`.
 
         `addresses` lists managers as host:port, and defaults to the stored addresses. The call is
         safe to repeat after a lost response.
 
-        A machine that has never joined can take the place of a lost node. It must pass `addresses`
-        and that node's `name`, or NotFound is raised. Raises PermissionDenied if the token is for
-        another cluster or node, and Unavailable if no manager can handle the request.
+        `name` is needed only if this is a new machine that replaces a lost node. Pass that node's
+        name, and also `addresses`. Without both, a machine that has never joined gets NotFound.
+
+        Raises PermissionDenied if the token is for another cluster or node, and Unavailable if no
+        manager can handle the request.
         """
         old = self._data.load_identity()
         if old is None and not (name and addresses):
@@ -145,14 +147,15 @@ class TrustHandover:
 
 
 def superseded_by(trusted: RevisionPair, highest: RevisionPair) -> RevisionPair:
-    """Return the node's highest revision, reset if it would make the node refuse the cluster.
+    """Return what the node's highest revision must be so that it accepts the trusted cluster.
 
-    A node refuses revisions older than `highest`. But `highest` may come from a restored copy of
-    the cluster, such as a stolen copy or a test. The real cluster's revision, `trusted`, would then
-    look too old.
+    A node refuses any revision older than `highest`. Suppose that it was connected to a restored
+    copy of the cluster, such as a stolen copy or a test. The real cluster's revision, `trusted`,
+    could then look too old.
 
-    A reset keeps the incarnation id, so the manager can still tell that the node's files come from
-    another history of the store.
+    If the history of `trusted` supersedes that of `highest`, `highest` is returned unchanged.
+    Otherwise it is reset to zero. Only its incarnation id remains, so that the manager can see
+    which history of the store the node's files come from.
     """
     cluster = Incarnation(trusted.counter, trusted.unique)
     if cluster.supersedes(Incarnation(highest.counter, highest.unique)):

@@ -44,7 +44,7 @@ def with_retained_files(
     in `assigned.retained`. Their files are taken from `mounted`, the service as it is on the node
     now.
 
-    The backup may even lack the whole service. If the node does not have it either, return None.
+    Return None if the backup does not place the service on this node, and it is not mounted either.
     """
     if assigned.spec_number == wire.FORMER_TASK:
         return assigned  # see `with_former_task_files`

@@ -26,9 +26,10 @@ class StagedValues:
         """The sizes of the values that were dropped to save memory."""
         self._size_bytes = 0
         self.unwanted: set[VersionKey] = set()
-        """The secret versions whose values the agent dropped and has not requested again.
+        """The secret versions that only failed or waiting services need, which are of no use now.
 
-        Managers of older releases resend these values anyway.
+        The agent has dropped their values, and does not ask for them. Managers of older releases
+        resend them anyway.
         """
         self._leftover: frozenset[VersionKey] = frozenset()
         """The secret versions that were still buffered after the last update of the mounts."""
@@ -56,9 +57,10 @@ class StagedValues:
         return len(self.values[key].sealed) if key in self.values else self.dropped.get(key, 0)
 
     def set_aside(self, keys: AbstractSet[VersionKey]) -> None:
-        """Drop the values of the versions in `keys`, whose services will not be retried soon.
+        """Drop the values of the versions in `keys`, and stop asking for them until `want_again`.
 
-        Call this method after each update of the mounts.
+        Call this after each update of the mounts. Pass the versions that are needed only by
+        services that will not be retried soon.
         """
         for key in self.values.keys() & keys:
             self._drop(key)
