@@ -50,10 +50,10 @@ class Batcher(Generic[T]):
     workers: int = MAX_CONCURRENT
     """The maximum number of concurrent batches."""
     rest_s: float = 0.0
-    """How many seconds a worker pauses after a batch, so that more items can be queued.
+    """How long a worker rests between batches, to let more items accumulate.
 
-    There is no pause after a full batch. There is also no pause after a batch of one item, because
-    that would slow down a single node that submits one item at a time.
+    It does not rest after a full batch. Nor does it rest after a batch with a single item, so that
+    a lone node is not slowed down.
     """
     is_urgent: Callable[[T], bool] = lambda _: False
     """A function that returns whether an item has priority. It is called anew for each batch."""
@@ -69,11 +69,11 @@ class Batcher(Generic[T]):
     async def do(self, item: T, key: Hashable, touches: frozenset[str]) -> None:
         """Queue `item` and wait until it is processed. Raises the item's error if it fails.
 
-        Items with the same `key` are processed one at a time, in the order of the calls. Such items
-        change the same records, and a retried item must not undo a later item.
+        Give the same `key` to items that change the same records. They are then processed one at a
+        time and in order, so that a retry of one item cannot overwrite a later item.
 
-        `touches` identifies the records that the item uses. A batch may touch at most `max_keys`
-        distinct records.
+        `touches` holds the ids of the records that the item uses. They count towards the limit for
+        a batch, `max_keys`.
         """
         await self.do_all([(item, key, touches)])
 
@@ -94,7 +94,7 @@ class Batcher(Generic[T]):
                 request.done.cancel()
 
     def end_rest_for(self, key: Hashable) -> None:
-        """Wake the workers that pause between batches, if an item with `key` is queued."""
+        """Cut short the pause between batches, if an item with `key` is waiting in the queue."""
         if any(request.key == key for request in self._queue):
             self._rest_ends.set()
 

@@ -28,10 +28,10 @@ _INSERTED_MEMORY: Final = 350
 _POINTER_MEMORY: Final = 8
 _DIGEST_MEMORY: Final = 130
 _MOST_INSERTED: Final = 128
-"""The maximum number of distinct placeholder names in a service's templates.
+"""The maximum number of different names by which a service's templates can insert values.
 
-A placeholder can give either a secret's name or its file name. So this is twice the maximum number
-of secrets and configs per service.
+A template can refer to a secret or config in two ways: by its name, or by its file name. So this is
+twice the maximum number of secrets and configs per service.
 """
 
 # Upper bounds of what an agent writes into an Ack and a Hello.
@@ -63,8 +63,9 @@ class Capacity:
     def refuse_excess(
         self, view: View, node_id: NodeId, assignments: Assignments, held: AbstractSet[VersionKey]
     ) -> dict[str, ServiceAssignment]:
-        """Return `assignments`, with a placeholder for each service beyond the agent's limits.
+        """Return `assignments` with the services that exceed the agent's limits disabled.
 
+        Each such service is replaced by a placeholder, which has an error message instead of files.
         `held` lists the secret versions that the agent already has.
         """
 
@@ -140,9 +141,11 @@ def _memory_bytes(service: ServiceAssignment) -> int:
 def _select_over_report_size(
     services: list[ServiceAssignment], count: int, has_files: Callable[[ServiceAssignment], bool]
 ) -> Iterator[ServiceAssignment]:
-    """Yield the services that would make an older agent's Ack or Hello message too large.
+    """Yield the services to refuse so that an older agent's messages stay small enough.
 
-    `count` is the number of services that the Ack lists, including refused services.
+    Such an agent lists all its secret versions in a single Ack or Hello message, whose size is
+    limited. `count` is the total number of services on the node, including those already refused.
+    Services for which `has_files` is true are already on the node, and are refused last.
     """
     ack_left = _REPORT_BYTES - _RESULT_BYTES * count
     # Those without files may each have a reason. They must not displace those with files.
@@ -163,10 +166,10 @@ def _select_over_report_size(
 def _with_withheld_files(
     stand_in: ServiceAssignment, service: ServiceAssignment
 ) -> ServiceAssignment:
-    """Add the list of a refused service's files to its placeholder, and return the result.
+    """Return a refused service's placeholder (`stand_in`), with a list of the withheld files.
 
-    `stand_in` is the placeholder. The files are not sent, but the list lets the agent erase files
-    that no longer belong to the service.
+    The agent gets no contents for these files. It uses the list only to erase old files that no
+    longer belong to `service`.
     """
     files = tuple(replace(file, template=None) for file in service.files)
     return replace(stand_in, withheld=files)

@@ -26,9 +26,11 @@ class ConfinedFiles:
     def withhold(
         self, view: View, node_id: NodeId, assignments: dict[str, ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
-        """Return `assignments` without the failed services whose files the node must remove.
+        """Return `assignments` without the services that are stuck with a forbidden secret.
 
-        Such a service still has a secret that is confined to other nodes.
+        Such a service failed to update, so its old files remain, and one of them holds a secret
+        that is now confined to other nodes. Leaving the service out makes the agent delete the
+        files.
         """
         node = view.nodes.get(node_id) if view.has_confined_secrets else None
         if node is None:
@@ -46,10 +48,10 @@ class ConfinedFiles:
         return {i: service for i, service in assignments.items() if i not in failed}
 
     def note_ack(self, sent: Iterable[str]) -> bool:
-        """Record that the agent has acknowledged the latest manifest.
+        """Record that the agent has acknowledged a manifest with the service ids in `sent`.
 
-        `sent` has the ids of the services sent to the node. Returns whether the node's assignments
-        must be computed again.
+        Returns True if the node had a forbidden secret at the last check. The caller must then
+        recompute the node's assignments.
         """
         self._present = frozenset(sent)
         return self._is_watching

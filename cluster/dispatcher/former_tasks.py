@@ -60,12 +60,16 @@ class FormerTaskResolver:
     session_id: str
     capabilities: frozenset[str]
     held: frozenset[VersionKey]
-    """The secret versions that the agent listed when it connected.
+    """The secret versions that the agent had when it connected; set only for older agents.
 
-    Set only for older agents, which cannot report whether programs use their files.
+    An older agent cannot report whether a program uses its files. This set at least shows whether
+    the files still exist.
     """
     _asked: frozenset[tuple[str, str]] = frozenset()
-    """The (service id, node id) of each former task that the agent was last asked about."""
+    """The moved tasks covered by the last `UseRequest`, as (service id, old node's id).
+
+    That request asks the agent whether programs are using the tasks' files.
+    """
     _number: int = 0
     """The sequence number of the last `UseRequest`. Responses to earlier requests are ignored."""
     _uses: dict[str, Use] = field(default_factory=dict)
@@ -80,10 +84,13 @@ class FormerTaskResolver:
             self._uses = {i: report.uses.get(i, Use.UNKNOWN) for i, _ in self._asked}
 
     async def resolve(self, connection: AgentConnection) -> bool:
-        """Update former tasks from the agent's reports, and ask the agent about new former tasks.
+        """Work out what happens to tasks that were moved to or from this node in an outage.
 
-        Returns False if the node's next manifest must wait for the agent's response. Errors from
-        the store propagate.
+        This stores the decisions that follow from the agent's reports so far. For any newly moved
+        task, it asks the agent whether a program is using the files.
+
+        Returns False if the node's next manifest must wait for that response. Errors from the store
+        propagate.
         """
         view = self.store.view
         if not self._asked and not view.has_former_tasks_concerning(self.node_id):
@@ -107,7 +114,11 @@ class FormerTaskResolver:
         return all(former.service.id in self._uses for former in own)
 
     def placeholders(self, view: View, agent: delivery.AgentFacts) -> dict[str, ServiceAssignment]:
-        """Return a placeholder for each former task whose files stay on the node, by service id."""
+        """Return dummy assignments that make the agent keep the files of tasks that moved away.
+
+        The result is keyed by service id. A task is included only while the node may keep its
+        files.
+        """
         if not view.has_former_tasks_concerning(self.node_id):
             return {}
         former_tasks = returned_nodes.list_of_node(view, self.node_id)
@@ -122,7 +133,10 @@ class FormerTaskResolver:
         }
 
     def _find_replaced_here(self, view: View) -> Iterator[returned_nodes.FormerTask]:
-        """Yield the tasks that moved to this node, but whose files the old node still has."""
+        """Yield the tasks that this node took over from a node that has since come back.
+
+        Only tasks whose files are still on the old node are included.
+        """
         for former in returned_nodes.list_reported(view):
             task = view.tasks.get(task_id(ServiceId(former.service.id), self.node_id))
             if task is not None and task.record in returned_nodes.find_replacements(view, former):
@@ -131,7 +145,11 @@ class FormerTaskResolver:
     def _judge_former_task(
         self, view: View, former: returned_nodes.FormerTask
     ) -> FormerTaskState | None:
-        """Return the state of a former task of this node; None until the agent has responded."""
+        """Decide the state of a task that was moved away from this node during an outage.
+
+        The state says whether the node may keep the task's files, and whether a program uses them.
+        Returns None if the agent has not reported that yet.
+        """
         if not returned_nodes.is_permitted(view, former):
             return FormerTaskState.CLOSED
         if wire.USE in self.capabilities:
@@ -184,10 +202,10 @@ class FormerTaskResolver:
         return Write(steps) if steps else None
 
     def _decide_as_replacement(self, view: View) -> Write | None:
-        """Return a write that decides where a task stays after it moved here from a down node.
+        """Decide whether a task that this node took over stays here or goes back.
 
-        The task either moves back or stays on this node. Returns None if no task can be decided
-        now.
+        Returns the write that stores the decision for one such task, or None if none can be decided
+        yet.
         """
         for former in (
             self._find_replaced_here(view) if self._uses and self._is_current(view) else ()

@@ -47,9 +47,10 @@ class FullMounts:
         return bool(found)
 
     def refuse(self, assignments: dict[str, ServiceAssignment]) -> dict[str, ServiceAssignment]:
-        """Return `assignments`, with a placeholder for each service whose tmpfs was full.
+        """Return `assignments` with the services whose tmpfs was full disabled.
 
-        A service whose assignment has changed since the failure is not replaced.
+        Each such service is replaced by a placeholder, which has an error message instead of files.
+        A service is tried again once its files or settings change.
         """
         if not self._failed:
             return assignments

@@ -30,7 +30,11 @@ _MAX_VERSION: Final = 2**62
 async def receive_inventory(
     connection: AgentConnection, view: View, node_id: ids.NodeId, hello: wire.Hello, limit: int
 ) -> LostFiles:
-    """Return up to `limit` of the node's files that lack a receipt. Raises SessionExpired."""
+    """Ask an agent to list its files, and return those for which the store has no receipt.
+
+    At most `limit` such files are accepted. An older agent cannot be asked, so the versions in its
+    `hello` message are used instead. Raises SessionExpired if no complete list arrives in time.
+    """
     if wire.INVENTORY not in hello.capabilities:
         lost = LostFiles(node_id, can_retain=False)
         _add_part(lost, view, _files_in(hello), limit)
@@ -73,9 +77,10 @@ def _add_part(lost: LostFiles, view: View, reported: Iterable[wire.HeldFile], li
 
 
 def _files_in(hello: wire.Hello) -> Iterator[wire.HeldFile]:
-    """Yield a file for each version in an older agent's Hello.
+    """Build a list of files from the secret versions in an older agent's Hello message.
 
-    Release 0.2.0 sends the names of secrets but not of configs, and 0.1.0 sends no names.
+    Unknown fields are left empty. Agents of 0.2.0 send the names of secrets, but not of configs.
+    Agents of 0.1.0 send no names at all.
     """
     for key in hello.held:
         name = hello.names.get(key.secret_id, "")

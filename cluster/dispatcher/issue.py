@@ -54,10 +54,11 @@ class Issue:
     async def issue(
         self, node_id: NodeId, service: str, secret: str, recipient: Recipient
     ) -> Issued:
-        """Return the version of `secret` that is assigned to `service` on this node.
+        """Return the value of `secret` for `service` on a node, encrypted to `recipient`.
 
-        Raises PermissionDenied for everything that is not assigned, and Unavailable if the receipt
-        cannot be written.
+        The value is that of the version assigned to the node. Raises PermissionDenied unless the
+        service runs on the node and has that secret. Raises Unavailable if the receipt cannot be
+        written.
         """
         for _ in range(DECISIONS):
             begun = self.store.moment()
@@ -100,9 +101,10 @@ class Issue:
 
 
 def _list_other_services(view: View, node_id: NodeId, name: str) -> set[str]:
-    """Return the ids of the node's services other than the service called `name`.
+    """Return the ids of all services on the node except the one called `name`.
 
-    A request for `name` skips these services, so that their damaged records cannot make it fail.
+    When the node requests a value for `name`, these other services are not read. So a damaged
+    record of an unrelated service cannot make the request fail.
     """
     service_ids: set[str] = {task.service_id for task in delivery.running_tasks(view, node_id)}
     named = {service_id for service_id in service_ids if _has_name(view, service_id, name)}

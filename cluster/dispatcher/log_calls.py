@@ -31,9 +31,11 @@ class LogCalls:
     async def ask(
         self, connection: AgentConnection, service_id: ServiceId, tail: int, after_s: float | None
     ) -> wire.LogChunk:
-        """Request a service's log lines from the agent, and return them, truncated if too large.
+        """Ask the agent for up to `tail` lines of a service's output, and return them.
 
-        Raises Unavailable or SessionExpired.
+        To continue from an earlier response, pass its `cursor_s` as `after_s`. With None, the most
+        recent lines are returned. An oversized response is truncated. Raises Unavailable or
+        SessionExpired.
         """
         if len(self._waiting) >= PENDING:
             raise Unavailable("too many log requests wait for this node; try again")
@@ -76,7 +78,10 @@ class NodeLogs:
     async def fetch(
         self, node_id: NodeId, service_id: ServiceId, tail: int, after_s: float | None
     ) -> wire.LogChunk:
-        """Return lines of a service's output on a node. Raises Unavailable, SessionExpired."""
+        """Fetch up to `tail` lines of a service's output from a node.
+
+        See `LogCalls.ask` for `after_s`. Raises Unavailable, SessionExpired.
+        """
         sessions = self.presence.sessions_of(node_id)
         if not sessions:
             raise Unavailable("the node has no session on this manager; try again")
