@@ -61,10 +61,10 @@ class LostPolicies:
     def enforce(
         self, view: View, assigned: dict[str, ServiceAssignment]
     ) -> dict[str, ServiceAssignment]:
-        """Return `assigned`, with the lost signing policies added to its services.
+        """Return a node's assignments, with the signing policies that the store lost added back.
 
-        When an admin adds a lost team to the stored policy again, this object forgets that team.
-        From then on, the admin can remove the team in the usual way.
+        Once the store's own policy requires a team's signature again, this object stops adding that
+        requirement. An admin can then lift it in the usual way.
         """
         if not self.held:
             return assigned
@@ -100,8 +100,8 @@ def _find_missing_teams(view: View, policy: HeldPolicy) -> tuple[str, ...]:
 def _with_teams(view: View, service: ServiceAssignment, lost: HeldPolicy) -> ServiceAssignment:
     """Return a copy of `service` that also requires signatures from the teams in `lost`.
 
-    The restore may have lost signatures too. So the policy is marked as predating the restore,
-    which tells the agent not to wipe a volume just because a signature is missing.
+    The resulting policy is marked as older than the restore. The restore may have lost signatures
+    too, and the mark tells the agent not to wipe a volume merely because a signature is missing.
     """
     policy = service.signing or SigningPolicy(())
     added = sorted(set(lost.teams) - {entry.team for entry in policy.teams})

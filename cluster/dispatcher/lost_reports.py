@@ -91,10 +91,10 @@ class LostReports:
         return self._files.get(node_id)
 
     def list_unissued(self, node_id: str) -> list[LostVersion]:
-        """Return the versions without a receipt in a node's last report to this manager.
+        """Return the versions that a node has reported having, but for which no receipt exists.
 
-        The result is saved if the node is evicted, so it is limited to `MAX_EXPOSED` versions.
-        Versions of secrets that exist in the store come first.
+        An eviction of the node stores this list, so it is cut to `MAX_EXPOSED` versions. Versions
+        of secrets that the store knows have priority.
         """
         lost, secrets = self._files.get(node_id), self.store.view.secrets.rows
         versions = lost.list_unissued() if lost is not None else []
@@ -108,7 +108,10 @@ class LostReports:
         return status is not None and len(status.record.lost) >= lost_files.MAX_RECORDED
 
     def list_blocked_nodes(self) -> list[str]:
-        """Return the names of the admitted nodes to which this manager sends no manifest."""
+        """Return the names of admitted nodes whose updates are blocked to protect lost files.
+
+        Only nodes that reported to this manager are covered. See `LostFiles.blocks_manifests`.
+        """
         view = self.store.view
         nodes = (stored.record for stored in view.nodes.intact(frozenset(self._files)))
         return sorted(
@@ -166,7 +169,11 @@ class LostReports:
         return status
 
     async def record(self, lost: lost_files.LostFiles, session_id: str) -> None:
-        """Write the lost versions of a session's node, if they have changed."""
+        """Save the lost versions from a node's report (`lost`) in the node's status record.
+
+        Nothing is written if they are unchanged, or if `session_id` is no longer the node's
+        session.
+        """
 
         def decide(view: View) -> Write | None:
             stored = view.node_statuses.get_intact(lost.node_id)

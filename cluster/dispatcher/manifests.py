@@ -84,13 +84,11 @@ class _Known:
     """The secret version in each of a service's files, by file name; empty if unknown."""
 
     def lacks(self, target: str, key: VersionKey, primary: int) -> bool:
-        """Return whether delivering a version would be a change for the node.
+        """Return whether putting version `key` into the file `target` is a change for the node.
 
-        `key` identifies the version, `target` is the file's name, and `primary` is the number of
-        the secret's primary version.
-
-        A version that the node lacks is always a change. So is a rollback to a version that the
-        node already has, but in a different file.
+        It is if the node does not have that version. It is also a change if the file is being
+        rolled back to a version that the node has in another file. `primary`, the number of the
+        secret's primary version, is used to recognise that case.
         """
         if key not in self.versions:
             return True
@@ -109,9 +107,11 @@ def manifest_of(
     plan: Difference,
     sent: Assignments,
 ) -> Snapshot | Delta:
-    """Return a Snapshot of `desired`, or a Delta with the changes in `plan` since `sent`.
+    """Build the next manifest for a node: a full Snapshot, or a Delta with only the changes.
 
-    `revisions` is the pair (base revision, current revision). A base of None selects a Snapshot.
+    `desired` holds the assignments that the node should have, and `sent` those it was sent so far.
+    `plan` is the difference between them. `revisions` holds the revisions of the previous manifest
+    and of this manifest. If the first is None, the result is a Snapshot.
     """
     base, revision = revisions
     if base is None:
@@ -178,7 +178,10 @@ class AgentAbilities:
     """The abilities that an agent declares in its Hello. Adapts messages for an older agent."""
 
     is_blind: bool
-    """Whether the agent uses a service's uid and gid even if a local account has them."""
+    """Whether the agent accepts any uid and gid for a service, without checking them.
+
+    Such an older agent could run a service's commands as one of the node's real users.
+    """
     renders: bool
     """Whether the agent renders templates."""
     renews_early: bool = False
@@ -194,7 +197,11 @@ class AgentAbilities:
     def assigned(
         self, assignments: dict[str, ServiceAssignment], allowed: IdRange
     ) -> dict[str, ServiceAssignment]:
-        """Return the assignments in a form that is safe for this agent."""
+        """Return `assignments` without the features that this agent cannot handle safely.
+
+        For an older agent, services with templates are withheld. So are the commands of services
+        whose uid or gid is outside the range `allowed`.
+        """
         if not self.renders:
             assignments = {i: _without_templates(service) for i, service in assignments.items()}
         if not self.is_blind:
@@ -202,13 +209,14 @@ class AgentAbilities:
         return {i: _without_unsafe_ids(service, allowed) for i, service in assignments.items()}
 
     def acked(self, ack: Ack, sent: Mapping[str, ServiceAssignment]) -> Ack:
-        """Return a copy of `ack` with corrected results for services sent as placeholders.
+        """Return a copy of an agent's `ack`, with the errors caused by placeholders corrected.
 
-        A placeholder has an invalid uid on purpose, so the agent reports it as a failure. That
-        error is replaced by the real reason why the service was not delivered.
+        When a service cannot be delivered, the agent is sent a placeholder with an invalid uid, and
+        reports an error about that uid. The correction depends on why the placeholder was sent:
 
-        Two cases are not failures at all. If the service follows in a later manifest, its result is
-        removed. If its task has moved to another node, the error is cleared.
+        - The service was refused: the error is replaced by the real reason, taken from `sent`.
+        - The service will follow in a later manifest: its result is removed.
+        - The service's task has moved to another node: the error is cleared.
         """
         refused = {
             i: service.fault or _NO_ACCOUNTS for i, service in sent.items() if service.uid == _NO_ID
@@ -226,9 +234,10 @@ class AgentAbilities:
         return msgspec.structs.replace(ack, services=results)
 
     def reported(self, report: HealthReport, sent: Mapping[str, ServiceAssignment]) -> HealthReport:
-        """Return `report`, with an explanation added if the real health check was not run.
+        """Return an agent's health `report`, with a note if it comes from a dummy check.
 
-        An older agent gets a check that always succeeds if the service's uid or gid is unsafe.
+        If an older agent cannot safely run a service's health command, it is sent a command that
+        always succeeds. `sent` holds the assignments that the agent was sent.
         """
         service = sent.get(report.service_id)
         check = service.health if service is not None and self.is_blind else None
@@ -272,11 +281,13 @@ def _without_templates(service: ServiceAssignment) -> ServiceAssignment:
 
 
 def _without_unsafe_ids(service: ServiceAssignment, allowed: IdRange) -> ServiceAssignment:
-    """Return `service` without its commands if its uid or gid is outside the `allowed` range.
+    """Make `service` safe for an older agent, which does not check uids and gids.
 
-    An older agent would run the commands even if that id belongs to a local user. Such an agent
-    also cannot run a service under a named Unix account. That service gets an invalid uid, so that
-    the agent refuses it.
+    An id outside the range `allowed` might belong to a real user of the node. The returned copy
+    then has no commands, so that nothing runs as that user.
+
+    Such an agent cannot use named Unix accounts either. A service with an account gets an invalid
+    uid, which makes the agent refuse it.
     """
     if service.account:
         return msgspec.structs.replace(service, uid=_NO_ID)

@@ -56,7 +56,10 @@ class NodeAssignments:
         self._capacity = Capacity.of(hello)
         self._confined_files = ConfinedFiles()
         self._present: frozenset[str] | None = None
-        """The services of the last acked manifest; tracked only while signing policies exist."""
+        """The ids of the services that the agent last confirmed having, or None if unknown.
+
+        This is tracked only while the cluster has signing policies.
+        """
 
     def describe_agent(self, sent: Assignments) -> AgentFacts:
         """Return what the delivery rules need to know of this agent."""
@@ -83,16 +86,17 @@ class NodeAssignments:
         )
 
     def is_blocked(self) -> bool:
-        """Return whether manifests are withheld from the node, to protect its lost versions."""
+        """Return whether the node must get no updates, to protect files lost in a restore."""
         view = self._store.view
         return bool(self.lost.files) and self.lost.blocks_manifests(
             view, self._compute_unadapted(view)
         )
 
     def note_ack(self, sent: Assignments, *, is_last: bool) -> bool:
-        """Process an agent's ack, and return whether the assignments must be computed again.
+        """Note an agent's acknowledgement, and return whether to recompute its assignments.
 
-        Call this after the ack has been recorded in the receipts.
+        `sent` holds the assignments sent so far. `is_last` says whether the agent acknowledged the
+        latest manifest. Update the receipts before calling this.
         """
         is_due = is_last and self._confined_files.note_ack(sent)
         if not has_policies(self._store.view):

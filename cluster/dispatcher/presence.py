@@ -75,23 +75,24 @@ DOWN_AFTER_S: Final = 15.0
 SWEEP_S: Final = 2.0
 """The interval, in seconds, at which nodes' status records are compared with the open sessions."""
 SHOWN: Final = 3
-"""The maximum number of incarnations, and of node names for each, in a `status` warning.
+"""The length limit for the lists in the `status` warning about newer copies of the cluster.
 
-The warning appears when nodes report that a newer, restored copy of this cluster exists.
+Nodes can report that they have seen a newer, restored copy. The warning lists at most this many
+copies, and this many nodes for each.
 """
 URGENT_NODES: Final = 64
-"""The maximum number of nodes that a rotation or update may affect and still get priority.
+"""A rotation or update is delivered with priority if it affects at most this many nodes.
 
-A change with priority is delivered before larger changes, and before the files of new tasks.
+It then does not have to wait behind large changes, or behind the files of new tasks.
 """
 _FOR_ALL: Final = frozenset(
     {Kind.MANAGER, Kind.AUTHORITY, Kind.SIGNING_POLICY, Kind.IMAGE_SIGNATURE}
 )
-"""The kinds of record whose change wakes the sessions of all nodes.
+"""The record types that concern all nodes, so that any change wakes every session.
 
-Every agent needs the current addresses of the managers to fail over, and needs new certificates
-when a CA is replaced. A signing policy may apply on any node, because a node may still have a
-secret that no spec refers to any more.
+Every agent needs the managers' current addresses, and needs new certificates when a CA is replaced.
+Signing policies and signatures can matter on any node too: a node may still have a protected secret
+even though none of its services uses that secret any more.
 """
 
 
@@ -111,15 +112,15 @@ class Presence:
     _statuses: dict[str, NodeStatusRecord] = field(default_factory=dict)
     """The status record that each open session has written, by session id."""
     _doubted: dict[str, tuple[NodeStatusRecord, int]] = field(default_factory=dict)
-    """The open sessions whose node is recorded as down or as having another session.
+    """The sessions that are open here although the node's stored status says otherwise.
 
-    Maps a session id to (status record, message count when that record was first seen). If the
-    count grows, the session is alive and the record is wrong.
+    Each session id maps to that status, and to the number of messages received when the mismatch
+    was noticed. If another message arrives, the session is alive and the status must be corrected.
     """
     _later: dict[NodeId, Incarnation] = field(default_factory=dict)
-    """The incarnation reported by each node that claims to know a newer restore of the cluster.
+    """The nodes that claim to have seen a newer, restored copy of this cluster.
 
-    Each restore begins a new incarnation.
+    Each node's id maps to the incarnation of that copy.
     """
     acks: AckWatch = field(init=False)
     lost: LostReports = field(init=False)
@@ -226,11 +227,11 @@ class Presence:
         return any(session.assignments.lost.files for session in self._sessions.get(node_id, ()))
 
     def note_incarnation(self, node_id: NodeId, obeyed: Incarnation) -> None:
-        """Remember a node that reports a newer incarnation than this store has.
+        """Remember if a node has seen a newer incarnation of the store than this manager has.
 
-        `obeyed` is the reported incarnation. If it is newer, this cluster may have been replaced by
-        a restored copy. That is only shown by `strongroom status`: if the manager acted on it, one
-        lying node could stop the cluster.
+        `obeyed` is the incarnation that the node says it follows. If that is newer, a restored copy
+        may have replaced this cluster. The manager only warns about this in `strongroom status`. If
+        it took action, one lying node could stop the cluster.
         """
         if self.store.incarnation.supersedes(obeyed) or not is_id(obeyed.unique):
             self._later.pop(node_id, None)
@@ -239,9 +240,9 @@ class Presence:
             log.warning("node.later_incarnation", node_id=node_id, incarnation=str(obeyed))
 
     def later_incarnations(self) -> list[tuple[str, list[str]]]:
-        """Return the incarnations that nodes report and that are newer than this store's.
+        """Return (incarnation, node names) for each newer copy of the cluster that nodes report.
 
-        Only the `SHOWN` most often reported incarnations are returned, each with a few node names.
+        The most often reported copies come first. Both copies and names are limited to `SHOWN`.
         """
         names: dict[Incarnation, list[str]] = {}
         for node_id, incarnation in self._later.items():
@@ -282,9 +283,10 @@ class Presence:
         await self.store.update(decide)
 
     def _probe_older_sessions(self, before: Record | None, after: Record | None) -> None:
-        """Test whether a node's older sessions are alive after another agent connects as the node.
+        """Check for a cloned node when another agent process connects with a node's identity.
 
-        Each older session is asked for an ack.
+        `before` and `after` are the node's old and new status records. Each older session of the
+        node is asked for an acknowledgement. If one responds, two agents are running.
         """
         if not isinstance(after, NodeStatusRecord):
             return
@@ -318,10 +320,10 @@ class Presence:
                 await self.store.update(lambda view, gone=status: _without_rival(view, gone))  # type: ignore[misc]  # mypy cannot infer a lambda with a default
 
     async def record_image_checks(self) -> None:
-        """Fill in `checks_images` in the status of each connected node that lacks the field.
+        """Store whether each connected agent can verify images, where that is not stored yet.
 
-        The field can be stored only after `strongroom upgrade finish` has raised the store's format
-        to 3, so sessions that opened earlier did not write it.
+        The field for this, `checks_images`, exists only from store format 3 on. So it is missing
+        for nodes that connected before `strongroom upgrade finish` was run.
         """
         if self.store.view.format < FORMAT_3:
             return
@@ -348,10 +350,10 @@ class Presence:
                 log.warning("presence.sweep_postponed", code=error.code)
 
     async def _correct_statuses(self) -> None:
-        """Correct the status of connected nodes recorded as down or as having another session.
+        """Correct the stored status of nodes that are connected here but not recorded as such.
 
-        A status is corrected only after the agent sends another message. An open connection alone
-        proves nothing, because the agent may have lost the connection and moved to another manager.
+        An open connection is not enough proof, because the agent may have abandoned it and moved to
+        another manager. So a status is corrected only after the agent has sent another message.
         """
         earlier, self._doubted = self._doubted, {}
         confirmed = []
@@ -432,10 +434,11 @@ def _digest(agent: tuple[object, ...]) -> str:
 async def mark_down(
     store: SealedStore, gone: NodeStatusRecord, clock: Clock, guards: tuple[Compare, ...] = ()
 ) -> None:
-    """Record that a node is down, unless it has opened a new session.
+    """Record that a node is down, unless it has reconnected in the meantime.
 
-    `gone` is the node's status record with the session that ended. Session ids are compared as well
-    as manager ids, because a node may reconnect to the same manager.
+    `gone` is the node's status from the session that ended. Nothing is written if the stored status
+    now names another session, even at the same manager. `guards` are extra conditions for the
+    transaction.
     """
 
     def decide(view: View) -> Write | None:
