@@ -58,7 +58,8 @@ class PageClient:
     def send_if_permitted(self, what: str, request: ApiRequest[R]) -> R | None:
         """Send `request` and return the response, or None if permission is denied.
 
-        `what` names the page section that needs the data. On denial, it is added to `self.hidden`.
+        `what` names the requested data, so that the page can tell the operator which data is
+        hidden.
         """
         try:
             return self.send(request)

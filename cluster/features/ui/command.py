@@ -54,8 +54,9 @@ def _port(text: str) -> int:
 def default_place(environment: Mapping[str, str]) -> tuple[str, int]:
     """Return the default `(address, port)` on which the web UI listens.
 
-    They come from the variables STRONGROOM_UI_LISTEN and STRONGROOM_UI_PORT. These are useful in a
-    container, where another command may start the UI. Raises InvalidRequest if the port is invalid.
+    They come from STRONGROOM_UI_LISTEN and STRONGROOM_UI_PORT. A container sets these variables
+    because, unlike flags, they also apply when another command starts the UI. Raises InvalidRequest
+    if the port is invalid.
     """
     try:
         port = _port(environment.get("STRONGROOM_UI_PORT") or "0")

@@ -56,10 +56,10 @@ class Commands:
         return [line for text in dict.fromkeys(found) if (line := self.offered(text))]
 
     def offered(self, line: str) -> str | None:
-        """Return the command `line` ready for copying, or None if it is unsafe or incomplete.
+        """Prepare a shell command from a manager's message for the user to copy.
 
-        `line` comes from a manager's message, which can include untrusted text from a node, a hook
-        or the page's URL.
+        Returns None if the command is unsafe or incomplete. It cannot be trusted, because the
+        message may quote a node, a hook or the page's URL.
         """
         is_safe = _PLAIN.fullmatch(line) and not _HARMFUL.search(line)
         return self.for_context(line) if is_safe and not _INCOMPLETE.fullmatch(line) else None

@@ -13,10 +13,7 @@ RETENTION_DAYS: Final = 90
 
 _GONE: Final = frozenset({"evicted", "removed"})
 _ORDER: Final = ("may have", "sent", "mounted", "superseded", "dropped")
-"""The order in which a node's versions of a secret are listed, by delivery state.
-
-`state_of` explains the states.
-"""
+"""The states of a secret's delivery to a node, in display order. See `state_of`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +47,8 @@ def moment(at: str) -> str | None:
 def known_at(receipts: Iterable[Receipt], at: str | None) -> list[Receipt]:
     """Return `receipts` as they were at the time `at`, or unchanged if `at` is None.
 
-    Receipts created after `at` are omitted, and later acknowledgement and drop times are cleared.
+    Later events are left out. For example, a version that a node deleted after `at` still appears
+    as present.
     """
     if at is None:
         return list(receipts)
@@ -66,7 +64,7 @@ def known_at(receipts: Iterable[Receipt], at: str | None) -> list[Receipt]:
 
 
 def state_of(receipt: Receipt, newest_confirmed: int) -> str:
-    """Return the state of the delivery in `receipt`, which is the first of these to apply.
+    """Return the state of the delivery in `receipt`. The first matching state applies.
 
     - `dropped`: the node has deleted the version.
     - `may have`: the node was evicted or removed, and may still have the version.
@@ -74,8 +72,8 @@ def state_of(receipt: Receipt, newest_confirmed: int) -> str:
     - `superseded`: the node has acknowledged a newer version.
     - `mounted`: the version is in use.
 
-    `newest_confirmed` is the highest version number that the node has acknowledged for the same
-    secret and service, or 0.
+    `newest_confirmed` is the secret's newest version that this node has acknowledged for this
+    service. It is 0 if there is none.
     """
     if receipt.get("dropped_at"):
         return "dropped"
@@ -97,9 +95,9 @@ def with_states(receipts: Sequence[Receipt]) -> list[ReceiptWithState]:
 
 
 def by_node(receipts: Sequence[Receipt]) -> dict[str, list[Delivery]]:
-    """Map each node's name to the versions that it holds, given one secret's receipts.
+    """Return the versions of one secret that each node has, keyed by node name.
 
-    If a node has deleted all of its versions, only the newest of them is listed.
+    If a node has no version left, its list shows the newest version that it deleted.
     """
     found: dict[str, set[Delivery]] = {}
     for row in with_states(receipts):

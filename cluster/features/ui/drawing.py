@@ -28,10 +28,10 @@ LOCKED: Final = "down or locked"
 ALONE: Final = "waits for others"
 MOST_COLUMNS: Final = 4
 LINES: Final = (6, 8, 10, 13, 16, 20, 26)
-"""The diagram heights, in lines of text, for which the CSS defines a font size.
+"""The possible heights of the cluster diagram, in lines of text.
 
-The total height of the rows of nodes is rounded up to one of these. A taller diagram gets a smaller
-font. The tallest fills a 1080-pixel screen.
+The actual height is rounded up to one of these, because the CSS has a font size for each. A taller
+diagram gets a smaller font. The tallest fills a 1080-pixel screen.
 """
 HEADING_LINES: Final = 2
 NOT_GIVEN_LINES: Final = 3
@@ -86,8 +86,8 @@ class Service(NamedTuple):
     def notable(self) -> SentVersion | None:
         """The secret version to display if the diagram has room for only one per service.
 
-        If the service has the secret that the user highlighted, that secret is displayed. Otherwise
-        it is the first version that the node has not acknowledged, or None.
+        The secret that the user highlighted comes first. The second choice is a version that is
+        still being delivered. None means that the service has neither.
         """
         return self.chosen or next((sent for sent in self.secrets if not sent["confirmed"]), None)
 
@@ -121,9 +121,10 @@ class Group(NamedTuple):
     width: int
     height: int
     squares: Mapping[str, str]
-    """The grid's squares as SVG paths, keyed by the state of the nodes that they stand for.
+    """The SVG paths that draw each node as a square, with one path per delivery state.
 
-    A node either has the newest change to a secret, is waiting for it, or does not need it.
+    The state says whether a node has received the latest secret change. Nodes that do not need the
+    change have a state of their own.
     """
 
 

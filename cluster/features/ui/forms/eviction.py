@@ -32,9 +32,9 @@ def _state(exposure: api.NodeExposure) -> str:
 
 
 def _request_exposure(entries: form.Entries) -> ApiRequest[api.NodeExposure]:
-    """Build the API request that asks which secrets a node has received.
+    """Build the API request for the secrets that the form's node has received.
 
-    The node's name comes from the form. The individual deliveries are not requested.
+    The response omits the history of when each secret was delivered.
     """
     return api.show_node_exposure(check_name(entries.text("node")), max_bytes=0)
 

@@ -34,8 +34,9 @@ class FieldError(errors.InvalidRequest):
 def beside(name: str, *kinds: type[errors.ClusterError], about: str = "") -> Iterator[None]:
     """Make errors from the `with` block appear beside the form field called `name`.
 
-    They are re-raised as FieldError. This applies only to the exception types in `kinds` (by
-    default InvalidRequest), and only if the message contains the text in `about`.
+    Matching errors are re-raised as FieldError. `kinds` gives the exception types to match
+    (default: InvalidRequest). If `about` is given, the message must also contain that text.
+    MalformedMessage never matches, because the user's input does not cause it.
     """
     try:
         yield
@@ -160,10 +161,10 @@ class Form(NamedTuple):
     tab: str
     """The URL path of the navigation tab that this form belongs to, such as `/nodes`."""
     view: Callable[[PageClient, Offers, Entries], dict[str, object]]
-    """A function that returns the variables for the form's template.
+    """A function that returns the variables for the form's Jinja template.
 
-    The variable `defaults` holds the initial field values. The variable `seen` is a fingerprint of
-    the object being edited, with which `submit` detects concurrent changes.
+    Two variables are special. `defaults` holds the initial field values. `seen` is a fingerprint of
+    the edited object, and lets `submit` detect concurrent changes.
     """
     words: Callable[[Entries], list[str]]
     """A function that returns the arguments of the `strongroom` command equivalent to the form.

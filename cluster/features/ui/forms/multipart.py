@@ -15,8 +15,8 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 BODY_LIMIT: Final = 3 * VALUE_LIMIT + 65_536
 """The maximum size of a submitted form, in bytes.
 
-The limit allows for a secret in a text field (which can double in size when the browser converts LF
-to CRLF), a secret in an uploaded file, and the remaining fields.
+A form can contain both a typed secret and an uploaded secret. The typed secret can double in size,
+because the browser converts LF to CRLF.
 """
 MOST_PARTS: Final = 300
 VALUE_FIELDS: Final = frozenset({"value", "file"})

@@ -16,8 +16,8 @@ _LEVELS: Final = ("none", "view", "use", "control")
 _BY_ROLE: Final = frozenset({"admin", "deployer"})
 """The roles that let an operator change secrets and services without a team's grant.
 
-The web UI offers these operators editing forms for every secret and service that they can see. A
-deployer is really limited to certain labels, but the UI has no way to ask which.
+The web UI lets these operators try to edit every secret and service that they see. A manager may
+still refuse a deployer, because the UI cannot find out which labels the deployer is limited to.
 """
 
 
@@ -52,7 +52,7 @@ class Offers:
     def is_admin(self) -> bool:
         """Return whether the operator is an admin.
 
-        Only admins may evict nodes or choose a secret value that will be passed to a hook.
+        Only admins may evict nodes. If a secret has a hook, only admins may supply its value.
         """
         self._refresh()
         return self._role == "admin"
@@ -65,8 +65,8 @@ class Offers:
     def suggested_label(self) -> str:
         """Return the default label for a secret or service that the operator creates.
 
-        If the operator's teams grant `control` access on exactly one label, that label is returned.
-        Otherwise the result is "".
+        A team member must use a label on which the team has `control` access. The result is ""
+        unless there is exactly one such label.
         """
         labels = self.controlled_labels()
         return labels[0] if len(labels) == 1 else ""
@@ -91,10 +91,10 @@ class Offers:
 
 
 def _granted(found: Sequence[teams.Team], operator: str) -> dict[str, int]:
-    """Map each label to the highest access level that the teams in `found` give `operator`.
+    """Return the operator's highest access level for each label, given the teams in `found`.
 
-    The web UI does not know the operator's sign-on groups, so it assumes that the operator is in
-    every group that a team lists.
+    The result can be too generous. Teams can include sign-on groups, and the web UI does not know
+    the operator's groups. It assumes that the operator belongs to all of them.
     """
     grants: dict[str, int] = {}
     for team in found:

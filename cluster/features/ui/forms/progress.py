@@ -64,8 +64,8 @@ def progress_of(client: PageClient, outcome: Outcome) -> dict[str, object]:
 def describe_rollout(rollout: RolloutProgress, reached: str = "arrived on") -> Line:
     """Return a status message for a rollout, such as "arrived on 2 of 3 nodes so far".
 
-    `reached` gives the words before the node count. If the rollout is paused, the message says how
-    to continue.
+    `reached` replaces the words "arrived on". For a paused rollout, the message says how to
+    continue, unless a program failed after the delivery.
     """
     total, nodes = rollout["total"], rollout_report.describe_reach(rollout)
     state, reason = rollout.get("state", "finished"), rollout.get("reason")

@@ -5,8 +5,8 @@
     GET  /edit/NAME?again=ID   the form with its error, refilled except for the secret value
     GET  /edit/done/ID         the outcome, with the live progress of the rollout
 
-A POST is redirected even if it fails. If a browser displayed the response to the POST itself, it
-would save the request body, including the secret value, in its history and session files.
+Even a failed POST is redirected. Without the redirect, the browser would save the submitted secret
+value in its history and session files.
 
 The request id makes a double click harmless: the second request waits for the first and gets the
 same outcome. Outcomes and errors are stored only in memory, and never contain a secret value.
@@ -202,8 +202,8 @@ class Forms:
     def _submit(self, form: Form, parts: Parts) -> Outcome | FieldError:
         """Process a form submission, and return its outcome or error.
 
-        An error is copied into a new FieldError, because the original exception's traceback would
-        hold a reference to the secret value.
+        The returned error is a copy without a traceback. A traceback would keep the secret value in
+        memory.
         """
         if parts.cut_at in VALUE_FIELDS:
             return FieldError(parts.cut_at, PayloadTooLarge().message)

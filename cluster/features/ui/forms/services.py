@@ -1,7 +1,7 @@
-"""The web forms that create, roll back and remove services, and attach and detach secrets.
+"""The web forms for services: create, roll back, remove, attach a secret, detach a secret.
 
-An update is based on the service's settings at the time of submission, and succeeds only if those
-settings are still current. It therefore never overwrites another operator's concurrent change.
+An update reads the service's settings when the form is submitted. It fails if they change before it
+is stored, so it never overwrites another operator's change.
 """
 
 from collections.abc import Sequence
@@ -136,10 +136,9 @@ def _attach_view(client: PageClient, offers: Offers, entries: form.Entries) -> d
 
 
 def _occupant(service: api.Service, entries: form.Entries) -> Reference | None:
-    """Return the service's secret that already occupies the file name entered in the form.
+    """Check whether the service already has a secret under the form's file name.
 
-    The result is the reference from the service's settings, or None if no secret has that file
-    name.
+    Returns the service's reference to that secret, or None.
     """
     target = entries.text("target") or entries.text("secret")
     references = service["spec"]["references"]

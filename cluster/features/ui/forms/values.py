@@ -12,10 +12,7 @@ from strongroom.cluster.protocol.errors import PayloadTooLarge
 from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 SCHEDULE: Final = "schedule"
-"""A choice in the form's list of value generators.
-
-It selects whichever generator the secret's scheduled rotations use.
-"""
+"""The form option that means "generate the value as a scheduled rotation would"."""
 _WITH_LENGTH: Final = frozenset({"password", "hex", "rsa"})
 
 
@@ -49,10 +46,10 @@ def length_of(entries: Entries) -> int | None:
 
 
 def value_words(entries: Entries) -> list[str]:
-    """Return the arguments that supply the value in the command equivalent to this form.
+    """Return the command-line arguments that say where the secret's value comes from.
 
-    For a typed or uploaded value, the result is `["FILE"]`. For a generated value, it is, for
-    example, `["--generate", "password"]`.
+    They are part of the `strongroom` command that the form displays. Examples are `["FILE"]` and
+    `["--generate", "password"]`.
     """
     if not is_generated(entries):
         return ["FILE"]
