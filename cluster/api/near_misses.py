@@ -18,10 +18,10 @@ _STEMS: Final = {"confine": "confin", "canary": "canar"}
 An unknown parameter counts as a misspelling if it contains a stem, as `confined` and `canaries` do.
 """
 _SIMILARITY: Final = 0.82
-"""The minimum difflib ratio at which an unknown parameter counts as a misspelling.
+"""How similar an unknown parameter must be to `confine` or `canary` to count as a typo.
 
-A name with one wrong, missing, extra or swapped letter reaches this ratio. `config` and `confirm`
-do not count as misspellings of `confine`.
+The number is a difflib ratio. It catches a one-letter slip such as `confne`, but not `config` or
+`confirm`.
 """
 
 
@@ -37,8 +37,8 @@ def restrictions_of(operation: Operation[..., object]) -> list[str]:
 def refuse_near_misses(operation: Operation[..., object], sent: Iterable[str]) -> None:
     """Raise InvalidRequest if a query parameter looks like a typo of `confine` or `canary`.
 
-    `sent` holds the names of the request's query parameters. Each of the two words is checked only
-    if `operation` accepts it.
+    `sent` holds the names of the request's query parameters. A typo is ignored if `operation` would
+    not accept the correct name either.
     """
     unknown = [name.lower() for name in sent if name not in operation.types]
     for right in restrictions_of(operation) if unknown else ():

@@ -1,9 +1,8 @@
 """Authenticates connections by their TLS client certificates, and closes them on expiry.
 
 TLS checks a certificate only in the handshake, but an agent's connection stays open for days. So a
-registry tracks every authenticated connection, and closes the connection when the certificate
-expires or the certificate's owner is removed. The registry also limits how many connections one
-peer may have.
+registry tracks every authenticated connection. It closes a connection when the certificate stops
+being valid, for example because its owner was removed. It also limits the connections per peer.
 
 This module is the API's only source of client identities. No HTTP header is trusted to identify a
 client. Rights are checked for each request, in `control.callers` and `control.policy`.
@@ -45,9 +44,10 @@ CONNECTIONS_PER_PEER: Final = 128
 Without this limit, one peer could take all file descriptors.
 """
 OTHER_DESCRIPTORS: Final = 2_048
-"""The number of file descriptors that authenticated connections cannot use.
+"""The number of file descriptors that authenticated connections must leave free.
 
-They are reserved for TLS handshakes, anonymous connections, the storage engine and files.
+TLS handshakes, anonymous connections, the storage engine and files need them. At most half of the
+process's descriptors are reserved in this way.
 """
 RESERVED_CONNECTIONS: Final = 256
 """The number of connection slots that are reserved for operators and managers.
@@ -73,9 +73,9 @@ def is_preferred(caller: Caller) -> bool:
 
 
 def caller_identity(scope: Mapping[str, Any]) -> tuple[str, bool] | None:
-    """Return the client's SPIFFE id, and whether the client is an operator or a manager.
+    """Return the client's SPIFFE id, and whether the client has priority under load.
 
-    Return None if there is no client certificate. The result is cached for each connection.
+    Operators and managers have priority. Returns None if the client sent no certificate.
     """
     known: tuple[str, bool] | None = scope.get("state", {}).get(_WHO)
     return known or _identify(caller_of(scope))
@@ -86,10 +86,9 @@ def _identify(caller: Caller | None) -> tuple[str, bool] | None:
 
 
 def connection_places() -> FairSlots:
-    """Return the pool of slots ("places") that limits authenticated connections.
+    """Return a new pool of slots, from which each authenticated connection takes one.
 
-    Each open connection takes one slot. The number of slots depends on how many files this process
-    may open.
+    The size of the pool depends on how many files this process may open.
     """
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     total = max(descriptors - OTHER_DESCRIPTORS, descriptors // 2)
@@ -152,9 +151,8 @@ class ConnectionRegistry:
     def admit(self, transport: asyncio.Transport) -> Caller | None:
         """Register a new connection, and return its authenticated client, or None if anonymous.
 
-        Raises Unauthenticated if the client's certificate has expired or belongs to another trust
-        domain, even though TLS accepted it. Raises TooManyRequests if the client has too many
-        connections.
+        Raises Unauthenticated if the client's certificate has expired or belongs to another
+        cluster. Raises TooManyRequests if a connection limit has been reached.
         """
         connection = transport.get_extra_info("ssl_object")
         der = connection.getpeercert(True) if isinstance(connection, _TLS_ENDS) else None
@@ -221,11 +219,10 @@ class ConnectionRegistry:
         self._anonymous[transport] = address
 
     def _has_room(self, address: str) -> bool:
-        """Return whether `address` may open one more unauthenticated connection.
+        """Return whether the IP address may open one more anonymous connection.
 
-        If the total limit is reached, this method tries to make room. It finds the address with the
-        most connections. If that address has at least two more than `address`, its oldest
-        connection is closed.
+        At the overall limit, the busiest address loses its oldest connection to make room. But if
+        `address` is nearly as busy itself, nothing is closed and the result is False.
         """
         if len(self._anonymous) < MAX_ANONYMOUS_CONNECTIONS:
             return True
@@ -315,8 +312,8 @@ def peer_protocols(
 ) -> tuple[type[PeerHttpProtocol], type[PeerWebSocketProtocol]]:
     """Return HTTP and WebSocket protocol classes that track their connections in `registry`.
 
-    Pass the classes to uvicorn as `http=` and `ws=`. uvicorn creates the instances itself, so
-    `registry` and the `count_refused` callback are stored as class attributes.
+    Pass the classes to uvicorn as `http=` and `ws=`. `count_refused` counts refused clients in the
+    metrics. Both arguments become class attributes, because uvicorn creates the instances.
     """
     own = {"registry": registry, "count_refused": staticmethod(count_refused)}
     http = type("BoundPeerHttpProtocol", (PeerHttpProtocol,), own)

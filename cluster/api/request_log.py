@@ -34,9 +34,9 @@ REQUEST_ID: Final = "strongroom.request_id"
 """The key under which the request id is stored in the ASGI scope."""
 _HEADER: Final = REQUEST_ID_HEADER.encode()
 RENEW: Final = "strongroom.renew"
-"""The key of a boolean in a request's ASGI scope: must the client renew its certificate?
+"""The ASGI scope key that marks a request whose client must renew its certificate early.
 
-If the value is true, a response header asks the client to renew the certificate early.
+The response then has a header that asks the client to do so.
 """
 _RENEW_HEADER: Final = b"strongroom-renew"
 MANAGERS: Final = "strongroom.managers"
@@ -58,10 +58,10 @@ class RequestCounters:
         """
 
     def refusing(self, _listener: str, _reasons: Iterable[str], /) -> Callable[[str], None]:
-        """Return a callback that counts refused connections and requests in the metrics.
+        """Return a callback that an HTTP server calls each time it refuses a client.
 
-        The arguments are the name of an HTTP server and all possible reasons for a refusal. That
-        server calls the callback with the reason each time it refuses a client.
+        The callback takes the reason, and counts it in the metrics. `_listener` is the server's
+        name. `_reasons` lists all possible reasons.
         """
         return lambda _reason: None
 

@@ -53,8 +53,8 @@ class Membership(Protocol):
     async def add_learner(self, principal: Principal, body: LearnerRequest) -> EngineMembers:
         """Add the calling manager to etcd as a learner, which is a member that cannot vote yet.
 
-        Returns all members of etcd. `body.fresh` is true if the calling manager has no etcd data on
-        disk. That can also happen to an existing member that has lost its data.
+        Returns all members of etcd. `body.fresh` means that the caller has no etcd data: it is new,
+        or it has lost its data.
         """
         ...
 

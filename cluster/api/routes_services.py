@@ -17,10 +17,9 @@ from strongroom.cluster.protocol.api import rollouts as rollouts_api
 from strongroom.cluster.protocol.api import services as api
 
 PAUSE_PER_TASK_S: Final = 1e-4
-"""The pause between two progress checks of a rollout, per task in that rollout.
+"""The time that each task adds to the pause between two progress checks of a rollout.
 
-The checks run while a client waits for the rollout. With 1,000 tasks, the pause is 0.1 s, which is
-about six times as long as one check takes.
+With this value, the pause is about six times as long as a check.
 """
 
 
@@ -97,7 +96,7 @@ def rollout_routes(edge: Edge, requests: Requests) -> Router:
 def _rest_s(progress: rollouts_api.RolloutProgress) -> float:
     """Return how long a long poll waits before it checks a rollout's progress again.
 
-    Without a pause, every node's report would trigger a check. A check takes longer if the rollout
-    has more tasks, so the pause grows with the number of tasks too.
+    Without a pause, every report from a node would trigger a check. A larger rollout gets a longer
+    pause, because it costs more to check.
     """
     return PAUSE_PER_TASK_S * progress["total"]

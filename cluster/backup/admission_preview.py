@@ -4,8 +4,8 @@ A restored store lacks the latest changes. For example, it might not know that a
 to certain nodes. Admitting a node could then deliver that secret by mistake, which cannot be
 undone. So the operator sees a preview first.
 
-The preview lists the files that a node's tasks need and that the node does not have yet. Tasks that
-could be placed on the node count too. In case of doubt, a file is listed. This module does no I/O.
+The preview covers the node's tasks, and also tasks that could be placed there. In case of doubt, a
+file is listed. This module does no I/O.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -35,8 +35,8 @@ def list_new_deliveries(
 ) -> list[NewDelivery]:
     """Return the new files that nodes would get if they were admitted after a restore.
 
-    The result has one row per node and service. `get_report` takes a node id, and returns the files
-    that the node says it has, or None if the node has not reported yet.
+    Each row lists the new files of one service on one node. `get_report(node_id)` returns the files
+    that the node already has, or None if it has not reported them yet.
     """
     nodes = [stored.record for stored in view.nodes.intact() if stored.record.waits]
     if not nodes:

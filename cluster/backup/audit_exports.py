@@ -52,9 +52,9 @@ def list_exports(directory: Path) -> list[Export]:
 
 
 def find_first_gap(exports: Iterable[Export], after: int = 0) -> int:
-    """Return the lowest export number above `after` that is missing from `exports`.
+    """Return the number of the first audit export that is missing from `exports`.
 
-    Exports are numbered consecutively. Given exports 1, 2 and 4, the result is 3.
+    Given exports 1, 2 and 4, the result is 3. Only numbers above `after` are considered.
     """
     numbers = {export.number for export in exports}
     number = after + 1

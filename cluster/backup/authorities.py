@@ -1,4 +1,4 @@
-"""Loads from a backup the CA that signs a restored manager's first certificate.
+"""Loads the control CA from a backup, to sign a restored manager's first certificate.
 
 The certificate is needed before the restored store can be opened.
 """
