@@ -1,8 +1,10 @@
 """The API types for a service's spec: `ServiceDraft` in requests, `ServiceSpec` in responses.
 
-A client changes a service by reading the spec, editing it and sending it back. So each field of
-`ServiceSpec` is also a field of `ServiceDraft`. The spec might go back to an older manager, which
-refuses unknown fields. Responses therefore omit newer fields unless they are set.
+To change a service, a client reads the spec, edits it and sends it back. So each field of
+`ServiceSpec` is also a field of `ServiceDraft`.
+
+The client might send the spec to a manager of an older release, which refuses unknown fields. So a
+response includes a recently added field only if that field is set.
 """
 
 from collections.abc import Mapping, Sequence
@@ -34,10 +36,9 @@ class ReferenceDraft(Body):
     If null, the node's own lease duration applies.
     """
     previous: bool = False
-    """Whether the service also gets the secret's previous version, in a second file.
+    """Whether the service also gets the secret's previous version, while that is still valid.
 
-    The second file's name is `target` plus `.previous`. The file contains the previous version only
-    while that version is still valid.
+    The previous version is in a second file. If `target` is `db`, that file is `db.previous`.
     """
     config: bool = False
     """True if `source` names a config, false if it names a secret."""
@@ -47,7 +48,10 @@ class OnChangeDraft(Body):
     """How the agent notifies a service of a changed file: a signal or a command."""
 
     signal: str = ""
-    """The signal, such as "HUP" or "USR1", to send to the process that `exec` started."""
+    """The signal to send when a file changes, such as "HUP" or "USR1".
+
+    It goes to the program that runs under `strongroom-agent exec`.
+    """
     command: Sequence[str] = ()
     """The command to run when a file changes. It runs with the service's uid and gid."""
     timeout_s: float = 10.0

@@ -1,7 +1,7 @@
-"""API operations on services and their tasks and logs.
+"""API operations on services, their tasks and their logs.
 
-They also manage the range of uids and gids for services, and the reserved names of removed
-services.
+Further operations manage the range from which services get their uids and gids. Others manage the
+names that stay reserved after a service is removed.
 """
 
 from collections.abc import Sequence
@@ -126,7 +126,7 @@ class Task(TaskHealth):
     placed_at: NotRequired[str]
     """When the task was placed on its node.
 
-    Present only for a task that has ended. The field `since` is then the time when the task ended.
+    Only an ended task has this field. Such a task ran from `placed_at` until the time in `since`.
     """
     spec_number: int | None
     """The number of the latest service spec that the task's node has applied."""
@@ -166,7 +166,10 @@ class LogLine(TypedDict):
 
 
 class NodeElsewhere(TypedDict):
-    """A node whose logs are missing because it is not connected to the responding manager."""
+    """A node whose logs are missing from the response.
+
+    A manager can fetch logs only from the nodes that are connected to it. This node is not.
+    """
 
     node: str
     manager: str
@@ -201,10 +204,10 @@ class ServiceIds(Written):
 
 
 class ReservedName(TypedDict):
-    """The name of a removed service, reserved so that other teams cannot take it.
+    """The name of a removed service, which stays reserved for the service's owners.
 
-    `labels` come from the removed service. Only operators with rights to these labels may reuse the
-    name.
+    `labels` are the labels that the service had. An operator needs rights to these labels to reuse
+    the name.
     """
 
     name: str
@@ -220,7 +223,7 @@ class ReservedNameList(Page):
 
 
 class NameReleased(Written):
-    """The response to releasing a removed service's name, so that any operator can reuse it."""
+    """The response to freeing a reserved service name. Any operator can now use the name."""
 
     name: str
 
@@ -258,8 +261,8 @@ def roll_back_service(name: str) -> ServiceChanged:
 def remove_service(name: str, *, keep_name: bool = True) -> ServiceRemoved:
     """Remove a service and its tasks.
 
-    Unless `keep_name` is false, the name stays reserved for operators with rights to the service's
-    labels.
+    The name stays reserved: only operators with rights to the service's labels can reuse it. Set
+    `keep_name` to false to free the name.
     """
 
 
@@ -267,9 +270,12 @@ def remove_service(name: str, *, keep_name: bool = True) -> ServiceRemoved:
 def list_tasks(name: str) -> TaskList:
     """List a service's tasks.
 
-    For each file of a task, the response shows the desired version, the mounted version, and when
-    that version was mounted. It also shows why recent tasks ended, why tasks could not be placed on
-    a node, and which containers are waiting for the service's files.
+    The response also shows:
+
+    - for each file, the desired version, the mounted version and the time of mounting
+    - why recent tasks ended
+    - why tasks could not be placed on a node
+    - which containers are waiting for the service's files
     """
 
 
@@ -284,9 +290,10 @@ def read_logs(
 ) -> Logs:
     """Show the last lines that a service printed under `strongroom-agent exec`.
 
-    The lines come only from nodes connected to the responding manager. The response's `elsewhere`
-    lists the service's other nodes and their managers. With `after` (NODE_ID:CURSOR from an earlier
-    response), only newer lines are shown. Managers do not store the lines.
+    Managers do not store the lines. The responding manager fetches them from the nodes that are
+    connected to it. The service's remaining nodes are listed in `elsewhere`, with their managers.
+
+    To get only new lines, pass each cursor from the last response as `after=NODE_ID:CURSOR`.
     """
 
 

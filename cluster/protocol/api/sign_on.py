@@ -16,14 +16,14 @@ _PKCE: Final = Bounds(pattern="^[A-Za-z0-9._~-]{43,128}$")
 class SignOnDraft(Body):
     """A request to configure an OpenID Connect identity provider for single sign-on.
 
-    `authorities` has the CA certificates (PEM) for verifying the provider's server. By default,
-    each machine uses its system's CA certificates. `scopes` lists the OAuth scopes to request. By
-    default, they are chosen from those that the provider supports. No response ever contains
-    `client_secret`.
+    - `authorities`: the CA certificates (PEM) that verify the provider's server. By default, each
+      machine uses its system's CA certificates.
+    - `scopes`: the OAuth scopes to request. The default depends on what the provider supports.
+    - `required_groups`: if not empty, a user must be in one of these groups.
+    - `required_domains`: if not empty, a user needs a verified email address in one of these
+      domains.
 
-    Two optional lists limit who may log in. The user must be in one of the `required_groups`, and
-    must have a verified email address in one of the `required_domains`. An empty list sets no
-    limit.
+    No response ever contains `client_secret`.
     """
 
     issuer: str
@@ -67,11 +67,12 @@ class DeviceLogin(Body):
 
 
 class CodeLogin(Body):
-    """A request to exchange an OAuth authorisation code or device code for a certificate.
+    """A request to exchange an OAuth code for an operator certificate.
 
-    `csr` is the user's certificate signing request, and `code_verifier` is the PKCE verifier. For
-    an authorisation code, `port` is the port of the redirect URI. For a device code, `port` is
-    null.
+    `csr` is the user's certificate signing request. `code_verifier` is the PKCE verifier.
+
+    If `code` is an authorisation code, set `port` to the port of the redirect URI. If it is a
+    device code, leave `port` null.
     """
 
     csr: bytes
@@ -133,8 +134,8 @@ class RemovedSignOn(Written):
 class AdmittedOperator(Written):
     """The response to allowing an operator to sign on again.
 
-    If the request transferred the operator's account, `handed_to` says in words who gets it, such
-    as "the next person who signs on with this name".
+    The request can also transfer the operator's account to a new identity. `handed_to` then
+    describes the new owner, such as "the next person who signs on with this name".
     """
 
     name: str
@@ -173,7 +174,7 @@ class DeviceCode(TypedDict):
 class LoginEnrolment(OperatorEnrolment):
     """The response to a successful sign-on: the user's certificate, groups and teams.
 
-    If `groups` may be incomplete, `warning` gives the reason.
+    The manager cannot always learn all of the user's groups. `warning` then says why.
     """
 
     groups: list[str]
@@ -214,10 +215,12 @@ def remove_sign_on() -> RemovedSignOn:
 def admit_operator(name: str, *, subject: str = "") -> AdmittedOperator:
     """Let a removed operator sign on again, or transfer an operator to a new identity.
 
-    The cluster recognizes a person by their *subject*: their id at the identity provider. That id
-    can change when the provider or the client id changes. To give the person their account back,
-    pass the new id as `subject`. Without `subject`, the account goes to the next person who logs in
-    under the same name.
+    The cluster recognises a person by their *subject*: their id at the identity provider. A new
+    provider or client id can change the subject. To give the person their account back, pass the
+    new id as `subject`.
+
+    Without `subject`, the account goes to the next person who signs on with the same name claim,
+    such as the same email address.
     """
 
 
@@ -238,7 +241,8 @@ def log_in(*, body: Login) -> LoginEnrolment:
 def start_device_login(*, body: DeviceLogin) -> DeviceCode:
     """Get an OAuth device code from the identity provider.
 
-    This operation is only for clusters whose sign-on settings include a client secret.
+    Use this only if the sign-on settings include a client secret. Clients never see that secret, so
+    the manager asks the provider for them.
     """
 
 

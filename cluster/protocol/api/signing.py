@@ -64,8 +64,10 @@ def remove_signing_key(key_id: str) -> RemovedSigningKey:
 class SignatureDraft(Body):
     """A request to submit the signature of a container image.
 
-    `document` is either a cosign bundle, or a list of image digests followed by an SSH signature of
-    that list.
+    `document` has one of two formats:
+
+    - a cosign bundle
+    - a list of image digests, followed by an SSH signature of the list
     """
 
     document: str
@@ -105,8 +107,8 @@ class ImageCheck(Body):
 class Signature(Written):
     """An operator's signature, which approves the container images in `digests`.
 
-    The operator signed on behalf of the teams in `teams`. If the operator later leaves such a team,
-    the team also appears in `teams_left`, but the signature still counts for it.
+    The signature counts for every team in `teams`, even after the operator leaves the team.
+    `teams_left` shows which of these teams the operator has left.
     """
 
     id: str
@@ -130,7 +132,7 @@ class SignatureList(Written):
 
 
 class AffectedContainer(TypedDict):
-    """A running container that a change of signatures or of a signing policy affects.
+    """A running container that is affected when signatures or a signing policy change.
 
     `loses_files` says whether the container loses its secret files. It is null if the node has not
     reported the container's image.
@@ -143,10 +145,10 @@ class AffectedContainer(TypedDict):
 
 
 class AffectedService(TypedDict):
-    """A service that is affected by a change to image signatures or to a signing policy.
+    """A service that is affected when image signatures or a signing policy change.
 
-    The images of the service's containers are checked again. The nodes in `unsupported_nodes`
-    cannot check images, so the service's tasks are removed from these nodes.
+    Its nodes must check its container images again. `unsupported_nodes` lists the nodes whose
+    agents cannot check images. The service's tasks are removed from those nodes.
     """
 
     name: str
@@ -156,9 +158,9 @@ class AffectedService(TypedDict):
 
 
 class Impact(TypedDict):
-    """The services affected by a change of image signatures or of a signing policy.
+    """The services that are affected when image signatures or a signing policy change.
 
-    `hidden_services` is the number of affected services that the caller may not view.
+    Services that the caller is not allowed to view are only counted, in `hidden_services`.
     """
 
     services: list[AffectedService]
@@ -166,13 +168,13 @@ class Impact(TypedDict):
 
 
 class WithdrawalPreview(Impact):
-    """The effects that withdrawing some image signatures would have.
+    """What would happen if the image signatures in `signatures` were withdrawn.
 
-    `signatures` lists the signatures to withdraw. An image may stay signed afterwards: `remaining`
-    lists other signatures that name the same digests.
+    The images might stay signed. `remaining` lists further signatures of the same images.
 
-    An image can also be signed under a different digest, which the manager cannot detect. So
-    `has_unlisted` is true if the cluster has any valid signature that is in neither list.
+    That list can be incomplete, because an image can have digests that the manager does not know.
+    `has_unlisted` warns of this. It is true if the cluster has any signature that is neither
+    withdrawn nor shown here.
     """
 
     signatures: list[Signature]
@@ -181,10 +183,10 @@ class WithdrawalPreview(Impact):
 
 
 class Admission(TypedDict):
-    """Whether a service would admit (accept) a container image.
+    """Whether a container image satisfies the signing policy of the service `name`.
 
-    `name` is the service's name. `required` lists the teams that must sign the image, according to
-    the service's signing policy. `missing` lists the required teams that have not signed.
+    `required` lists the teams that must sign the image. `missing` shows which of them have not
+    signed.
     """
 
     name: str
@@ -220,9 +222,10 @@ def list_image_signatures(
 ) -> SignatureList:
     """List the image signatures of the caller's teams.
 
-    `digest` selects the signatures of certain images. The caller then also sees another team's
-    signatures, if a service or secret that is visible to the caller requires them. Set `withdrawn`
-    to include withdrawn signatures.
+    Set `withdrawn` to include withdrawn signatures. Set `digest` to select certain images.
+
+    With `digest`, the list also covers some teams that the caller is not in. These are the teams
+    that must sign for the services and secrets that the caller can view.
     """
 
 
@@ -249,11 +252,10 @@ class SigningPolicyUpdate(Body):
 
 
 class SigningPolicy(Written):
-    """A rule that gives a service's files, or one secret, only to containers with signed images.
+    """A rule that lets a container get files only if its image is signed.
 
-    Every team in `teams` must have signed the image. `kind` (`service` or `secret`) and `name`
-    identify the protected object. A policy can exist without its object, and `exists` is then
-    false.
+    Every team in `teams` must have signed the image. The rule protects the service or secret that
+    `kind` and `name` identify. That object need not exist; `exists` says whether it does.
     """
 
     kind: str

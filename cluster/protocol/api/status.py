@@ -47,18 +47,17 @@ class Finding(TypedDict):
     problem: NotRequired[str]
     """A description of what is wrong. Present whenever `code` is present."""
     step: NotRequired[str]
-    """The next step to take, as a sentence with commands in backquotes.
+    """A sentence that tells the operator what to do next. Commands are in backquotes.
 
-    Advice that is already in `problem` or in `fixes` is not repeated here.
+    It does not repeat advice from `problem` or `fixes`.
     """
     see: NotRequired[str]
     """A command that shows more details about the problem."""
     objects: NotRequired[list[FindingObject]]
     fixes: NotRequired[list[Fix]]
-    """Commands that fix the problem.
+    """Commands that fix the problem, and that the caller is allowed to run.
 
-    A command is omitted if the caller is not allowed to run it, or if the text in `why` already
-    mentions it.
+    Commands that the message in `why` already mentions are not repeated here.
     """
 
 
@@ -100,10 +99,9 @@ class ExposedSecrets(TypedDict):
 
 
 class Exposure(TypedDict):
-    """The secrets that a thief may know, in groups that share a cause and a fix.
+    """The secrets that a thief may know, grouped by cause and fix.
 
-    The status report also has findings with the code `secret_exposed`, but those findings name only
-    some of the secrets.
+    This is the longer list behind the `secret_exposed` findings, which name only the first secrets.
     """
 
     groups: list[ExposedSecrets]
@@ -141,15 +139,15 @@ class ClusterSummary(TypedDict):
 
 
 class Status(ClusterSummary):
-    """The status of the cluster as one manager sees it, with expiring secrets and advice.
+    """The status of the cluster as one manager sees it.
 
-    `expiring` covers only secrets that the caller may see. `nodes` counts the nodes in each state.
-    If the manager cannot compute a field because of a damaged record, the field is null.
+    `expiring` lists the expiring secrets that are visible to the caller. `nodes` counts the nodes
+    in each state. A field is null if it depends on a damaged record.
     """
 
     expiring: list[ExpiringVersion]
     exposed: NotRequired[Exposure]
-    """The secrets that a thief may know. Absent if the caller may see no such secret."""
+    """The secrets that a thief may know. Absent if none of them is visible to the caller."""
     advice: NotRequired[list[str]]
     """Optional settings that would make this cluster safer; nothing is wrong without them."""
 
