@@ -21,7 +21,8 @@ class Predictions:
     def ask(self, question: Question, *, can_be_shown: bool) -> None:
         """Print `question`, and read the learner's guess if the lab is interactive.
 
-        If `can_be_shown` is false, this machine cannot demonstrate the result, so no guess is read.
+        `can_be_shown` says whether this machine can demonstrate the correct result. If it cannot,
+        the learner is not asked to guess.
         """
         self._guess = ""
         self._narrator.emphasise(f"Question: {question.text}")
@@ -38,10 +39,10 @@ class Predictions:
             request = f"Type one letter ({'/'.join(by_letter)}). "
 
     def answer(self, question: Question, observations: Sequence[Observation]) -> None:
-        """Print the correct answer to `question`, after the step has run.
+        """Print the correct answer to `question`, if the step that just ran has proved it.
 
-        `observations` are the results of the step's checks. If they do not prove the answer, a note
-        is printed instead.
+        `observations` are the results of the step's checks. If proof is missing, this method prints
+        "No answer" and the reason.
         """
         proven = {seen.check for seen in observations if seen.verdict is Verdict.OK}
         if any(seen.verdict is Verdict.DIFFERS for seen in observations):

@@ -1,8 +1,10 @@
 """Detects which features of the lab work on this machine, by trying each feature.
 
-`isolation` means that each service gets its own uid and namespaces. `delivery` means that secrets
-are written to a tmpfs. If the lab has no permission to mount a tmpfs, the services share an
-existing tmpfs that the current user can write to, as in `strongroom dev`.
+- `isolation`: each service gets its own uid and namespaces.
+- `delivery`: secrets are written to a tmpfs.
+
+Delivery can work without isolation. The services then share an existing tmpfs, as in `strongroom
+dev`.
 """
 
 import subprocess
@@ -34,9 +36,9 @@ class Means(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """Which lab features work on this machine.
+    """The result of testing which lab features work on this machine.
 
-    `delivery` and `isolation` are error messages, not flags: an empty string means that the feature
+    The fields `delivery` and `isolation` each say why that feature fails. They are empty if it
     works.
     """
 

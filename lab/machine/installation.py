@@ -55,9 +55,8 @@ def find_lab_python() -> str:
 def find_service_python() -> str:
     """Return the path of the Python interpreter that runs the lab's example applications.
 
-    This is /usr/bin/python3 if that is recent enough, and otherwise the base interpreter of the
-    virtual environment. /usr/bin/python3 is preferred because a service's uid may have no access to
-    the base interpreter's directory.
+    The services run under other uids, which might have no access to the lab's own interpreter. So
+    /usr/bin/python3 is used, unless it is missing or too old.
     """
     system = Path("/usr/bin/python3")
     version = re.fullmatch(r"python3\.(\d+)", system.resolve().name)

@@ -1,9 +1,10 @@
 """The directories, ports and programs of one lab.
 
-The `state` directory holds the files that are safe to store on a disk. The `runtime` directory
-holds sockets, mounts, the unlock key and the example secret values. `runtime` is a tmpfs if the lab
-has permission to mount file systems. It is outside the home directory, because the services run
-under other uids and need access to it.
+The `state` directory holds the files that are safe to store on a disk.
+
+The `runtime` directory holds the rest, such as sockets, the unlock key and the example secrets. It
+is a tmpfs if the lab is allowed to mount one. It lies outside the home directory, so that services
+with other uids can reach it.
 """
 
 import os
@@ -40,7 +41,8 @@ def default_runtime() -> Path:
 def default_state(checkout: Path | None) -> Path:
     """Return the default directory for the lab's data and logs.
 
-    A user gets the same directory in every terminal, with or without sudo.
+    `checkout` is the root of the source tree, or None for an installed package. A user with a
+    writable home directory gets the same result with or without sudo.
     """
     if checkout is not None:
         return checkout / ".lab"
@@ -77,7 +79,7 @@ class Layout:
     def lock(self) -> Path:
         """The lock file that stops two labs from using the same state directory.
 
-        The file also shows that the directory belongs to a lab, and may be emptied.
+        The file also marks the directory as belonging to the lab, so the lab may empty it.
         """
         return self.state / MARKER
 
@@ -121,9 +123,9 @@ class Layout:
 
     @property
     def shared_memory(self) -> Path:
-        """The directory for secret files if the lab has no permission to mount its own tmpfs.
+        """The fallback directory for secret files, used if the lab cannot mount a tmpfs.
 
-        The path is a symbolic link into a tmpfs that already exists.
+        The path is a symbolic link to a private directory on an existing tmpfs.
         """
         return self.runtime / "memory"
 
@@ -191,8 +193,8 @@ class Layout:
     def address(self, manager: str, offset: int) -> str:
         """Return one of the addresses on which `manager` listens, as `host:port`.
 
-        Each manager has a block of ports. `offset` is the position in that block: 3 for the API, 4
-        for join requests, and 5 for etcd.
+        `offset` selects the manager's port: 3 for the API, 4 for join requests, and 5 for traffic
+        between the etcd members.
         """
         port = self.first_port + PORTS_PER_MANAGER * (MANAGERS.index(manager) + 1) + offset
         return f"{HOST}:{port}"

@@ -19,7 +19,7 @@ def busy(ports: Iterable[int]) -> dict[int, str]:
 def listening(ports: Iterable[int]) -> list[int]:
     """Return the ports among `ports` on which a socket is listening.
 
-    Ports that are bound but not listening, such as a locked manager's ports, are left out.
+    A locked manager reserves its ports but does not listen, so those ports are left out.
     """
     return [port for port in ports if any(_listening_inodes(port))]
 

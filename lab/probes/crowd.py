@@ -1,9 +1,9 @@
-"""Tries to exhaust a manager with connections that each send half a request.
+"""Tries to use up a manager's connections by sending requests that never finish.
 
     crowd.py CONTEXT COUNT [hold]
 
-Opens COUNT connections with the operator certificate of CONTEXT, and prints how many of them the
-manager leaves open. With `hold`, this program then holds the connections until it is killed.
+The program opens COUNT connections, using the operator certificate in CONTEXT. It prints how many
+the manager leaves open. With `hold`, the program then stays connected until it is killed.
 """
 
 import signal
@@ -18,7 +18,7 @@ from strongroom.cluster.pki.tls import client_context
 
 _UNFINISHED = b"POST /v1/secrets?name=none HTTP/1.1\r\nHost: manager\r\nContent-Length: 9\r\n\r\nno"
 _REFUSAL_TIMEOUT_S = 2.0
-"""The total time to wait for the manager to close excess connections.
+"""How long to wait in total for the manager to close the connections above its limit.
 
 A busy manager does not close them immediately.
 """

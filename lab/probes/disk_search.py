@@ -1,10 +1,12 @@
-"""Searches files for secret values in plaintext, hexadecimal and base64 (at every alignment).
+"""Searches files for secret values, in plaintext, hexadecimal and base64.
 
     disk_search.py --planted FILE --value FILE [--value FILE ...] DIRECTORY ...
 
-`--planted` names a file with a control value that was deliberately written to the searched
-directories, to prove that the search works. The exit code is 0 if the control value is found in all
-three encodings and no secret value is found. The output contains file names, but never a value.
+Each FILE contains one value to search for. A value is also found inside a longer base64 text. The
+output names files, but never shows a value.
+
+The `--planted` value proves that the search works: the lab has written it to disk on purpose. The
+exit code is 0 if that value is found in all three encodings, and no secret is found.
 """
 
 import argparse
@@ -18,10 +20,10 @@ from pathlib import Path
 CHUNK = 8 * 1024 * 1024
 FORMS = ("plain", "hex", "base64")
 Found = dict[tuple[Path, str], set[Path]]
-"""The files in which each value was found, by value and encoding.
+"""The result of a search: where each value was found, and in which encoding.
 
-A value is identified by the file that it was given in. For example, the key `(Path("pw"), "hex")`
-maps to the files that contain the value from `--value pw` in hexadecimal.
+For example, `{(Path("pw"), "hex"): {Path("log")}}` means that the file `log` contains the value
+from `--value pw` in hexadecimal.
 """
 
 
@@ -43,11 +45,10 @@ def needles(value: bytes) -> dict[str, list[bytes]]:
 
 
 def _strip_base64_edges(text: bytes, offset: int) -> bytes:
-    """Return the part of a base64-encoded value that does not depend on the surrounding data.
+    """Cut off both ends of the base64 string `text`, so that it matches inside longer data.
 
-    If a value is encoded as part of longer data, its first and last characters also contain bits of
-    the neighbouring bytes. So a search must leave them out. `text` is the encoding of `offset`
-    filler bytes followed by the value.
+    In base64, the characters at a value's ends also depend on the neighbouring bytes. `offset` is
+    the number of filler bytes that were put before the value to produce `text`.
     """
     return text.rstrip(b"=")[(0, 2, 3)[offset] : -1]
 
@@ -98,9 +99,9 @@ def _chunks(file: Path, overlap: int) -> Iterator[bytes]:
 def report(found: Found, planted: Path, values: Sequence[Path], total: int) -> bool:
     """Print the results of a disk search, and return whether they are as expected.
 
-    `planted` is the file with the control value, which must be found in every encoding. `values`
-    are the files with the secret values, which must not be found. `total` is the number of bytes
-    searched.
+    The value in the file `planted` was written to disk on purpose, so it must be found in every
+    encoding. `values` lists the files with the secrets, which must not be found. `total` is the
+    number of bytes searched.
     """
     sys.stdout.write(f"{total / 1e6:.0f} MB searched\n")
     good = True

@@ -2,10 +2,11 @@
 
     engine_keys ETCD_SOCKET|SQLITE_FILE NEEDLE_FILE ...
 
-Prints the records' sizes, grouped by key prefix. For each NEEDLE_FILE, it then prints how many keys
-and values contain that file's content. To prove that the search works, it also searches for
-"strongroom/keyring", the only record name that is fixed. The exit code is 0 if this name is found
-and no NEEDLE_FILE's content is found.
+Each NEEDLE_FILE contains one text to search for. The program prints the sizes of the stored
+records, and then the number of matches for each text.
+
+To prove that the search works, it also looks for "strongroom/keyring". That is the only record name
+stored in plaintext. The exit code is 0 if this name is the only match.
 """
 
 import asyncio
@@ -57,10 +58,9 @@ def read_engine(source: Path) -> Stored:
 
 
 def list_records(stored: Stored) -> Stored:
-    """Select the cluster's encrypted records from all key-value pairs in `stored`.
+    """Return the pairs in `stored` that are encrypted records, except for the keyring.
 
-    The keyring is left out. Every record's key starts with `DATA`, and is returned without that
-    prefix.
+    The prefix `DATA` is removed from the returned keys.
     """
     return [
         (key.removeprefix(DATA), value)

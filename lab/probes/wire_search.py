@@ -2,13 +2,14 @@
 
     wire_search.py --first-port PORT --until FILE --value FILE ... -- COMMAND ...
 
-After COMMAND has exited, the capture continues until the content of the `--until` file has been
-seen in plaintext, for at most ten seconds. For each port of the lab, the program prints the number
-of bytes captured and the names of the `--value` files whose content was seen. It never prints a
-secret value.
+Each `--value` file contains one secret to search for. For each lab port with traffic, the program
+prints the number of bytes and the file names of the secrets seen. It never prints a secret.
 
-Capturing needs CAP_NET_RAW; without this capability the exit code is 3. Otherwise the program exits
-with COMMAND's exit code, whether or not a value was found.
+After COMMAND exits, the capture continues for up to ten seconds. It ends early once the text in the
+`--until` file has been seen.
+
+Capturing needs CAP_NET_RAW. Without it, the exit code is 3. Otherwise the exit code is that of
+COMMAND, even if a secret was seen.
 """
 
 import argparse
@@ -32,7 +33,7 @@ _ETHERNET, _OUTGOING, _BUFFER = 14, 4, 64 * 1024 * 1024
 Flow = tuple[int, int]
 """Identifies one direction of a TCP connection as (server port, client port).
 
-The client port is negated for traffic from the server to the client.
+A negative client port marks the direction from the server to the client.
 """
 
 
@@ -115,10 +116,9 @@ def main() -> int:
 
 
 def report(listener: Listener, ports: dict[int, str], needles: dict[str, bytes]) -> None:
-    """Print how many bytes were captured on each port, and which secrets they show in plaintext.
+    """Print the number of bytes captured on each port, and the names of any secrets seen.
 
-    `ports` maps each port to a description. `needles` maps a name to each secret value to search
-    for; only the names are printed.
+    `ports` maps each port to a description. `needles` has the secrets to search for, by name.
     """
     sys.stdout.write(f"{'PORT':<7}{'WHAT':<24}{'BYTES':>9}  IN CLEAR\n")
     for port, what in sorted(ports.items()):

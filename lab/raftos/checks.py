@@ -1,8 +1,9 @@
 """The checks that run against both a raftos cluster and an etcd cluster.
 
-Each check returns a dictionary of named observations. A check's `timeout_s` is how long it waits
-for the next response before it cancels the remaining writes. Pass a long timeout if the cluster is
-expected to respond. Otherwise, a few Raft election timeouts are enough.
+Each check returns a dictionary of named observations.
+
+A check cancels its pending writes after `timeout_s` seconds without a response. Pass a long timeout
+if the writes should succeed. If they should hang, a few Raft election timeouts are enough.
 """
 
 import asyncio
@@ -66,8 +67,8 @@ async def split(start: Start, timeout_s: float, *, goes_on: bool = False) -> Obs
     A majority needs three nodes, so neither write should be acknowledged. `start(n)` starts a
     cluster of n nodes.
 
-    If `goes_on` is true, also check that the cluster accepts a write once the halves are
-    reconnected. Set it only for a cluster that is known to recover.
+    `goes_on` adds one more write after the halves are reconnected. Set it only if the cluster is
+    known to recover, or that write will time out.
     """
     async with start(4) as cluster, asyncio.timeout(LIMIT_S):
         leader = await cluster.wait_for_leader()
@@ -136,9 +137,9 @@ async def _write_concurrently(
 async def _wait_for_writes(
     puts: "set[asyncio.Task[str]]", timeout_s: float
 ) -> "list[asyncio.Task[str]]":
-    """Wait for the write tasks in `puts`, and return the tasks that were acknowledged.
+    """Wait for the writes in `puts`, and return those that the cluster acknowledged.
 
-    If no task finishes for `timeout_s` seconds, the unfinished tasks are cancelled.
+    After `timeout_s` seconds without progress, the remaining writes are cancelled.
     """
     ended: set[asyncio.Task[str]] = set()
     pending = puts

@@ -1,8 +1,9 @@
-"""Runs the storage engines' conformance suite against raftos and etcd, and prints the results.
+"""Runs the tests that every storage engine must pass, on both raftos and etcd.
 
     conformance --python PYTHON --etcd ETCD --directory DIR [--only EXPRESSION]
 
-Counts the tests that passed, those that failed, and those that need a feature that raftos lacks.
+Prints how many tests passed and failed. A test is counted separately if raftos lacks a feature for
+it.
 """
 
 import argparse

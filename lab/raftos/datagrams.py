@@ -1,8 +1,7 @@
 """A UDP relay that connects raftos nodes on loopback, and can simulate a network partition.
 
-raftos identifies a peer by the source address of the peer's datagrams. The relay therefore has one
-socket for each ordered pair of nodes (A, B). A sends to this socket to reach B, and receives B's
-datagrams from the same socket.
+raftos recognises a peer by the address that its datagrams come from. So the relay gives each node a
+separate socket for each peer. To the node, that socket appears to be the peer.
 """
 
 import asyncio
@@ -69,8 +68,7 @@ class DatagramRelay:
     def forward(self, source: str, target: str, datagram: bytes) -> None:
         """Deliver a datagram from `source` to `target`, unless a partition separates the nodes.
 
-        The datagram is sent from the address that `target` uses for `source`, so `target`
-        recognises the sender.
+        To be recognised, the datagram comes from the relay socket that represents `source`.
         """
         if frozenset((source, target)) in self._cut:
             self.lost[source, target] += 1

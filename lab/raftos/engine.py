@@ -111,7 +111,7 @@ class RaftosEngine:
         raise NotExpressible("duties")
 
     async def holders(self) -> dict[str, str]:
-        """Raise `NotExpressible`: raftos cannot tell which manager does which background job."""
+        """Raise `NotExpressible`, because raftos cannot elect a manager to hold a duty."""
         raise NotExpressible("duties")
 
     async def compact(self, revision: int) -> None:
@@ -138,9 +138,9 @@ class RaftosEngine:
     async def _change_shielded(
         self, change: Callable[[Stored], Result]
     ) -> Result | interface.OutcomeUnknown:
-        """Call `change` to modify the store's content, save the content, and return the result.
+        """Modify the store with the function `change`, and return that function's result.
 
-        The work runs under `asyncio.shield`, so it finishes even if the caller is cancelled.
+        The write is shielded: it continues even if the calling task is cancelled.
         """
         return await asyncio.shield(asyncio.create_task(self._change(change)))
 
