@@ -1,7 +1,10 @@
-"""The POSIX access ACL of an open file: rights for accounts other than its owner and group.
+"""Reads and writes the POSIX access control list (ACL) of an open file.
 
-Linux stores the ACL in an extended attribute, and updates the ACL and the mode atomically. If the
-ACL has a mask, the mode's group bits show the mask, and `chmod` changes the mask.
+An ACL gives rights to accounts other than the file's owner and group. Linux stores it in an
+extended attribute, and updates it atomically with the file's mode.
+
+An ACL can have a mask, which limits the rights of groups and named users. The mode's group bits
+then show the mask, and `chmod` changes the mask.
 
 Sources: acl(5), linux/posix_acl_xattr.h.
 """
@@ -58,8 +61,8 @@ def load(descriptor: int) -> Entries:
 def store(descriptor: int, entries: Entries) -> None:
     """Replace a file's ACL, which also updates the file's permission bits.
 
-    Raises OSError: EOPNOTSUPP if the file system has no ACLs, and EINVAL if the mask is missing or
-    the user namespace does not map an id.
+    Raises OSError on failure. EOPNOTSUPP means that the file system has no ACLs. EINVAL is caused
+    by a missing mask entry, or by an id that is not mapped in this user namespace.
     """
     packed = (_ENTRY.pack(tag, bits, account) for (tag, account), bits in sorted(entries.items()))
     os.setxattr(descriptor, _ATTRIBUTE, _HEADER + b"".join(packed))

@@ -8,10 +8,10 @@ repeated with the same key.
 The schedule uses CLOCK_BOOTTIME seconds, and measures a certificate's age from the moment the
 request was sent. Regular renewals are therefore on time even if this node's wall clock is wrong.
 
-However, applications validate certificates against the wall clock, and CLOCK_BOOTTIME stops while a
-virtual machine is paused. A certificate is therefore also replaced when, by the wall clock, it is
-overdue for renewal or not valid yet. Each request asks for a certificate that is valid by this
-node's wall clock, unless that clock seems to be wrong (see `_Demand`).
+However, CLOCK_BOOTTIME stops while a virtual machine is paused, and applications go by the wall
+clock. So certificates are also checked against the wall clock. A certificate is replaced if it
+looks too old or not valid yet. The node demands that the new certificate looks valid, unless the
+node's own clock seems to be wrong (see `_Demand`).
 
 Nothing here reads a clock or does any IO. Source:
 docs/design/adr/0007-ca-and-join-tokens.md#how-a-certificate-is-issued.
@@ -61,15 +61,15 @@ The delay can be short, because such a refusal writes nothing to the store.
 _OVERDUE: Final = 0.85
 """The fraction of a certificate's lifetime after which its renewal is considered overdue."""
 _JUMP_S: Final = 30.0
-"""The wall clock has jumped if it gains or loses more than this against CLOCK_BOOTTIME."""
+"""The threshold, in seconds, for detecting that the wall clock has jumped."""
 OTHER_TIME: Final = "the manager's clock differs from this machine's"
 
 
 class _Demand(IntEnum):
-    """How strict this node is about the validity dates of a certificate that it requests.
+    """How strict this node is about the validity dates of a new certificate.
 
-    Higher values are stricter. ANY accepts all dates. VALID accepts only a certificate that is
-    valid now, according to this node's wall clock.
+    The node judges the dates by its own wall clock. ANY accepts all dates. VALID requires the
+    certificate to be valid now. Higher values are stricter.
     """
 
     ANY = 0
@@ -79,11 +79,10 @@ class _Demand(IntEnum):
 
 
 _ASKED_SHARES: Final = {_Demand.VALID: LATEST, _Demand.YOUNG: 0.35}
-"""The maximum age that a request allows for the new certificate, for each `_Demand`.
+"""The maximum certificate age that the node asks for, as a fraction of the lifetime.
 
-A new certificate looks old if this node's clock is ahead of the manager's clock. The age is a share
-of the lifetime: 0.35 means that 35 % may have passed. The node accepts a slightly older certificate
-than it asked for, because the response takes time to arrive.
+Even a new certificate looks old if this node's clock is ahead of the manager's clock. These limits
+leave a margin, because the response takes time to arrive.
 """
 
 
@@ -140,9 +139,9 @@ class _Renewal:
     """The earliest time for the next certificate request, in CLOCK_BOOTTIME seconds."""
     unmet: _Demand = _Demand.YOUNG
     insist_again_s: float = 0.0
-    """When the node may ask again for certificate dates that a manager could not provide.
+    """The earliest time to repeat a request that failed because of clock skew.
 
-    Such requests fail because of clock skew. A request with a weaker `_Demand` need not wait.
+    A request that is less strict about the certificate's dates may be sent sooner.
     """
     clock_pause_s: float = 0.0
 
@@ -189,10 +188,10 @@ class Certificates:
         return {key: renewal.installed for key, renewal in renewals if renewal.installed}
 
     def check_dates(self, date: float, now_s: float) -> list[str]:
-        """Check the installed certificates against the wall-clock time `date` (Unix seconds).
+        """Check the installed certificates against `date`, the current Unix time.
 
-        Returns the ids of the services whose certificate changed its status (fine, overdue for
-        renewal, expired or not valid yet) since the previous check.
+        Each certificate gets a status, such as "has expired". Returns the ids of the services for
+        which that status changed since the previous check.
         """
         if abs(date - now_s - self._boot_date) > _JUMP_S:
             self.dispute.end()
@@ -229,7 +228,7 @@ class Certificates:
     def due(self, now_s: float) -> list[wire.ServiceSigningRequest]:
         """Return the certificate requests that are due now. The caller must send them.
 
-        If a service's previous request got no response, that request is counted as a failure.
+        A request that got no response counts as a failure, and is repeated after a delay.
         """
         requests = []
         for service_id, renewal in self._renewals.items():
@@ -251,13 +250,13 @@ class Certificates:
     def _choose_demand(self, renewal: _Renewal, now_s: float) -> _Demand:
         """Choose how strict the next request is about the new certificate's dates.
 
-        Normally the node demands a certificate that looks new on its wall clock (YOUNG). If that
-        clock is wrong, no manager can issue such a certificate. The service still needs renewals to
-        talk to other nodes. So once a renewal is due and the other managers have been tried, the
-        node demands less:
+        Normally the certificate must look new on this node's clock (YOUNG). That is impossible if
+        this node's clock is wrong, but the service still needs its renewals. So the node demands
+        less once a renewal is due and the other managers have been tried.
 
-        - VALID, if the installed certificate looks valid and this node's clock may still be right.
-        - ANY otherwise.
+        It then demands VALID, to avoid replacing a valid certificate with an invalid one. It
+        accepts ANY if there is no valid certificate to lose, or if the evidence points to its own
+        clock.
         """
         if now_s < renewal.due_s or not self.dispute.has_searched(now_s):
             return _Demand.YOUNG if self._date else _Demand.ANY
@@ -274,12 +273,11 @@ class Certificates:
 
         Returns None if no request is pending for the service.
 
-        The certificate must match the requested key and chain to a CA certificate in `message`. It
-        must also name the service and the node's trust domain. Otherwise this raises
-        PermissionDenied or MalformedMessage.
+        The certificate must match the key in the request, chain to a CA in `message`, and name the
+        right service and trust domain. Otherwise this raises PermissionDenied or MalformedMessage.
 
-        Raises WrongDates if the certificate's dates are not what the request demanded. Managers of
-        older releases ignore that demand.
+        A request can demand validity dates that suit this node's clock, but older managers ignore
+        that. Raises WrongDates if the demand was not met.
         """
         renewal = self._renewals.get(message.service_id)
         if renewal is None or renewal.key is None or renewal.asked_s is None:
@@ -307,10 +305,9 @@ class Certificates:
     def declined(self, service_id: str, now_s: float, *, was_issued: bool) -> None:
         """Schedule a retry of a certificate request that failed because of clock skew.
 
-        `was_issued` is False if the manager declined the request. It is True if the manager issued
-        a certificate and this node declined it. In the second case the backoff can grow longer,
-        because each issued certificate adds an audit entry and counts against the manager's rate
-        limit.
+        `was_issued` is True if this node declined the certificate, and False if the manager
+        declined the request. The retry delay can grow longer if it is True. The reason is that each
+        issued certificate costs an audit entry and counts against a rate limit.
         """
         if (renewal := self._renewals.get(service_id)) is not None:
             longest_s = LONGEST_PAUSE_S if was_issued else _CLOCK_RETRY_S

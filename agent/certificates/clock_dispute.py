@@ -47,8 +47,8 @@ class ClockDispute:
     def note(self, manager_id: str, managers: int, now_s: float) -> bool:
         """Record that a manager's clock disagrees with this node's clock.
 
-        Returns True the first time for each manager. `managers` is the number of managers in the
-        cluster, which shows whether any are left to try.
+        Returns True if that was not known before. `managers` is the number of managers in the
+        cluster.
         """
         is_new = manager_id not in self._differing
         self._differing.add(manager_id)
@@ -58,10 +58,10 @@ class ClockDispute:
         return is_new
 
     def take_move(self, manager_id: str, now_s: float) -> bool:
-        """Return whether the agent should move to another manager now, because of clock skew.
+        """Return whether the agent should switch to another manager now, because of clock skew.
 
-        `manager_id` is the current manager. The caller must act on a True result, because it is
-        returned only once. Moves are spaced out by a growing delay.
+        `manager_id` is the current manager. If the result is True, the caller must switch. The
+        delay between switches grows each time.
         """
         if manager_id != self._to_leave or now_s < self._next_move_s:
             return False

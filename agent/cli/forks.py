@@ -87,9 +87,8 @@ def _send(connection: int, number: int) -> None:
 def _run_command(connection: int, server: int, inherited: Iterable[int]) -> NoReturn:
     """In a forked child, read a command from `connection`, run it, and exit with its exit code.
 
-    The command should start as it would under a new `strongroom-agent exec`. So the child first
-    closes the file descriptors in `inherited`, and resets its standard streams and signal mask.
-    `server` is the fork server's pid.
+    The child first closes the file descriptors in `inherited`, so that the command starts as it
+    would in a fresh process. `server` is the fork server's pid.
     """
     code = FAILED
     try:

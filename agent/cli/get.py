@@ -22,9 +22,9 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def add_socket_argument(parser: argparse.ArgumentParser) -> None:
-    """Declare the `--socket` flag.
+    """Declare the `--socket` flag, which gives the path of the service's socket.
 
-    There is no equivalent environment variable, because child processes would inherit it.
+    The path cannot be set in an environment variable, because child processes would inherit it.
     """
     parser.add_argument(
         "--socket",

@@ -99,10 +99,10 @@ def _act_as_owner(directory: Path) -> None:
 
 
 def _install(data: "DataDirectory") -> str | None:
-    """Install the new key and certificate that are waiting in the agent's data directory.
+    """Install the node's new key and certificate, which are already in the data directory.
 
-    If the agent is running, it installs them itself, and this function only waits. Returns a status
-    message to print, or None if the wait timed out.
+    A running agent installs them itself, so this function then only waits for the agent. Returns a
+    message for the user, or None if the wait timed out.
     """
     from strongroom.agent.trust import TrustHandover
     from strongroom.cluster.protocol.errors import AlreadyExists
