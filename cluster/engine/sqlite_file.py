@@ -164,7 +164,10 @@ def apply(db: sqlite3.Connection, operation: interface.Operation, revision: int)
 
 
 SPARE_PAGES = 256
-"""The number of database pages by which a transaction that frees space may exceed the quota."""
+"""The number of database pages that are available beyond the size quota.
+
+They let a full store still make essential writes, such as those that free space.
+"""
 RETAINED_REVISIONS = 1_000
 WATCH_ROWS = 256
 FORMAT = 1
@@ -210,10 +213,9 @@ class SqliteFile:
             self._resources = resources.pop_all()
 
     def _begin_opening(self) -> None:
-        """Prepare a database that has just been opened.
+        """Check a newly opened database, and record that it was opened once more.
 
-        Checks its format, increments the count of how often it was opened, and deletes the duties
-        that earlier processes held.
+        Also releases all duties, because the processes that held them are gone.
         """
         with self._writing(spare=True) as db:
             found = db.execute("SELECT format, revision, compacted, opening FROM state").fetchone()
@@ -337,8 +339,8 @@ class SqliteFile:
     def retire(self, text: str) -> None:
         """Permanently mark the store as migrated to another engine, and refuse all later writes.
 
-        `text` describes the new location. Raises StorageFull, Busy or Broken. After such an error,
-        reopen the store to find out whether the mark was written.
+        `text` describes the new location. Raises StorageFull, Busy or Broken. The store may have
+        been marked despite the error, so reopen the store to find out.
         """
         with self._writing(spare=True) as db:
             db.execute("INSERT INTO tombstone VALUES (1, ?)", (text,))
@@ -398,9 +400,9 @@ class SqliteFile:
     def empty_log(self) -> None:
         """Move the content of SQLite's write-ahead log into the database, and empty the log.
 
-        Until this happens, deleted records remain on disk. SQLite also does it automatically, but
-        rarely while the store is idle. If a concurrent read or an error prevents it, nothing is
-        raised.
+        This removes compacted records from the disk. SQLite empties the log by itself too, but
+        rarely while the store is idle. The call is best effort: it silently gives up on an error,
+        or if a reader blocks it.
         """
         if self._broken:
             return
@@ -434,9 +436,11 @@ class SqliteFile:
     def list_page(
         self, prefix: bytes, after: bytes | None, at_revision: int | None, limit: int
     ) -> interface.Page:
-        """Return up to `limit` entries under `prefix`, as they were at `at_revision` or are now.
+        """Return up to `limit` entries whose keys start with `prefix`, in key order.
 
-        Raises Compacted if the revision is too old, and InvalidRequest if it is in the future.
+        `after` is the last key of the previous page. `at_revision` is the revision to read, and
+        None means the latest. Raises Compacted if the revision is too old, and InvalidRequest if it
+        is in the future.
         """
         with self._reading() as (db, head, compacted):
             at = head if at_revision is None else at_revision

@@ -161,9 +161,10 @@ class _Run:
         )
         self._notes = [*renewal.notes, *notes]
         self._updated = merging.merge_secrets(connected, merges)
-        """What earlier runs of `compose adopt` have moved, as updated by this run.
+        """The record of the credentials that earlier runs of `compose adopt` have moved.
 
-        The updates include repairs and merged secrets, but no newly found credentials.
+        This run's repairs and merges are already applied to it. Newly found credentials are not
+        included.
         """
         self._has_updates = bool(self._repair.findings) or self._updated != self._before
         corrected = replace(self._updated, corrections=corrections)
@@ -193,9 +194,9 @@ class _Run:
     def apply(self) -> int:
         """Move the project's credentials into Strongroom, and return the exit code.
 
-        Creates the secrets, configs and services, waits until the node has their files, and then
-        writes the compose override file. Also adds any missing guards, which prevent a start
-        without that file.
+        The override file is written only after the node has received the secrets, because the
+        containers could not start without them. Missing guards are added too. A guard is a mount
+        that prevents a start without the override file.
         """
         objects = self._check_plan()
         repair = self._repair
@@ -275,7 +276,8 @@ class _Run:
     def warn_of_findings(self) -> None:
         """Print warnings about credentials that the user should change.
 
-        Used when the full report is not printed: after an error, or with `--quiet`.
+        These warnings are normally part of the final report. Call this method when there is no
+        report, as after an error or with `--quiet`.
         """
         copies = list_doubtful_copies(self._resolved, self._before.moves, self._args.harmless)
         for finding in (*self._repair.findings, *copies):
@@ -300,12 +302,11 @@ class _Run:
         return adoption
 
     def _note_additions(self, objects: storing.Objects | None) -> bool:
-        """Report what `--apply` would add to the secrets and services of earlier runs.
+        """Add a note to the report for each existing object that `--apply` would update.
 
-        A secret may lack the label that makes `secret rotate` print a warning. A service may lack
-        the helper script for `docker compose exec`.
-
-        Returns whether there is anything to add. `objects` is None if no cluster is connected.
+        For example, a service from an earlier run may lack the helper script for `docker compose
+        exec`. Returns whether there is anything to update. `objects` is None if no cluster is
+        connected.
         """
         if objects is None:
             return False
@@ -324,8 +325,8 @@ class _Run:
     def _render_new_override(self) -> str:
         """Return the new text of the override file.
 
-        If there are no new credentials, the existing text is patched, which preserves the user's
-        edits.
+        If this run moves new credentials, the whole file is generated again. Otherwise the existing
+        text is patched, which preserves the user's edits.
         """
         if self._plan.new:
             return render_override(self._plan.adoption)
@@ -350,9 +351,9 @@ class _Run:
     def _refuse_stray_guards(self) -> None:
         """Raise InvalidRequest if a service has a guard, but is missing from the override file.
 
-        A guard is a mount that prevents a start without the override file. It shows that an earlier
-        run has removed the service's passwords from the user's files. A new override file, built
-        from those files, would start the service without its passwords.
+        A guard is a mount that prevents a start without the override file. It is added when a
+        service's passwords are removed from the user's files. Adopting such a service again would
+        find no passwords, and the service would start without them.
         """
         if stray := self._resolved.guarded - {move.service for move in self._before.moves}:
             raise InvalidRequest(
@@ -422,11 +423,10 @@ class _Run:
         return saved
 
     def _merge_corrections(self, before: Corrections) -> Corrections:
-        """Return the user's corrections to the plan, from this run and from earlier runs.
+        """Combine this run's correction flags, such as `--exclude`, with the saved flags.
 
-        Corrections are flags such as `--include` and `--exclude`. This run's flags take precedence
-        over the saved flags in `before`. Raises InvalidRequest if a flag names nothing in the
-        project.
+        `before` has the flags that earlier runs saved. In a conflict, this run's flags win. Raises
+        InvalidRequest if a flag refers to a name that the project does not have.
         """
         args, configuration = self._args, self._resolved.configuration
         known = {*self._resolved.inputs, *mapping(configuration, "services")}
@@ -497,7 +497,8 @@ class _Run:
         """Check that the containers, a backup and the user's files have the same credentials.
 
         Returns the `Move` of each verified service. A service without a container cannot be
-        verified, and is left out. Raises ClusterError if any value differs.
+        verified, and is left out. Raises ClusterError if a value differs, or if nothing can be
+        verified.
         """
         from strongroom.cluster.cli.backups.backup import opening_key
         from strongroom.cluster.features.adopt import evidence
@@ -552,7 +553,7 @@ class _Run:
         return steps
 
     def _list_lasting_notes(self, on_disk: Sequence[Place]) -> Iterator[str]:
-        """Yield the notes that every run repeats, until the user fixes the problem by hand.
+        """Yield notes about problems that the user must fix by hand. Every run repeats them.
 
         For example, a file with a password is not edited automatically if a container mounts it.
         `on_disk` lists the places in the user's files that still contain passwords.

@@ -6,12 +6,12 @@ standard error, and reads one JSON object from each line of standard output. So 
 user are written to standard output as JSON. Source: the page "extension" in the docs of
 docker/compose.
 
-The command uses the operator's saved context on this machine. It has no options for a service's
-commands or Unix account: a compose file may choose its containers' secrets, but not what runs on
-nodes.
+The command uses the operator's saved context on this machine. A compose file may choose the secrets
+of its containers, but must not control what runs on nodes. So there is no option to set a service's
+commands or Unix account.
 
 The label `compose` records which compose project created a service. Any operator can set that
-label, so the team that owns the service is determined from the service's other labels.
+label, so it does not prove ownership. Only the service's other labels show which team owns it.
 """
 
 import io
@@ -202,10 +202,12 @@ def _down(args: Namespace) -> None:
 
 
 def _explain_foreign(connection: Connection, service: api.Service, given: Mapping[str, str]) -> str:
-    """Return a message if the labels of `service` suggest that another team owns it, or else "".
+    """Explain why `service` might not belong to the user's team, or return "".
 
-    `given` has the labels in the compose file. The service is suspect if its labels contradict
-    these, or if it has an extra label that gives access rights.
+    `given` has the labels from the user's compose file. There are two signs of a different owner:
+
+    - A label of the service conflicts with `given`.
+    - The service has a label that grants access, and `given` lacks that label.
     """
     present = {key: value for key, value in service["spec"]["labels"].items() if key != LABEL}
     if conflict := ownership.explain_conflicting_labels(present, given):

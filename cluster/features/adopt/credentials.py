@@ -4,10 +4,9 @@ A password is seldom in only one place. The same password may be the database's 
 a part of the application's `DATABASE_URL`, and an argument of a healthcheck. A copy that is missed
 stays on disk, and stops working at the first rotation. So the search has two passes:
 
-1. by name and form: variables and options that are named like a credential, passwords in URLs, and
-   the entries of `secrets:`;
-2. the same again, and also by value: wherever a value of the first pass, or a credential of `.env`,
-   is repeated.
+1. The first pass finds credentials by their appearance: names such as `DB_PASSWORD`, passwords in
+   URLs, and the entries of `secrets:`.
+2. The second pass also finds copies of those values, and copies of the credentials in `.env`.
 
 Equal text is not always the same credential, though. `postgres` may be a password, and also the
 name of a user and an image. `changeme` may be the default of two unrelated variables. Such a value
@@ -96,20 +95,24 @@ class Resolved:
     inputs: Mapping[str, str]
     """The variables that compose substitutes, from `.env` or the shell."""
     refilled: frozenset[tuple[str, str]]
-    """The environment variables that compose would fill in again if they were unset.
+    """The environment variables that the override file cannot unset with `NAME: null`.
 
-    The override file normally unsets a variable with `NAME: null`. But if `.env` or the shell
-    defines NAME, compose uses that value instead. Each item is (service name, variable name).
+    If `.env` or the shell defines NAME, compose fills in that value for the null. Each item is
+    (service name, variable name).
     """
     names: str
-    """The project's names of services, images, users and the like, joined by newlines.
+    """All ordinary names in the project, such as service and image names, one per line.
 
-    Used to recognise a password that is also an ordinary name, such as `postgres`.
+    A password such as `postgres` may equal one of these names. The name must not be mistaken for a
+    copy of the password.
     """
     guarded: frozenset[str]
     """The services with a guard, which prevents a start without the override file."""
     shared_defaults: frozenset[str]
-    """The default values, as in `${NAME:-default}`, that are shared by two or more variables."""
+    """The values that are the default of more than one variable.
+
+    An example is `changeme` in `${DB_PASS:-changeme}` and `${API_KEY:-changeme}`.
+    """
 
     def needle(self, value: str) -> patterns.Needle:
         """Return a search pattern (a *needle*) that finds copies of the credential in `value`.
@@ -125,10 +128,10 @@ class Resolved:
         return is_default or bool(_STAND_IN.fullmatch(value))
 
     def narrow_needle(self, value: str) -> patterns.Needle:
-        """Return a search pattern for a credential, like `needle` but with fewer false matches.
+        """Return a search pattern for the credential `value`, stricter than that of `needle`.
 
-        The difference concerns common placeholders such as `changeme`. Here they match only where a
-        password is expected, for example after `--password`.
+        Unrelated settings often share a dummy value such as `changeme`. This pattern matches a
+        dummy value only where a password is expected, for example after `--password`.
         """
         return patterns.Needle(value, self.needle(value).is_word or self.is_stand_in(value))
 
@@ -208,10 +211,9 @@ class Credential:
     is_repetition: bool = False
     """Whether this occurrence was found because it equals another credential."""
     is_beside: bool = False
-    """Whether this credential was found next to another credential in the same variable.
+    """Whether this credential was found only because its variable contains another credential.
 
-    Once a variable is known to contain a credential, the rest of its text is searched for
-    assignments like `api_key: VALUE`.
+    The rest of such a variable is searched for assignments like `api_key: VALUE`.
     """
     recorded: str | None = None
     """The name of the secret in which an earlier run of `compose adopt` stored this credential.
@@ -250,7 +252,7 @@ class Findings:
     unmovable: dict[str, str] = field(default_factory=dict)
     """The entries of `secrets:` that cannot be moved, each with the reason."""
     added: list[Credential] = field(default_factory=list)
-    """The newly found credentials inside variables or commands that an earlier run has moved."""
+    """The credentials that an earlier run overlooked in variables or commands that it moved."""
 
     def credentials(self) -> list[Credential]:
         """Return every occurrence of a credential in the service."""
@@ -312,10 +314,10 @@ def _cut(text: str, spans: Iterable[tuple[int, int, Credential]]) -> Pieces:
 
 
 def selects(selectors: Sequence[str], service: str, *names: str) -> bool:
-    """Return whether the user's flags select any of `names` in the given service.
+    """Return whether a flag such as `--exclude` applies to one of the settings in `names`.
 
-    `selectors` has the values of a flag such as `--exclude`. The value `NAME` applies to all
-    services, and `SERVICE.NAME` to one service.
+    `selectors` has the flag's values. `NAME` selects a setting in every service. `SERVICE.NAME`
+    selects it only if SERVICE equals `service`.
     """
     return any(name in selectors or f"{service}.{name}" in selectors for name in names)
 
@@ -370,11 +372,11 @@ def read_compose_secret(resolved: Resolved, key: str) -> str:
 
 
 class _Search:
-    """Searches the configuration of one compose service for credentials.
+    """One pass of the search for credentials in one compose service.
 
-    The search runs twice. In the second pass, `known` maps each credential value from the first
-    pass to its names, such as `DB_PASSWORD`. `needles` has the search patterns for those values. In
-    the first pass, `known` is empty.
+    In the first pass, `known` is empty. The second pass also looks for copies of the values that
+    the first pass found. `known` then maps each value to its names, such as `DB_PASSWORD`.
+    `needles` has the search patterns for those values.
     """
 
     def __init__(
@@ -415,10 +417,10 @@ class _Search:
         return selects(self._corrections.exclude, self._name, *names)
 
     def _search_variable(self, name: str, value: str, written: str | None) -> None:
-        """Record the credentials in an environment variable: its whole value, or parts of it.
+        """Record the credentials that the environment variable `name` contains.
 
-        `written` is the value before compose substituted variables, such as `${DB_PASS}`. It is
-        None if the compose file gives no value.
+        `value` is the variable's final value. `written` is its text in the compose file, such as
+        `${DB_PASS}`, or None if the file has no text for it.
         """
         reference = _WHOLE_REFERENCE.fullmatch(written or "")
         source = name if written is None else (reference[1] or reference[2]) if reference else ""

@@ -41,10 +41,10 @@ def is_moved(moves: Mapping[str, Move], keys: Keys) -> bool:
 
 
 def _has_original(moves: Mapping[str, Move], keys: Keys) -> bool:
-    """Return whether a setting that the override file replaces contains a credential.
+    """Return whether a moved setting has a credential to remove from the compose file.
 
-    `keys` is the setting's path in the compose file, such as `("services", "web", "command")`. A
-    replaced variable always contains a credential, but a replaced command might not.
+    `keys` is the setting's path, such as `("services", "web", "command")`. A moved variable always
+    has a credential. A command may have been copied to the override file without containing any.
     """
     return keys[2] not in WORD_FIELDS or has_secret(moves[keys[1]].words(keys[2]))
 
@@ -52,8 +52,8 @@ def _has_original(moves: Mapping[str, Move], keys: Keys) -> bool:
 def edit_compose_file(text: str, moves: Mapping[str, Move], needles: Needles) -> str:
     """Return the `text` of a compose file with the moved credentials removed.
 
-    A value stays if a service that was not moved still uses it, for example through a YAML alias.
-    Raises InvalidRequest for invalid YAML.
+    Services can share a value, for example through a YAML alias. A shared value is removed only if
+    it has been moved for all of these services. Raises InvalidRequest for invalid YAML.
     """
     body = text.removeprefix(_BOM)
     uses: dict[yaml.ScalarNode, list[tuple[Keys, str]]] = defaultdict(list)
@@ -90,8 +90,8 @@ def _walk_scalars(
 ) -> Iterator[tuple[Keys, str, yaml.ScalarNode]]:
     """Yield (key path, preceding word, scalar) for each scalar under the YAML `node`.
 
-    The preceding word is the previous list item or the mapping key. A scalar with aliases is
-    yielded once for each place where it is used.
+    In a list, the preceding word is the previous item, such as `--password`. In a mapping, it is
+    the scalar's key. A scalar is yielded again for each YAML alias that refers to it.
     """
     if isinstance(node, yaml.ScalarNode):
         is_entry = keys[2:] == ("environment",)
@@ -143,9 +143,9 @@ def edit_variables_file(
     """Return the text of a `.env` file with the moved credentials removed.
 
     - `needles` has the search patterns for the credentials.
-    - `is_editable` says whether the variable with a given name may be changed.
-    - `sources` names the variables that are known to hold credentials.
-    - `required` names the variables that get `PLACEHOLDER` instead of an empty value. An empty
+    - `is_editable(name)` returns whether a variable may be changed.
+    - `sources` lists variables that hold credentials, even if their names do not suggest it.
+    - `required` lists variables that must not become empty, and so get `PLACEHOLDER`. An empty
       value would make `${NAME:?}` fail, or activate the default in `${NAME:-default}`.
     """
     body = text.removeprefix(_BOM)
