@@ -37,10 +37,11 @@ _Key = tuple[str, str, str, str]
 
 
 def _get_extra_key(entry: AuditEntry) -> str:
-    """Return an extra part for the key by which similar refusals are merged, or "".
+    """Return a text that tells this refusal apart from similar refusals, or "".
 
-    For a failed login, this is the person's name. Two people who share an address then get separate
-    audit entries. For a refused image signature, it is the error code.
+    Refusals with different texts get separate audit entries. For a failed login, the text is the
+    person's name, because people can share an address. For a refused image signature, it is the
+    error code.
     """
     if entry.action == Action.IMAGE_SIGN.value:
         # The detail begins with one of a few codes. A damaged file must not hide the use of
@@ -75,9 +76,9 @@ class Refusals:
             self._overflow += entry.count
 
     def take(self) -> tuple[AuditEntry, ...]:
-        """Empty the buffer, and return the audit entries that should be written now.
+        """Remove the collected refusals from memory, and return them as audit entries.
 
-        Entries that exceed the per-minute limit are replaced by one summary entry.
+        Entries beyond the per-minute limit are replaced by one summary entry.
         """
         entries = list(self._table.values())
         over, self._overflow = self._overflow, 0

@@ -63,10 +63,7 @@ class RequestContext:
     The hash uses a secret key, so it reveals nothing about secret values in the body.
     """
     previewed: list[Step] | None = field(default=None, repr=False)
-    """Makes the request a dry run, unless it is None.
-
-    The request's write steps are then appended to this list instead of being committed.
-    """
+    """For a dry run, a list that collects the steps that would be committed. Otherwise None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,9 +78,10 @@ class Decision(Generic[Response_co]):
     detail: str = ""
     """Extra text for the audit entry, if action and resource do not say what was done."""
     further_details: Sequence[str] = ()
-    """Like `detail`, but for the second and later objects that the request affects.
+    """Audit texts for a request that affects several objects.
 
-    Each text produces one more audit entry.
+    `detail` describes the first object. Each text here describes one more object, in an audit entry
+    of its own.
     """
     keyring: Keyring | None = None
     """A new keyring for the store, which is committed together with the steps."""
@@ -119,10 +117,10 @@ class Requests:
         self.refusals = refusals
 
     def check(self, principal: Principal, action: Action, resource: Resource) -> AuditEntry:
-        """Check that `principal` may perform `action`, and return an uncommitted audit entry.
+        """Check that `principal` may perform `action`. Raises PermissionDenied if not.
 
-        A denial is added to the audit log and raises PermissionDenied. Most read operations discard
-        the returned entry, so they are logged only when denied.
+        A denial is added to the audit log. A success is not: the audit entry is only returned, and
+        most read operations discard it.
         """
         try:
             return authorize(principal, action, resource, self.clock.now())
@@ -143,10 +141,10 @@ class Requests:
         resource: Callable[[View], Resource],
         get: Callable[[View], Stored[R]],
     ) -> Stored[R]:
-        """Return a record, but first write an entry about the read to the audit log.
+        """Read a record, and return it only after the read is in the audit log.
 
-        `resource` returns the object for the access check, and `get` looks up the record. Raises
-        PermissionDenied, and any error from `get` or the store.
+        The function `resource` returns the object whose access is checked. The function `get` looks
+        up the record. Raises PermissionDenied, and any error from `get` or the store.
         """
         found: list[Stored[R]] = []
 
@@ -182,7 +180,7 @@ class Requests:
         resource: Resource | Resources,
         decide: Decide[Response_co],
     ) -> Result[Response_co]:
-        """Authorise and commit a write request. A retry only gets the first response again.
+        """Authorise and commit a write request. A repeated request gets the stored response.
 
         `decide` reads the view, and returns the records to write and the response. It may be called
         several times, so it must have no side effects. The transaction's revision is added to the
@@ -209,12 +207,12 @@ class Requests:
     async def _commit(self, write: Callable[[View], Write | None]) -> int:
         """Commit the transaction that `write` builds, and return the store's revision.
 
-        This manager's view may lag behind the store. For example, `write` could raise NotFound for
-        a secret that another manager has just created. After such an error, the view catches up
-        with the store, and `write` is retried if the view was behind.
+        This manager's view may lag behind the store. So `write` may wrongly raise NotFound,
+        Conflict or InvalidRequest. After such an error, the view is brought up to date. If it was
+        behind, `write` gets another try.
 
-        Catching up raises NoQuorum if this manager cannot reach a majority. The client then tries
-        another manager.
+        Updating the view raises NoQuorum if no majority is reachable. The client then tries another
+        manager.
         """
         try:
             return await self.store.update(write)
@@ -233,13 +231,13 @@ class Requests:
         *,
         explained: bool = False,
     ) -> Response_co:
-        """Carry out a request that admits a client to the cluster, such as a join or a renewal.
+        """Carry out a request that has no request id, such as a join or a certificate renewal.
 
-        Unlike `run_once`, this has no request id by which to detect a retry. `decide` must detect
-        it, from the client's public key or token. If `decide` returns no steps, nothing is written.
+        `decide` itself must recognise a repeated request, by the client's public key or token. If
+        `decide` returns no steps, nothing is written.
 
-        Pass `explained` to include the reason for a refusal in the audit log. Errors from `decide`
-        and the store are propagated.
+        If `explained` is true, the audit log also says why a request was refused. Raises any error
+        from `decide` or the store.
         """
         responses: list[Response_co] = []
 
@@ -286,11 +284,10 @@ class _Attempt:
     def write(self, view: View) -> Write | None:
         """Check the client's rights, call `decide`, and return the transaction to commit.
 
-        The view may be outdated, so the transaction fails if the client's rights have changed in
-        the store. After a conflict, the store calls this method again with a newer view. The client
-        gets the response from the last call.
+        Returns None for a dry run, and for a request that was already carried out.
 
-        Returns None for a retry or a dry run, which commit nothing.
+        The transaction fails if it relies on outdated records, including the client's rights. The
+        store then calls this method again with a newer view.
         """
         # A request that was carried out before gets its first response again.
         stored = view.requests.get(self._context.request_id)
@@ -368,11 +365,12 @@ def _replay(context: RequestContext, record: RequestRecord) -> Result[dict[str, 
 
 
 def _require_operator_unchanged(principal: Principal, view: View) -> list[Require]:
-    """Return write steps to abort a transaction if the operator or their teams change.
+    """Return conditions that make a transaction fail if the operator's rights change.
 
-    Otherwise, a manager with outdated data could accept a write from an operator who has lost
-    access. Raises Unauthenticated if `view` shows that the operator's rights have already changed
-    since the request was authenticated.
+    The conditions cover the records of the operator and their teams. They stop a manager with an
+    outdated view from writing for an operator who has lost access.
+
+    Raises Unauthenticated if the rights in `view` already differ from those in `principal`.
     """
     identity = principal.identity
     if identity is None or identity.kind is not IdentityKind.OPERATOR:

@@ -13,13 +13,13 @@ So all code that delivers files or places a task checks the list `RULES`. The fi
     _Confined     a secret of the service is confined to other nodes    are removed
     _Signed       only signed images may have the files, and the        are removed
                   agent cannot check images
-    _LostPolicy   as _Signed, for a signing policy lost in a restore    are removed
+    _LostPolicy   a restore lost the service's signing policy, and      are removed
+                  the agent cannot check images
     _Waiting      an operator has yet to admit the node again           stay as they are
     _Damaged      a record that the service needs cannot be read        stay as they are
 
 Begin with `find_refusals`. Its `Path` argument says why the rules are being checked, because some
-rules have exceptions, for example for reports. Only a node's `running_tasks` are checked, so a node
-without tasks gets neither refusals nor files.
+rules have exceptions, for example for reports. A node gets files only for its `running_tasks`.
 
 The message of a refusal quotes no labels or constraints, because its reader might not be allowed
 to see them. Source: docs/design/internals.md#delivery-rules.
@@ -59,10 +59,9 @@ class Path(Enum):
     """The code path that is checking the delivery rules. Some paths skip some rules."""
 
     PLACEMENT = auto()
-    """The manager is choosing the nodes on which a service runs, or previewing that choice.
+    """The manager is choosing the nodes for a service, or previewing that choice.
 
-    This is also used when a node reconnects after its task has moved elsewhere, to decide whether
-    the node may keep the task's files.
+    This includes deciding whether a node that reconnects may keep the files of a former task.
     """
     SESSION = auto()
     """Sending files to a connected agent; this is how files are normally delivered."""
@@ -80,7 +79,7 @@ class Needs:
 
     name: str = ""
     labels: Mapping[str, str] | None = None
-    """The service's labels; None if they are unknown, or if no particular service is meant."""
+    """The service's labels, or None if they are unknown. None skips the rule for reserved nodes."""
     confined: Sequence[SecretRecord] = ()
     """The service's secrets that only certain nodes may have."""
     has_policy: bool | None = False
@@ -99,9 +98,9 @@ class AgentFacts:
     checks_images: bool | None = None
     """Whether the agent can verify the signatures of container images, or None if unknown."""
     lost_policies: Collection[str] = ()
-    """The names of services for which the agent has a signing policy that the store lacks.
+    """The names of the services whose signing policy was lost in a restore.
 
-    This happens if the store was restored from a backup that is older than the policy.
+    The backup was older than the policy, but the agent still has a copy of the policy.
     """
     sent: Mapping[str, ServiceAssignment] = field(default_factory=dict)
     """The assignments that were sent to the agent, keyed by service id."""
@@ -109,14 +108,14 @@ class AgentFacts:
     """The ids of the services that the agent last confirmed having, or None if unknown."""
 
     def may_hold(self, service_id: str) -> bool:
-        """Return whether the node might still have a service's files from an earlier delivery.
+        """Return whether to assume that the node still has the files in a service's receipts.
 
-        If so, the signing policies of the secrets in those files still apply. The result is
-        normally True, and the caller then looks at the receipts to see which files remain.
+        If so, the signing policies of those files still apply to the service.
 
-        An agent that cannot verify images could get stuck that way: the policy blocks new
-        deliveries, but only a new delivery updates the receipts. So the result is False once such
-        an agent has confirmed that it no longer has the service.
+        The result is False in one case: the agent does not verify images, and has confirmed that
+        the service is gone. Without this exception, an outdated receipt would block that agent
+        forever. The policy would forbid new deliveries, and only a new delivery updates the
+        receipt.
         """
         return self.checks_images or self.present is None or service_id in self.present
 
@@ -132,9 +131,8 @@ class Refusal(NamedTuple):
 class Rule(ABC):
     """The base class for rules that can forbid delivering a service's files to a node.
 
-    `explain` defines the rule: it checks one service on one node. Two shortcuts speed up large
-    clusters, and must agree with `explain`. `may_refuse` says whether a node needs checking at all,
-    and `select` checks many nodes at once.
+    `explain` is the rule itself: it checks one service on one node. `may_refuse` and `select` are
+    shortcuts for large clusters. Their results must agree with `explain`.
     """
 
     keeps_files = False
@@ -171,7 +169,7 @@ class _Evicted(Rule):
 
 
 class _Reserved(Rule):
-    """The rule that a reserved node gets only services with a label from its reservation."""
+    """The rule for reserved nodes: a service must have a label that the node is reserved for."""
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
         if needs.labels is None or restrictions.accepts(node, needs.labels):
@@ -208,9 +206,9 @@ class _Confined(Rule):
 def _cannot_move(path: Path, needs: Needs) -> bool:
     """Return whether a service's files must stay on their node because of a damaged record.
 
-    Reserving a node or confining a secret normally moves the affected files to another node. But if
-    a record that the service needs is damaged, no other node can get the files. Both restrictions
-    are then ignored, though only for a connected agent (`Path.SESSION`).
+    Reserving a node or confining a secret can force a service to move. But a service that needs a
+    damaged record cannot be delivered anywhere else. So the agent's session (`Path.SESSION`) leaves
+    the files where they are. For any other `path`, the result is False.
     """
     return needs.is_damaged and path is Path.SESSION
 
@@ -221,8 +219,8 @@ class _Signed(Rule):
     The policy allows the service's files only in containers with a signed image. A direct request
     for a value (`/v1/issue`) has no image to verify, so it is always refused.
 
-    The manager might not know whether an agent can verify images. The service then stays on that
-    node if it is already there, but is not newly placed there.
+    If an agent's ability to verify images is unknown, its existing tasks stay. It gets no new task
+    of such a service.
     """
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
@@ -240,9 +238,9 @@ class _Signed(Rule):
 class _LostPolicy(Rule):
     """The rule that a signing policy still applies after a restore has lost it.
 
-    A policy that is newer than the backup is missing from the store, but an agent may still have
-    it. The agent reports the policy to its own manager; other managers do not learn of it. That
-    manager then delivers the service only if the agent can verify images.
+    An agent may still have a policy that is newer than the backup. It reports the policy to the
+    manager that it is connected to. That manager then delivers the service only if the agent can
+    verify images. No other manager knows of the policy.
     """
 
     def explain(self, path: Path, needs: Needs, node: NodeRecord, agent: AgentFacts) -> str:
@@ -258,11 +256,12 @@ class _LostPolicy(Rule):
 
 
 class _Waiting(Rule):
-    """The rule that freezes a node's files while the node awaits admission after a restore.
+    """The rule that a node's files stay unchanged while the node waits to be admitted.
 
-    The node may have newer files than the store, so an operator must compare the two first. Reports
-    skip this rule, and show what the node would get once admitted. Requests from the node itself
-    already fail during authentication.
+    After a restore, the node may have newer files than the store, so an operator must compare them
+    first. Until then, the node's own requests fail authentication.
+
+    Reports for operators skip this rule. They show what the node would get once admitted.
     """
 
     keeps_files = True
@@ -279,13 +278,14 @@ class _Waiting(Rule):
 
 
 class _Damaged(Rule):
-    """The rule that freezes the tasks and files of a service that needs a damaged record.
+    """The rule that a service's tasks and files stay unchanged if it needs a damaged record.
 
-    The rule does not apply to:
+    There are three exceptions:
 
-    - certificates, which are still renewed;
-    - `/v1/issue`, which fails anyway if it reads a damaged record;
-    - reports, because `service ps` already shows the error that the agent has reported.
+    - The service's certificate is still renewed.
+    - A direct request for a value (`/v1/issue`) skips the rule. It fails anyway if it reads a
+      damaged record.
+    - Reports for operators skip the rule. `service ps` already shows the agent's own error.
     """
 
     keeps_files = True
@@ -392,7 +392,7 @@ def select_nodes(needs: Needs, pool: NodePool, node_ids: set[str]) -> set[str]:
 
 
 def is_service_frozen(view: View, service_id: str) -> bool:
-    """Return whether a service needs a damaged record, so that its tasks must not be changed."""
+    """Return whether a service's tasks must stay unchanged because it needs a damaged record."""
     needs = Needs(is_damaged=_is_damaged(view, service_id))
     return _find_first_refusal(RULES, Path.PLACEMENT, needs, _ANY_NODE, _ANY_AGENT) is not None
 
@@ -411,8 +411,8 @@ def needs_of(
 ) -> Needs:
     """Return the requirements that a node must meet to receive a service's files.
 
-    During a rollout, `task` may still have the service's earlier settings. The node must then also
-    be allowed to have the secrets in those settings.
+    They come from the service's current settings. During a rollout, `task` may still use earlier
+    settings. The confined secrets in the earlier settings then count too.
     """
     confined = restrictions.confined_secrets(view, service.spec)
     if task is not None and (earlier := view.holds.spec(task)) is not None:
@@ -427,9 +427,9 @@ def needs_of(
 def _needs_of_task(view: View, task: services.TaskRecord, agent: AgentFacts) -> Needs:
     """Return the requirements that a node must meet to receive the files of `task`.
 
-    During a rollout, the task may still use the service's old settings, and the secrets in those
-    settings are the ones that count. But the service's current labels always apply, so that taking
-    away access has an immediate effect.
+    During a rollout, the task may still use the service's earlier settings. The secrets are then
+    taken from those settings. The labels always come from the current settings: labels give access,
+    and a loss of access must not wait for a rollout.
     """
     is_damaged = _is_damaged(view, task.service_id)
     stored = view.services.get_intact(task.service_id)

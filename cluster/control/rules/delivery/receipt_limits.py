@@ -1,8 +1,10 @@
 """Chooses which receipts to include in a response of limited size. Pure.
 
-A long-running cluster can have more receipts than fit in a response. Essential receipts are always
-included, even if they exceed the limit. The remaining space goes first to receipts for files that
-nodes still hold, and then to the newest receipts.
+A long-running cluster can have more receipts than fit in a response. They are chosen in this order:
+
+1. Essential receipts, even if they exceed the limit.
+2. Receipts for files that a node still holds.
+3. All other receipts, newest first.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
@@ -42,11 +44,14 @@ def fitting_rows(
     needed: Collection[str] = (),
     principal: Principal | None = None,
 ) -> list[Receipt]:
-    """Convert as many `receipts` to response rows as fit in `room` bytes of JSON.
+    """Convert `receipts` to API rows, and return as many rows as fit in `room` bytes of JSON.
 
-    `needed` holds the ids of receipts to include even if they do not fit. If receipts are omitted,
-    the response must say so, and `reserve + COUNTS_BYTES` bytes are left free for that. If
-    `principal` is given, the names of services that they cannot see are hidden.
+    Receipts whose ids are in `needed` are included even if they do not fit.
+
+    If rows are omitted, space is left free for the response to say so. `reserve` is the number of
+    extra bytes to leave free in that case.
+
+    If `principal` is not allowed to see a service, the service's name is left blank.
     """
     ranked = sorted(receipts, key=lambda receipt: receipt.issued_at, reverse=True)
     ranked.sort(
@@ -71,7 +76,7 @@ def newest_of_each(
 ) -> set[str]:
     """Group `receipts` by `key`, and return the id of the newest receipt in each group.
 
-    A receipt for a file that the node still holds takes priority over newer receipts.
+    If a group has receipts for files that a node still holds, only those receipts are considered.
     """
     ordered = sorted(receipts, key=lambda receipt: (receipt.dropped_at is None, receipt.issued_at))
     return set({key(receipt): receipt.id for receipt in ordered}.values())
@@ -82,15 +87,16 @@ def needed_of_node(
     receipts: Sequence[ReceiptRecord],
     reused: Collection[tuple[SecretId, VersionNumber]],
 ) -> set[str]:
-    """Return the ids of the receipts that even a shortened report on a node must include.
+    """Return the ids of the essential receipts of one node, which a report must never omit.
 
-    After evicting the node, an operator needs:
+    An operator who evicts the node needs:
 
     - one receipt for each secret or config that still exists;
-    - one receipt for each version whose value may still work, including the old versions in
-      `reused`, whose values are in use again;
-    - every receipt for a version that the node reported having after a restore;
-    - the receipt with the latest deletion time, which shows when the node wiped its files.
+    - one receipt for each version whose value may still work;
+    - every receipt that is based on the node's own report after a restore;
+    - the receipt of the last file that the node deleted, to see when it wiped its files.
+
+    `reused` lists old versions whose values are in use again, and so still work.
     """
     existing, working = set[SecretId](), set(reused)
     for secret_id in {receipt.secret_id for receipt in receipts}:

@@ -1,8 +1,8 @@
-"""Queries receipts, which show which nodes may have which secret versions, and since when. Pure.
+"""Looks up receipts, which show which nodes may have which secret versions. Pure.
 
-A node later reports when it has written or deleted the file. These reports are displayed, but never
-remove a receipt, because a compromised node can lie. Source:
-docs/design/internals.md#receipts-and-barriers.
+After a delivery, the node reports when it writes the file and when it deletes the file. These times
+are shown to operators. A reported deletion never removes the receipt, because a compromised node
+can lie. Source: docs/design/internals.md#receipts-and-barriers.
 """
 
 from collections.abc import Iterable
@@ -28,9 +28,10 @@ from strongroom.cluster.store.view import View
 # long ago). Otherwise a secret that rotates every hour would fill the store.
 
 RECEIPT_RETENTION_S: Final = 90 * 86_400.0
-"""How long a receipt stays in the store after the store has forgotten its version.
+"""How long a receipt is retained after the delivered version is gone from the store.
 
-A version is forgotten when its secret is removed, or long after its value was destroyed.
+A version disappears when its secret is removed. It also disappears long after its value was
+destroyed.
 """
 
 LIVE: Final = frozenset({secrets.VersionState.PRIMARY, secrets.VersionState.ACTIVE})
@@ -38,7 +39,10 @@ LIVE: Final = frozenset({secrets.VersionState.PRIMARY, secrets.VersionState.ACTI
 
 DESTROYED: Final = "destroyed"
 REMOVED: Final = "removed"
-"""The state of a version whose secret was removed, or of a node whose record was removed."""
+"""The state shown for a version or node that is gone from the store.
+
+For a version, it means that the whole secret was removed.
+"""
 LOST: Final = "lost"
 """The state of a version that a node has reported, but that the restored store lacks."""
 EVICTED: Final = "evicted"
@@ -71,10 +75,10 @@ def find_secret(view: View, name: str) -> ids.SecretId:
 
 
 def find_node(view: View, name: str) -> ids.NodeId:
-    """Return the id of the node with the name or id `name`.
+    """Return the id of the node with the name or id `name`. Raises NodeNotFound.
 
-    An evicted node is found too, as long as the store has records of it. If several nodes had the
-    name, the current node takes priority, then the most recently evicted node. Raises NodeNotFound.
+    An evicted node is found too, as long as the store has records of it. If no current node has the
+    name, the most recently evicted node with that name is chosen.
     """
     stored = view.node_by_name(name)
     if stored is not None:
@@ -92,7 +96,7 @@ def find_node(view: View, name: str) -> ids.NodeId:
 
 
 def namesakes(view: View, node_id: ids.NodeId, name: str) -> list[str]:
-    """Return the ids of the other recorded nodes that have or had the same name."""
+    """Return the ids of all nodes called `name`, except `node_id`. Evicted nodes count too."""
     return sorted(
         stored.record.id
         for stored in view.nodes.intact()
@@ -152,7 +156,11 @@ def held_versions(
 
 
 def must_rotate(secret: secrets.SecretRecord) -> str:
-    """Return a warning if an exposed version of `secret` may still be valid, or else ""."""
+    """Return a warning that says why `secret` must be rotated, or "" if all is well.
+
+    There is a warning if an exposed version may still work. If the primary version is not exposed,
+    the warning only asks to retire the exposed versions.
+    """
     exposed = [v for v in secret.versions if v.exposed_at is not None and _may_work(secret, v)]
     if not exposed:
         return ""
@@ -174,7 +182,11 @@ def _describe_exposure(holders: set[str]) -> str:
 def _may_work(secret: secrets.SecretRecord, version: secrets.SecretVersion) -> bool:
     """Return whether a version's value may still work as a credential.
 
-    It may if the version is primary, is active and not revoked, or has a pending revocation.
+    That is true of:
+
+    - the primary version;
+    - an active version that was not revoked;
+    - a version whose revocation is still pending.
     """
     return (
         version.state is secrets.VersionState.PRIMARY

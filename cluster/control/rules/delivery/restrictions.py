@@ -71,11 +71,10 @@ def may_hold(node: NodeRecord, secret: SecretRecord) -> bool:
 
 
 def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
-    """Return those secrets of a service that are confined to certain nodes.
+    """Return the confined secrets that a service with the settings in `spec` uses.
 
-    `spec` holds the service's settings. It lists the secrets used in templates too, so they are
-    covered. Secrets with a damaged record are skipped, because they block the service's delivery
-    anyway.
+    This includes the secrets in the service's templates. A damaged secret is skipped, because it
+    blocks the service's delivery anyway.
     """
     if not view.has_confined_secrets:
         return []
@@ -84,9 +83,9 @@ def confined_secrets(view: View, spec: ServiceSpec) -> list[SecretRecord]:
 
 
 def holds_forbidden_secret(view: View, node: NodeRecord, service_id: str) -> bool:
-    """Return whether `node` has, for one service, a secret that is confined to other nodes.
+    """Return whether `node` has a secret that is not allowed there because it is confined.
 
-    A secret counts only if the node has confirmed receiving it.
+    Only the secrets of the given service count, and only if the node has confirmed receiving them.
     """
     receipts = view.receipts_of_task(ServiceId(service_id), NodeId(node.id))
     held = {stored.record.secret_id for stored in receipts if stored.record.acked_at is not None}
@@ -94,9 +93,10 @@ def holds_forbidden_secret(view: View, node: NodeRecord, service_id: str) -> boo
 
 
 def explain_exclusion(view: View, service: ServiceRecord, nodes: Iterable[NodeRecord]) -> str:
-    """Describe the reservations and confinements that exclude `service` from any of `nodes`.
+    """Return a text that says why some of `nodes` are not allowed to have `service`.
 
-    Returns "" if there are none.
+    Only two causes are checked: a reserved node and a confined secret. Returns "" if neither
+    applies.
     """
     secrets = confined_secrets(view, service.spec)
     is_reserved, names = False, set[str]()
