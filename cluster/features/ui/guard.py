@@ -3,11 +3,10 @@
 Any user of the machine can reach a port on loopback, and any web site can make a browser send
 requests to that port. Each request must therefore pass these checks, in this order:
 
-    Host             must be the random host name chosen at startup, which stops DNS rebinding
-    method           must be GET or HEAD; POST is allowed only on the paths of enabled forms
-    Origin           must be absent or the UI's own, and Sec-Fetch-Site must not show another site.
-                     A POST must have an Origin header, and the forms also check a CSRF token
-    cookie           must be the session cookie, given to the first browser to open the one-time URL
+- The Host header must be the random host name chosen at startup. This stops DNS rebinding.
+- The method must be GET or HEAD. Only enabled forms accept POST; they also check a CSRF token.
+- The Origin and Sec-Fetch-Site headers must not indicate another site. A POST must have an Origin.
+- The request must have the session cookie. The first browser to open the one-time URL gets it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -90,7 +89,11 @@ class Guard:
         await handler(scope, receive, send_with_headers)
 
     def _intercept(self, request: Request) -> Response | None:
-        """Return a refusal or a login response, or None if the web UI may handle `request`."""
+        """Check access, and return None if `request` may go on to the web UI.
+
+        Otherwise return the response to send instead. It either refuses the request or logs the
+        browser in.
+        """
         if request.headers.getlist("host") != [self._host]:
             return _refused(421, "this is not the address that `strongroom ui` printed")
         is_form = request.method == "POST" and request.url.path.startswith(self._posts)

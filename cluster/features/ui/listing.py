@@ -117,9 +117,10 @@ class Searchable(Generic[T]):
         query: Mapping[str, str],
         list_page: Callable[..., ApiRequest[Any]],
     ) -> Listing[T]:
-        """Ask the managers for the page of objects that the URL's `query` parameters select.
+        """Search the cluster's objects of type `kind`, and return one page of results.
 
-        `list_page` builds a plain list request. It is used if the managers lack the search API.
+        `query` holds the URL's parameters. Older managers cannot search. In that case, the objects
+        are fetched with `list_page` and searched locally.
         """
         selection = self._selection(query)
         request = search_objects(

@@ -47,7 +47,7 @@ PAUSE_S: Final = 2.0
 PICTURE_PAUSE_S: Final = 0.5
 OK: Final = 200
 SHARE: Final = 10
-"""After a live update, wait at least this many times as long as the update took.
+"""The minimum pause between a page's live updates, as a multiple of its rendering time.
 
 Each open page then uses only a small share of the managers' time.
 """
@@ -140,11 +140,11 @@ class _Templates(Environment):
     def getattr(self, obj: object, attribute: str) -> object:
         """Look up `obj.attribute` for a template, with extra rules if `obj` is an API response.
 
-        If the response's type has no such field, raise InvariantViolation. Otherwise a renamed
-        field would silently leave part of a page blank.
+        An undeclared field raises InvariantViolation, so that renaming a field cannot silently
+        leave part of a page blank.
 
-        If the type has the field but this response lacks it, return Jinja's undefined value. That
-        happens when the manager runs a different release.
+        A manager of a different release may omit a declared field. The result is then Jinja's
+        undefined value.
         """
         if not isinstance(obj, dict) or hasattr(dict, attribute):
             return super().getattr(obj, attribute)
@@ -270,8 +270,8 @@ class Pages:
     async def _updates(self, draw: Callable[[], Drawn], pause_s: float) -> AsyncIterator[str]:
         """Yield a page's HTML as a server-sent event, initially and whenever it changes.
 
-        Each rendering is followed by a `drawn` event with the number of seconds until the next
-        rendering, so that the browser can detect when updates have stalled.
+        A heartbeat event named `drawn` is sent even if nothing has changed. It says when the next
+        heartbeat is due, so that the browser can detect stalled updates.
         """
         sent = ""
         while True:

@@ -22,9 +22,11 @@ _NOTHING_KNOWN: Final[Topology] = {"found": 0, "nodes": []}
 def picture(client: PageClient, _commands: Commands, query: Mapping[str, str]) -> dict[str, object]:
     """Return the template variables for the live cluster diagram.
 
-    The query parameter `secret` selects a secret to highlight, and `not_given` adds the secrets
-    that each node never received. During an outage of the managers, the diagram shows the nodes'
-    last known state, because nodes retain their secrets.
+    The query parameter `secret` selects a secret to highlight. The parameter `not_given` adds the
+    secrets that each node never received.
+
+    Nodes retain their secrets while the managers are down, so the diagram then shows the nodes'
+    last known state.
     """
     chosen = query.get("secret", "").strip()
     not_given = bool(query.get("not_given"))

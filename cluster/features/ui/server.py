@@ -1,14 +1,13 @@
 """The HTTP server of `strongroom ui`, which listens on loopback under a random host name.
 
-Inside a container, the server listens on the container's address instead, and Docker publishes the
+The name has the form `RANDOM.localhost`. Browsers send a cookie to all ports of a host, so plain
+`localhost` would leak the session cookie to other local servers.
+
+Browsers resolve the name to both ::1 and 127.0.0.1 (RFC 6761 section 6.3). The server binds both
+addresses. If it left one free, another local user could bind it and capture the login URL.
+
+Inside a container, the server listens on the container's address instead. Docker then publishes the
 port on the host's loopback address.
-
-The host name has the form `RANDOM.localhost`. Browsers resolve such names to both ::1 and 127.0.0.1
-(RFC 6761 section 6.3), so the server binds both addresses. Otherwise another local user could bind
-the free address and capture the one-time login URL.
-
-The name is random because cookies are not separated by port. With plain `localhost`, the browser
-would also send the session cookie to servers on other ports.
 """
 
 import errno
@@ -52,11 +51,10 @@ def new_host_name(entropy: Entropy) -> str:
 
 
 def listen(port: int, name: str = "", advice: str = _OTHER_PORT) -> list[socket.socket]:
-    """Return sockets that listen on `port` at both 127.0.0.1 and ::1. Port 0 picks a free port.
+    """Return sockets that listen on `port` at 127.0.0.1 and ::1. Port 0 picks a free port.
 
-    If `name` is given, the sockets listen on that host name or address instead. Raises Conflict if
-    `name` does not refer to this machine or if the port is in use. `advice` is appended to the
-    message about a port in use.
+    `name` is an optional host to listen on instead. Raises Conflict if that host is not this
+    machine. A busy port also raises Conflict, with `advice` in the message.
     """
     places = _resolve_addresses(name) if name else _FAMILIES
     for _ in range(_TRIES if port == 0 else 1):
@@ -93,7 +91,7 @@ def _resolve_addresses(name: str) -> list[tuple[socket.AddressFamily, str]]:
 def _add(sockets: list[socket.socket], family: int, address: str, port: int) -> None:
     """Open a socket that listens on `address` and `port`, and append it to `sockets`.
 
-    Does nothing if this machine lacks the address, as it lacks ::1 when IPv6 is disabled.
+    An unavailable address is skipped. An example is ::1 when IPv6 is disabled.
     """
     try:
         listener = socket.socket(family, socket.SOCK_STREAM)
@@ -124,9 +122,9 @@ A browser uses six connections, plus one for each open page that receives live u
 
 
 class Addition(NamedTuple):
-    """An extra page that another package, such as the lab, adds to the web UI.
+    """A start page that another package, such as the lab, adds to the web UI.
 
-    The browser opens this page first. A UI with such a page can run before a cluster exists.
+    The page also works before a cluster exists.
     """
 
     path: str
@@ -142,9 +140,11 @@ class Server:
     ) -> None:
         """Build the web application and open the listening sockets.
 
-        `is_default_port` means that the user gave no `--port`; it only affects the advice if the
-        port is busy. `addition` is an optional extra page. Without one, the operator must have a
-        usable context, or an error is raised.
+        `is_default_port` means that the user gave no `--port`. It changes the error message for a
+        busy port.
+
+        `addition` is an optional start page that works without a cluster. If it is None, the
+        operator needs a usable context, and errors from `connect` propagate.
         """
         first, posts = "/picture" if args.picture else "/", [FORMS] if args.edit else []
         entropy = Entropy()

@@ -42,12 +42,14 @@ class Deliveries:
     ) -> api.DeliveryMatrix:
         """Return one page of the table that shows which nodes received which secrets.
 
-        The rows are secrets. `prefix` and `contains` filter them by name, and `label` by `KEY` or
-        `KEY=VALUE`. With `delivered`, secrets that no node received are left out. The page has up
-        to `limit` rows, and continues after the name in `after`.
+        Each row is a secret. `prefix` and `contains` filter the secrets by name. `label` holds
+        filters such as `env` or `env=prod`. `delivered` leaves out secrets that no node received.
 
-        The columns are the nodes whose names contain `node`. They continue after the name in
-        `nodes_after`. Raises InvalidRequest if the paging parameters are invalid.
+        Each column is a node that received one of the page's secrets. `node` filters the nodes by a
+        substring of the name.
+
+        `after` names the last secret of the previous page, and `nodes_after` names its last node.
+        Raises InvalidRequest if the paging parameters are invalid.
         """
         self.requests.check(principal, Action.SECRET_LIST, Resource(Kind.SECRET.value))
         view = self.requests.store.view

@@ -1,8 +1,9 @@
-"""Finds the secrets that certain nodes have never received. This module does no I/O.
+"""Finds the secrets that given nodes have never received. This module does no I/O.
 
-A secret counts as received even if the node has since deleted it. A restore can lose receipts, so a
-node's own report that it has a secret counts too. Calling code must check that the operator is
-allowed to list all secrets.
+Receipts show which secrets a node has received, including those it has since deleted. The node's
+own reports are used too, because a restore can lose receipts.
+
+Calling code must check that the operator is allowed to list all secrets.
 """
 
 from collections.abc import Sequence
@@ -30,7 +31,7 @@ def find_given(view: View, node: NodeRecord) -> set[str]:
 def find_not_given(view: View, nodes: Sequence[NodeRecord], chosen: SecretId | None) -> NotGiven:
     """Count the secrets that none of `nodes` received, and list the first few by name.
 
-    `chosen` is the secret that the user has highlighted. If it is among them, it is listed first.
+    The secret that the user has highlighted (`chosen`) sorts before the others.
     """
     given = {secret_id for node in nodes for secret_id in find_given(view, node)}
     others = (stored for stored in view.secrets.by_name() if stored.record.id != chosen)

@@ -1,17 +1,15 @@
 """Reconstructs when each version of a secret was primary, without reading the audit log.
 
-A *turn* is an unbroken period in which one version is primary. Turns are numbered from 1. The store
-has no list of turns, so they are inferred from these facts:
+A *turn* is an unbroken period in which one version is primary. A secret's turns are numbered from
+1. The store has no list of turns, so they are inferred from these facts:
 
 - A version's first turn begins when the version is created.
-- A version's `left_turn` field is the number of the last turn in which that version was primary.
-- A rollback retires the replaced version at once, so that version's `retire_at` is the time of the
-  rollback.
+- A version stores the number of its last turn in `left_turn`.
+- A rollback retires the replaced version at once, so `retire_at` gives the time of the rollback.
 - Each recent rollout records when it began and which version it delivered.
 
-Repeated rollbacks overwrite some of this evidence, so a turn can be missing. For example, suppose
-that turns 3 and 6 are found, but only one turn between them. The primary version is then reported
-as unknown from the start of turn 3 to the start of turn 6.
+Repeated rollbacks overwrite some of these facts. A gap in the turn numbers then shows that a turn
+is missing. The primary version is reported as unknown for the period around such a gap.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -33,7 +31,7 @@ from strongroom.cluster.store.records.secrets import SecretRecord, SecretVersion
 class Change(NamedTuple):
     """A point in a secret's history: at the time `at`, `version` became primary.
 
-    `turn` numbers the period that began then. `version` and `turn` are None if unknown.
+    `turn` is the sequence number of this change, starting at 1. An unknown field is None.
     """
 
     at: float
@@ -66,9 +64,9 @@ class HistoryReader:
 
 
 def derive_history(secret: SecretRecord, rollouts: Iterable[Change]) -> list[Change]:
-    """Work out when each version of `secret` became primary, and list the changes by time.
+    """Work out when each version of `secret` became primary. The oldest change comes first.
 
-    `rollouts` gives the start time and version of the secret's recent rollouts, as extra evidence.
+    `rollouts` holds the changes that are already known from the secret's recent rollouts.
     """
     turns = _Turns(secret)
     by_time = {change.at: change for change in rollouts}
@@ -92,10 +90,10 @@ def derive_history(secret: SecretRecord, rollouts: Iterable[Change]) -> list[Cha
 
 
 def _with_restore(changes: Sequence[Change], restored_at: float) -> list[Change]:
-    """Return a secret's history with the gap that a restore left marked as unknown.
+    """Return a secret's history (`changes`), with an unknown period before a restore.
 
-    Any rotations between the backup and the restore were lost. The primary version is therefore
-    unknown from the last change in the backup until `restored_at`.
+    A restore loses all rotations made since the backup. The primary version is therefore unknown
+    from the last change in the backup until `restored_at`.
     """
     before = [change for change in changes if change.at <= restored_at]
     gap = Change(before[-1].at, None), Change(restored_at, before[-1].version)
@@ -135,9 +133,9 @@ class _Turns:
         return version.left_turn or self.present
 
     def _find_owner(self, turn: int) -> int | None:
-        """Return the number of the version that a rollback made primary at the start of `turn`.
+        """Return which version was primary during `turn`, a turn that began with a rollback.
 
-        Returns None if the evidence does not point to exactly one version.
+        Returns None if the version cannot be determined.
         """
         if turn in self._by_last_turn:
             return self._by_last_turn[turn].number
@@ -173,9 +171,8 @@ class _Turns:
     def _list_candidates(self, index: int) -> list[int]:
         """Return the turns in which `self._versions[index]` might first have become primary.
 
-        The store records only a version's last turn. That turn is always a candidate. If it may
-        have begun with a rollback, then the version may have had an earlier turn too. Earlier turns
-        are then included, except for those known to belong to other versions.
+        The store records only a version's last turn. Usually that is also its first turn. However,
+        a version that was brought back by a rollback must have had an earlier turn.
         """
         version = self._versions[index]
         last = self._last(version)

@@ -64,8 +64,8 @@ class _Searched(Generic[R]):
     def select(self, query: Query) -> tuple[Sequence[R], api.SearchResult]:
         """Apply `query` to the records, and return `(one page of records, summary)`.
 
-        The summary has the total number of matches, and any problem of each record on the page,
-        such as "rotation fails".
+        The summary gives the total number of matches. It also lists the problems to show on this
+        page, such as "rotation fails".
         """
         found, troubled = self.records, self.troubled
         if part := query.contains.lower():

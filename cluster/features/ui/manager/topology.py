@@ -1,9 +1,10 @@
 """Collects the data for the web UI's live cluster diagram.
 
-For each node, the data names the node's manager and the latest version of each secret sent to the
-node. In a large cluster, nodes are summarised in groups, so that the response stays small even with
-thousands of nodes. When a list is truncated, failing items take priority over healthy items. The
-response has no field that could hold a secret value.
+The data shows which manager each node is connected to, and which secret versions were last sent to
+the node. No field can hold a secret value.
+
+The response must stay small even with thousands of nodes. Nodes are then summarised in groups. Long
+lists are truncated, with the failing items first.
 """
 
 from collections import defaultdict
@@ -66,8 +67,8 @@ class TopologyReader:
     ) -> Topology:
         """Check the rights of `principal`, and return the data for the cluster diagram.
 
-        `services` limits the number of services listed per node. `secret` names a secret to
-        highlight. With `not_given`, the result also says which secrets the nodes never received.
+        At most `services` services are listed per node. `secret` is the name of a secret to
+        highlight. Set `not_given` to include the secrets that the nodes never received.
         """
         self._requests.check(principal, Action.NODE_EXPOSURE, Resource(Kind.NODE.value))
         if not_given:  # root on a manager's machine sees deliveries, but lists no secrets
@@ -86,9 +87,11 @@ def topology(
 ) -> Topology:
     """Return the data for the cluster diagram: the nodes, their services and their secrets.
 
-    In a large cluster, the nodes are summarised per manager. `services` limits the number of
-    services listed per node. `secret` names a secret to highlight, which takes priority when lists
-    are truncated. `not_given` adds the secrets that the nodes never received.
+    In a large cluster, nodes that are connected to the same manager are summarised as one group.
+
+    `services` is the maximum number of services per node. `secret` is the name of a secret to
+    highlight; truncating a list never removes it. Set `not_given` to include the secrets that the
+    nodes never received.
     """
     nodes = sorted(
         (
@@ -285,11 +288,11 @@ def _failing_tasks(view: View) -> Iterator[FailingTask]:
 def _find_newest_change(
     view: View, chosen: SecretId | None
 ) -> tuple[NewestChange | None, set[NodeId], set[NodeId]]:
-    """Return a secret's new version, the nodes that need it, and the nodes that have it.
+    """Return the delivery whose progress the cluster diagram shows.
 
-    The cluster diagram shows the progress of this one delivery. If `chosen` identifies a secret,
-    the version is that secret's primary. Otherwise it is the version from the cluster's latest
-    rotation, or None if there is none.
+    The result is `(secret version, nodes that need it, nodes that have it)`. By default, the
+    version comes from the cluster's latest rotation, and is None if there was no rotation. If the
+    user has highlighted a secret (`chosen`), its primary version is used instead.
     """
     if chosen is not None:
         secret = view.secrets[chosen].record

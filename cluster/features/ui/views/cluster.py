@@ -91,13 +91,13 @@ def _present_finding(finding: Finding, client: PageClient, commands: Commands) -
 
 
 def _link_name(parts: list[tuple[str, str]], named: FindingObject) -> bool:
-    """Find an object's name in a message, and make it a hyperlink. Return whether found.
+    """Turn an object's name in a message into a hyperlink. Return whether it was found.
 
-    `named` gives the object's type and name. `parts` is the message as `(text, URL path)` pieces,
-    and is modified in place.
+    `named` identifies the object. `parts` holds the message as `(text, URL path)` pieces, and is
+    modified in place.
 
-    A name might also be an ordinary word. It is therefore matched only after the type, as in
-    "secret db", or after a comma or an opening parenthesis.
+    A name might also be an ordinary word. To match, it must follow its type ("secret db") or appear
+    in a list ("(db, cache)").
     """
     kind, name = re.escape(named["kind"]), re.escape(named["name"])
     pattern = re.compile(rf"(?:\b(?i:{kind})s? |\(|, )({name})(?=[ ,:;)]|$)")

@@ -170,11 +170,14 @@ def _fetch_paused_rollout(client: PageClient, name: str) -> Rollout | None:
 def rollback_target(secret: Secret, revoked: Container[int] = ()) -> int | None:
     """Return the version to suggest for a rollback: the version just before the primary.
 
-    Returns None if a rollback to that version is unsafe or impossible:
+    Returns None if there is no such version, and also in these cases:
 
-    - The version was exposed, is listed in `revoked`, or has an expiry date.
-    - An earlier rollback withdrew the version, or its value has been destroyed.
+    - The version was exposed.
+    - The version has an expiry date.
+    - The version's value has been destroyed.
+    - The secret was already rolled back from this version once.
     - The secret has a hook, which has already changed the password at the third party.
+    - The secret used to have a hook, which revoked the version. `revoked` lists such versions.
     """
     schedule, versions = secret.get("schedule"), secret["versions"]
     primary = next((version["number"] for version in versions if version["state"] == "primary"), 0)
