@@ -20,9 +20,9 @@ class Counters:
     applied_at_s: float | None = None
     apply_total_s: float = 0.0
     apply_counts: list[int] = field(default_factory=lambda: [0] * (len(APPLY_S) + 1))
-    """The histogram of the time taken to update the services' files.
+    """A histogram of how long it took to update the services' files.
 
-    There is one count for each bound in `APPLY_S`, and a last count for all longer times.
+    `APPLY_S` gives the upper bounds of the buckets. One extra bucket counts the slower updates.
     """
 
     def applied(self, took_s: float, now_s: float) -> None:

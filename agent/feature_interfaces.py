@@ -49,7 +49,7 @@ class VolumeDriver:
         """Stop the volume driver. The volumes stay mounted, so containers keep their files."""
 
     def record_results(self, results: Iterable[wire.ServiceResult]) -> None:
-        """Remember which services' files the agent has just failed to update, and why.
+        """Remember the errors from the latest update of the services' files.
 
         The driver uses these errors to tell the user why a container cannot start.
         """
@@ -61,7 +61,7 @@ class VolumeDriver:
         """
 
     async def wait_for_image_checks(self) -> None:
-        """Wait briefly until the signatures of the containers' images have been rechecked.
+        """Wait briefly while the driver checks the containers' images against signing policies.
 
         A signing policy says who must have signed an image. When a policy changes, the agent calls
         this before it acknowledges the change to the manager.
@@ -75,16 +75,16 @@ class VolumeDriver:
     ) -> tuple[wire.VolumeReport, ...]:
         """Return reports that tell the manager how each service's Docker volumes are used.
 
-        Reports that were already sent on the given connection are left out. So are reports for the
-        service ids in `_moved`, which no longer have a task on this node.
+        An unchanged report is normally returned only once per connection to a manager. `_moved`
+        contains the ids of services that have moved off this node. They get no report.
         """
         return ()
 
     def report_engine(self, _connection_id: int, /) -> wire.EngineReport | None:
-        """Return a report of the containers that Docker Engine cannot start without their files.
+        """Return a report for the manager about containers that are waiting for their files.
 
-        The report is for the manager. Returns None if the same report was already sent on the given
-        connection.
+        Docker Engine cannot start these containers yet. Returns None if there is nothing new to
+        report on this connection.
         """
         return None
 
@@ -102,8 +102,7 @@ class VolumeDriver:
     def find_containers(self, _is_wanted: Callable[[str], bool], /) -> Iterable[tuple[str, str]]:
         """Return (service name, container id) for each running container that uses a volume.
 
-        `_is_wanted` is a filter: it takes a service's name, and returns whether to include that
-        service's containers.
+        A service's containers are included only if `_is_wanted(service_name)` is true.
         """
         return ()
 
@@ -148,10 +147,10 @@ class Features:
     def check_settings(self, config: AgentConfig, *, has_plugin_socket: bool) -> None:
         """Raise InvalidRequest if `config` turns on a feature that is missing from this build.
 
-        `has_plugin_socket` means that systemd passed a socket, which turns on the Docker plugin.
+        The agent announces its capabilities according to its settings. Without this check, it could
+        promise to verify container images although it has no code for that.
 
-        Without this check, the agent could tell the managers that it verifies container images, for
-        example, although it has no code to do so.
+        `has_plugin_socket` means that systemd passed a socket, which turns on the Docker plugin.
         """
         if self.build_volume_driver is None and (has_plugin_socket or config.docker_plugin):
             raise InvalidRequest("this build has no Docker plugin; remove its setting or socket")

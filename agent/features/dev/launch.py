@@ -1,9 +1,10 @@
 """The variant of `strongroom-agent exec` that is used inside `strongroom dev`.
 
-This variant creates no mount points in the host's /run, and also works without root. If the agent
-lacks permission to mount, the program runs as the calling user. Where user namespaces are
-available, the program still finds its files in /run/secrets. That is only a convenience: the
-program can also read the files of other services. Standard library only.
+It works without root, and creates no mount points in the host's /run.
+
+If the agent lacks permission to mount, the program runs as the calling user. It can then read the
+files of all services. For convenience, its own files still appear in /run/secrets, provided that
+user namespaces are available. Standard library only.
 """
 
 import os
@@ -24,8 +25,8 @@ from strongroom.cluster.protocol import dev_paths
 def exec_in_dev(launch: Launch, *, is_unisolated: bool) -> int:
     """Run a service's program in `strongroom dev`, and return the program's exit code.
 
-    `is_unisolated` means that the agent lacks permission to mount. The program then runs as the
-    calling user, without a sandbox. In either case, `strongroom-agent` is on the program's PATH.
+    `strongroom-agent` is added to the program's PATH. `is_unisolated` means that the agent lacks
+    permission to mount. The program then runs as the calling user, without a sandbox.
     """
     environment = dict(launch.environment or {})
     if environment["PATH"] == DEFAULT_PATH:

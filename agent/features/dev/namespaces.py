@@ -32,7 +32,8 @@ def succeeds_in_child(attempt: Callable[[], None]) -> bool:
 def can_enter_user_namespace() -> bool:
     """Return whether `enter_user_namespace` succeeds, by trying it in a child process.
 
-    It is not enough to test creating a user namespace: Ubuntu allows that, but forbids using it.
+    All of its steps must be tried, because Ubuntu lets a process create a user namespace but
+    refuses the later steps.
     """
     return succeeds_in_child(enter_user_namespace)
 
@@ -50,8 +51,8 @@ def enter_user_namespace() -> None:
 def make_run_private() -> None:
     """Give this process its own /run, in which new mount points do not affect the host.
 
-    Call this in a new mount namespace. It mounts a tmpfs over /run. Then it bind-mounts everything
-    from the original /run into the tmpfs, except /run/secrets and /run/strongroom.
+    Call this in a new mount namespace. The private /run has the same contents as the host's, except
+    that /run/secrets and /run/strongroom are absent.
     """
     with linux.opened(_RUN, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC) as covered:
         linux.mount("strongroom-run", str(_RUN), "tmpfs", os.ST_NOSUID | os.ST_NODEV, "mode=0755")

@@ -1,8 +1,8 @@
 """The agent of `strongroom dev`:  python -m strongroom.agent.features.dev.node NAME JOIN_ADDRESS
 
 The program prints how well services can be isolated on this machine. It then reads a join token
-from standard input, joins the cluster and runs the agent. All steps run in one process, so that the
-agent's modules are imported while the manager is still starting.
+from standard input, joins the cluster and runs the agent. Using one process for all this saves
+time: the agent's imports load while the manager is still starting.
 
 Only this program and the lab can turn on `AgentConfig.unisolated`.
 """
@@ -34,8 +34,8 @@ from strongroom.cluster.protocol.service_ids import IdRange
 def find_isolation(secrets: Path) -> str:
     """Return how well this process can isolate services, such as `dev_paths.FULL_ISOLATION`.
 
-    Even root may lack permission to mount inside a container. So this function tries the system
-    calls, with a test mount in the directory `secrets`.
+    Checking the uid is not enough, because root in a container might lack permission to mount. So
+    this function tries a test mount in the directory `secrets`.
     """
     if _can_isolate(secrets, allow_swap=False):
         return dev_paths.FULL_ISOLATION
@@ -51,8 +51,8 @@ def _can_isolate(secrets: Path, *, allow_swap: bool) -> bool:
 def _try_isolating(secrets: Path, *, allow_swap: bool) -> None:
     """Try the system calls that isolate a service, and raise an exception if any is refused.
 
-    This enters new namespaces, mounts a test tmpfs in the directory `secrets`, and changes the uid.
-    With `allow_swap`, a tmpfs that can be swapped to disk is good enough.
+    Run this in a child process, because it changes the process's namespaces and uid. A test tmpfs
+    is mounted in the directory `secrets`. `allow_swap` permits a tmpfs that can be swapped to disk.
     """
     linux.unshare(linux.CLONE_NEWNS | linux.CLONE_NEWIPC | linux.CLONE_NEWPID)
     linux.mount("none", "/", "", linux.MS_REC | linux.MS_PRIVATE)

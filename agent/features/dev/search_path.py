@@ -18,9 +18,8 @@ from strongroom.cluster.protocol.printable import printable
 def build_path(launch: Launch, *, is_unisolated: bool) -> str:
     """Return the PATH for a service's program: the user's PATH, then the system directories.
 
-    Normally the program runs under the service's uid, so directories that this uid cannot access
-    are left out. If `is_unisolated` is true, the program runs as the user, and those directories
-    stay.
+    The user's directories are included only if the service's uid can access them. With
+    `is_unisolated`, this check is skipped, because the program then runs as the user.
     """
     # Through the cluster's own link, `strongroom-agent get` would not look in the program's /run.
     links = Path(dev_paths.get_dev_directory(), dev_paths.PROGRAMS)
@@ -32,10 +31,9 @@ def build_path(launch: Launch, *, is_unisolated: bool) -> str:
 
 
 def _warn_if_unreachable(launch: Launch) -> None:
-    """Warn if the program is on the user's PATH, but the service is not allowed to run it.
+    """Warn if the service's uid cannot run the program that is found on the user's PATH.
 
-    The service could then run a system program with the same name instead, and the user would not
-    notice.
+    Without the warning, a system program with the same name could run instead, unnoticed.
     """
     name = launch.argv[0]
     if "/" in name or name == "strongroom-agent":

@@ -24,9 +24,9 @@ _POLL_S: Final = 0.05
 def run_supervised(become_program: Callable[[], int], watches: Sequence[Watch]) -> int:
     """Run a program in a child process, and return the program's exit code.
 
-    The child calls `become_program`, which must replace it with the program. `watches` are checks
-    that the parent repeats while the program runs. When the program exits, any processes that it
-    left behind are terminated.
+    The child calls `become_program`, which must exec the program. While the program runs, the
+    parent repeats the checks in `watches`. Afterwards it terminates any processes that the program
+    left behind.
     """
     with suppress(OSError):  # an emulator may refuse it; `strongroom dev` has warned of that
         linux.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)

@@ -173,10 +173,10 @@ def _fetch_status() -> Mapping[str, object]:
 
 
 def _disk_checks(status: Mapping[str, object]) -> list[Check]:
-    """Check that the agent has disk space to save its state, and return the result in a list.
+    """Check that the agent has enough disk space to save its state.
 
-    `status` is the running agent's status report, which names the data directory. The list is empty
-    if that directory cannot be examined.
+    `status` is the running agent's status report. Returns one `Check`, or an empty list if the
+    agent's data directory cannot be examined.
     """
     if failure := status.get("write_failure"):
         return [Check("disk space", Strength.WEAK, printable(str(failure)))]

@@ -3,9 +3,9 @@
 The lines come from the log keepers, the processes that buffer each program's recent output. A
 service must be mounted on this node and have logging enabled.
 
-A keeper redacts secret values from each line as the line arrives. This module redacts the lines
-again with the service's current secrets, because a program may have printed a value before that
-value was delivered as a secret. Source: docs/how-to/troubleshoot.md#logs.
+Secret values are redacted twice. The keeper redacts each line when the line arrives. But a value
+can become a secret after the program has printed it. So this module redacts the lines again, with
+the service's current secrets. Source: docs/how-to/troubleshoot.md#logs.
 """
 
 import asyncio
@@ -39,18 +39,18 @@ Further requests are refused, so that one service cannot occupy all reader threa
 READERS: Final = 40
 """The number of threads that read services' logs.
 
-Each request blocks one thread. There are enough threads for all requests that five managers can
-send at once, so that a slow service does not delay the requests for other services.
+Each request blocks one thread. The number covers the peak load from five managers, so that requests
+do not queue behind a slow service.
 """
 KEEPERS: Final = 8
 """The maximum number of log keeper processes to query for a service. The newest are chosen."""
 KEEPER_S: Final = 1.0
 """The timeout for reading log lines from one log keeper process."""
 READ_S: Final = 4.0
-"""The total timeout for collecting the lines for one log request.
+"""The time limit for collecting the lines of one log request.
 
-The manager's timeout is one second longer. This value also limits how long a log request can delay
-the agent's shutdown.
+The manager waits one second longer than this. A running request can delay the agent's shutdown by
+up to this time.
 """
 
 
@@ -120,8 +120,8 @@ class ServiceLogs:
 def _read(directory: Path, files: int, request: LogRequest, clock: Clock) -> LogChunk:
     """Return the log lines that `request` asks for, with secret values redacted.
 
-    `directory` contains the service's log sockets. The values to redact are read from the service's
-    tmpfs through the file descriptor `files`. This function closes that descriptor.
+    `directory` contains the service's log sockets. `files` is a descriptor of the service's tmpfs,
+    which holds the values to redact. This function closes the descriptor.
     """
     with linux.closing(files):
         return _collect_lines(directory, Path(f"/proc/self/fd/{files}"), request, clock)
@@ -167,13 +167,13 @@ def _collect_lines(directory: Path, mount: Path, request: LogRequest, clock: Clo
 
 
 def _limit_lines(lines: list[Line], limit: int, *, last: bool) -> tuple[list[Line], float | None]:
-    """Shorten `lines` to at most `limit` lines and a total size of `LOG_BYTES`.
+    """Shorten `lines` to at most `limit` lines and `LOG_BYTES`; return (lines, cursor).
 
-    If `last` is true, this takes the last lines, like `tail`. Otherwise it takes the first lines,
-    like `head`.
+    This works like `tail` if `last` is true, and like `head` otherwise. One line always remains,
+    even if it is too long.
 
-    Returns (lines, cursor). If lines were cut off at the end, the cursor is the timestamp of the
-    last returned line, so that the next request can continue there. Otherwise it is None.
+    The cursor is the timestamp after which the next request should continue. It is None unless
+    lines were cut off at the end.
     """
     selected: list[Line] = []
     size = 0
@@ -197,9 +197,10 @@ def _list_sockets(directory: Path) -> list[Path]:
 def _fetch_from_keeper(
     path: Path, after_s: float, request: LogRequest, timeout_s: float
 ) -> list[Line] | None:
-    """Return the log lines newer than `after_s` from the log keeper at the socket `path`.
+    """Fetch the lines logged after the time `after_s` from the keeper's socket at `path`.
 
-    Returns None after a timeout or a truncated response, in which case a retry may succeed.
+    Returns None if a retry could help, for example after a timeout. Returns an empty list if the
+    keeper has exited or its response is unusable.
     """
     fields: dict[str, object] = {"op": "logs", "after": after_s, "last": request.after_s is None}
     try:

@@ -37,9 +37,9 @@ class _Place:
     socket: Path
     owner: tuple[int, int] | None
     mounted_at: Path | None = None
-    """The mount point of the service's tmpfs, which is watched in case the tmpfs is replaced.
+    """The mount point of the service's tmpfs, or None if the user passed `--files`.
 
-    It is None if the user named the directory with `--files`.
+    The server stops if another tmpfs is mounted there.
     """
 
 
@@ -146,10 +146,10 @@ def _serve(place: _Place) -> int:
 
 
 async def _serve_until_signalled(place: _Place) -> bool:
-    """Serve the SPIFFE Workload API until SIGTERM or SIGINT arrives, then return False.
+    """Serve the SPIFFE Workload API until SIGTERM or SIGINT arrives.
 
-    Stops early and returns True if the service's tmpfs is replaced, because the new tmpfs could
-    belong to another service.
+    The server also stops if the service's tmpfs is replaced, because the new tmpfs could belong to
+    another service. Returns True only in that case.
     """
     import asyncio
 

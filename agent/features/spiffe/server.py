@@ -1,8 +1,8 @@
 """The SPIFFE Workload API over gRPC: streams a service's X.509 certificates and CA bundle.
 
-SPIFFE calls such a certificate an SVID. The files are read from the service's tmpfs. The `..data`
-symlink is resolved only once for all files, so that the certificate and the private key match (see
-`agent.mounts.generations`).
+SPIFFE calls such a certificate an SVID. It is read from the service's tmpfs. There, the `..data`
+symlink points to the current set of files (see `agent.mounts.generations`). Each read resolves that
+symlink only once, so the certificate always matches the private key.
 
 File permissions decide who may connect. The socket is owned by the service's uid with mode 0600, in
 a directory that only the service's group can enter. No two services on a node share a uid.
@@ -233,10 +233,12 @@ async def serve(
 ) -> None:
     """Serve the SPIFFE Workload API on the Unix socket `path` until `stop` is set.
 
-    The certificate is read from the directory `mount`. `on_bound` is called after the socket is
-    created with mode 0600, and before any request is served. Use it to change the socket's owner
-    and to drop privileges. Raises AlreadyExists if another process listens on `path`, and
-    Unavailable if the socket cannot be created.
+    The certificate is read from the directory `mount`. The socket is created with mode 0600. Then
+    `on_bound` is called, before any request is served. Use it to change the socket's owner and to
+    drop privileges.
+
+    Raises AlreadyExists if another process listens on `path`. Raises Unavailable if the socket
+    cannot be created.
     """
     _require_free(path)
     feed = SvidFeed(mount)
