@@ -1,12 +1,13 @@
 """Creates backups, and manages the recovery keys that decrypt them.
 
-A backup holds the store's state at one revision. That state is captured in one step from this
-manager's memory, so later writes and the storage engine's compaction cannot affect the backup. Only
-audit records are read from the storage engine. Audit records never change, but trimming the audit
-log deletes them, so a backup fails if the log is trimmed meanwhile.
+A backup holds the store's state at one revision. That state is captured from this manager's memory
+in one step, so later writes and compaction cannot affect it.
 
-Each record is encrypted again while the file is streamed. Secret values are never decrypted. The
-exported audit log files are appended unchanged from this manager's disk. Source: ADR 0018.
+Only the audit log is read from the storage engine. If the log is trimmed meanwhile, the backup
+fails, because records may be missing.
+
+Each record is encrypted again while the file is streamed. Secret values are never decrypted. Audit
+export files are appended unchanged. Source: ADR 0018.
 """
 
 import asyncio
@@ -87,9 +88,9 @@ class _Snapshot:
     records: list[Stored[Record]]
     values: list[tuple[bytes, SealedRow]]
     chains: dict[str, int]
-    """For each audit chain, the sequence number after which its records are still stored.
+    """Maps each audit chain to the sequence number of its last trimmed record, or to 0.
 
-    Earlier records have been moved to export files. The number is 0 if none were moved.
+    Only later records are still in the store.
     """
     checkpoint: AuditCheckpointRecord | None
     trimmed_in: int
@@ -122,9 +123,9 @@ class _Snapshot:
     def find_last_write(self) -> int:
         """Return the revision at which the snapshot's newest record was written.
 
-        A backup that is made without a quorum states this revision in its header. Such a backup may
-        come from a temporary copy of the manager's data. The copy's current revision would be too
-        high, because the copy adds revisions that the real cluster never had.
+        A backup without a majority uses this revision instead of the current revision. The reason:
+        such a backup may be read from a temporary copy of the store, whose revision counter keeps
+        rising.
         """
         return max(stored.mod_revision for stored in self.records)
 
@@ -143,9 +144,9 @@ class _Snapshot:
         return changed + sum(row.mod_revision > revision for _key, row in self.values)
 
     def listed(self) -> Iterator[tuple[bytes, int]]:
-        """Yield (storage key, generation) for every record, for an incremental backup to list.
+        """Yield the engine key and the generation (write counter) of every record.
 
-        A record's generation is the number of times that the record has been written.
+        An incremental backup contains this list, to show which records still exist.
         """
         for stored in self.records:
             record = stored.record
@@ -191,8 +192,9 @@ class Backups:
     ) -> AsyncGenerator[bytes, None]:
         """Return a backup of the store's current state, as a stream of chunks.
 
-        `action` is the permission that `principal` needs. The request is written to the audit log
-        first, so the backup includes that audit entry.
+        `action` is the permission that `principal` needs. The request is audited first, so the
+        backup includes its own audit entry. If the store accepts no writes, only root and managers
+        get a backup, and it is audited later.
 
         If `base` is given, the backup holds only the changes since that earlier backup. Raises
         Conflict if a full backup is needed instead, for example after a restore. Also raises
@@ -224,11 +226,11 @@ class Backups:
     async def record_stored(self, principal: Principal, body: StoredBackup) -> BackupsDue:
         """Record that a client has saved a backup.
 
-        After the cluster's keys change, `strongroom status` warns that a new backup is needed.
-        `body.keys` is the key digest from the saved backup's header. If that digest matches the
-        current keys, this call clears the warning.
+        After the cluster's keys change, `strongroom status` warns that a new backup is needed. This
+        call clears the warning if the saved backup has the current keys.
 
-        Return the key types, such as "root key", that still need a backup. Raises PermissionDenied.
+        Returns the key types, such as "root key", that still need a backup. Raises
+        PermissionDenied.
         """
         entry = self.requests.check(principal, Action.BACKUP_CREATE, _STORE)
         store = self.requests.store
@@ -306,11 +308,10 @@ class Backups:
     async def _select_exports(
         self, snapshot: _Snapshot, base: Base | None
     ) -> tuple[list[Export], int]:
-        """Choose the exported audit log files to include in a backup.
+        """Choose the audit export files to include in a backup.
 
-        An incremental backup omits the files that its `base` already covers. The files are numbered
-        consecutively. Returns the chosen files and a number N: the next incremental backup must
-        start with file N + 1.
+        An incremental backup omits the files that `base` already covers. Returns the chosen files,
+        and the file number after which the next incremental backup must continue.
         """
         if snapshot.keyring.format < FORMAT_3 or not snapshot.trimmed:
             return [], 0
@@ -334,11 +335,10 @@ class Backups:
         *,
         is_confirmed: bool,
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the bytes of a backup file that follow the header.
+        """Yield the backup file after its header: records, audit log, audit exports and trailer.
 
-        They hold the records, the audit log, the files in `exports` and the trailer. If `base` is
-        given, only newer records are included. `is_confirmed` is false for a backup without a
-        quorum, which reads only this manager's data.
+        If `base` is given, only records newer than that backup are included. If `is_confirmed` is
+        false, this manager reads its own data without asking the other managers.
         """
         store = self.requests.store
         since = 0 if base is None else base.revision.number
@@ -372,13 +372,12 @@ class Backups:
 
 
 def require_local_caller(principal: Principal, error: errors.Unavailable) -> None:
-    """Refuse to create a backup for an operator while the store cannot be written.
+    """Raise Unavailable unless `principal` is a manager, or root on this machine.
 
-    `error` is the reason why the request could not be written to the audit log. This manager may
-    now be out of date, and unaware that the operator was removed. So every operator gets
-    Unavailable.
+    Only they may create a backup while the store accepts no writes. An operator might have been
+    removed without this manager knowing. Root can read the manager's memory anyway.
 
-    Managers and root on this machine are allowed. Root can read the manager's memory anyway.
+    `error` says why the store accepts no writes.
     """
     if principal.role not in {Role.LOCAL_ROOT, Role.MANAGER}:
         is_full = isinstance(error, errors.StorageFull)

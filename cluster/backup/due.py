@@ -1,11 +1,11 @@
 """Decides whether a new backup is needed because encryption keys or CAs have changed.
 
-After a key change, an old backup can still be decrypted with the removed keys, but not with the new
-keys. After a CA rotation, nodes would not trust a cluster restored from an old backup.
+New keys cannot decrypt an old backup, while removed keys still can. And after a CA rotation, nodes
+would not trust a cluster restored from an old backup.
 
-So the store (from format 3 on) records a digest for each type of key, as of the last saved backup.
-Each backup contains one combined digest. Changes are found by comparing digests, so code that
-changes a key does not have to report the change.
+When a backup is saved, the store records digests of the keys (since store format 3). A new backup
+is due once the current digests differ. So code that changes a key does not have to report the
+change.
 """
 
 import asyncio
@@ -68,7 +68,8 @@ def is_replacing_root_key(store: SealedStore) -> bool:
 def list_changed_keys(store: SealedStore) -> list[str]:
     """Return the key types, such as "root key", that have changed since the last backup.
 
-    The list is empty while the root key is being replaced, and if the store's format is below 3.
+    The list is empty during a rotation of the root key, because a backup would be premature. It is
+    also empty before store format 3, because older formats do not track key changes.
     """
     saved = store.cluster.backed_up_keys
     if is_replacing_root_key(store):

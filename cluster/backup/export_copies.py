@@ -75,9 +75,9 @@ class ExportCopies:
     create_context: Callable[[], ssl.SSLContext]
     """A function that returns a client TLS context with this manager's certificate."""
     keep_s: float | None = None
-    """The retention period of exported audit log files, or None for no limit.
+    """The retention period of audit export files, or None for no limit.
 
-    A file is not copied if it is older than the newest file by more than this period.
+    Expired files are not copied. The period is counted back from the date of the newest file.
     """
     complete_through: int = field(default=0, init=False)
     """The sequence number up to which this manager has copied all available export files."""
@@ -176,9 +176,8 @@ class ExportCopies:
     def _has_newest(self, own: list[Export]) -> bool:
         """Return whether this manager has the file written by the latest trim of the audit log.
 
-        `own` lists this manager's export files. The file is looked up by its full name. Its
-        sequence number would be ambiguous, because an interrupted trim can leave another file with
-        that number.
+        `own` lists this manager's export files. Files are compared by name, because an interrupted
+        trim can leave two files with the same number.
         """
         checkpoint = checkpoint_of(self.requests.store)
         return checkpoint is not None and checkpoint.export in {export.name for export in own}

@@ -1,30 +1,29 @@
 """The backup file: the whole store at one revision, as ciphertext.
 
-Defines the format, and writes and reads it part by part, so a file of any size takes little memory.
-Records and audit records are encrypted as in the storage engine (`seal.envelope`). In the layout
-below, each part is listed with its type number, and the number after "engine key" is a byte count:
+A file is written and read part by part, so it takes little memory. The layout is:
 
     file      magic "SRBKUP" | format u16 | parts | SHA-256 of all preceding bytes
     part      size u32 | type u8 | content
-    1 head    JSON: cluster, revision, time, number of records
-    2 keys    msgpack: the root key, sealed to each key that opens the backup
-    3 keyring as in the store, wrapped under the root key
-    4 record  engine key 48 | sealed record, many
-    5 audit   engine key 24 | sealed audit record, many, in commit order
-    6 end     sealed number of audit records, bound to the SHA-256 of all preceding bytes
-    7 list    engine key 48 | generation u64, many in a part; before the records
-    5 export  24 zero bytes | msgpack: a piece of an audit export, many; after the audit records
 
-Export parts share type 5 with audit records, because `backup create` of release 0.2.0 refuses to
-save unknown part types. That release never misreads an export part: such parts occur only in
-backups of store format 3, which it cannot decrypt.
+The parts come in this order:
 
-File format 1 is a full backup. File format 2 is an incremental backup. An increment lists the keys
-of all records, but contains only the records and audit records that are newer than its base backup.
-The head identifies the base backup by that file's final SHA-256.
+- Head (type 1): JSON with the cluster, the revision, the time and the number of records.
+- Keys (type 2): msgpack with the root key, encrypted for each key that opens the backup.
+- Keyring (type 3): the store's keyring, encrypted with the root key.
+- Lists (type 7, only in increments): each record's 48-byte engine key and u64 generation.
+- Records (type 4): each has a 48-byte engine key and a record, encrypted by `seal.envelope`.
+- Audit records (type 5), oldest first: like records, but with a 24-byte engine key.
+- Exports (also type 5): each has 24 zero bytes and a piece of an audit export, as msgpack.
+- End (type 6): the encrypted number of audit records. It authenticates all preceding bytes.
 
-The final SHA-256 detects damage, and can be checked without a key. The authenticated end part
-detects forgery: no part can be removed, added or taken from another backup.
+Exports reuse type 5 because `backup create` of release 0.2.0 refuses to save unknown types. That
+release cannot misread them: they occur only with store format 3, which it cannot decrypt.
+
+File format 1 is a full backup. File format 2 is an increment, which contains only records newer
+than its base backup. The head identifies the base by that file's final SHA-256.
+
+The final SHA-256 detects damage, and can be checked without a key. The end part detects forgery: no
+part can be removed, added or taken from another backup.
 """
 
 import hashlib
@@ -120,7 +119,7 @@ class Head(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     warning that a backup is needed.
     """
     without_quorum: bool = False
-    """Whether the manager could not confirm that its data were the newest."""
+    """Whether the backup may be outdated, because no majority of managers confirmed it."""
     trimmed: int = 0
     """How many times the audit log has been trimmed. Each trim produced one export file."""
     exported: int = 0
@@ -182,9 +181,8 @@ class BackupWriter:
     ) -> bytes:
         """Encode the start of the backup file: magic, header, key slots and keyring.
 
-        `head` is the JSON-encoded `Head`. The encryption of `slots` authenticates the header, so
-        pass exactly the bytes that were used for that encryption. `wrapped_keyring` is the keyring,
-        encrypted with the root key.
+        `head` is the JSON-encoded `Head`. Pass the same bytes as to `seal_root_key`, or the slots
+        cannot be decrypted. `wrapped_keyring` is the keyring, encrypted with the root key.
         """
         return (
             self._add(MAGIC + file_format.to_bytes(2))

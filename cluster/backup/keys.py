@@ -1,17 +1,15 @@
 """The keys that decrypt a backup: the cluster's unlock keys and recovery keys.
 
-For each such key, a backup has a *slot*: a copy of the store's root key, encrypted for that key by
-`cluster.seal.offline_key`. Managers store neither unlock keys nor recovery keys.
+For each such key, a backup has a *slot*: a copy of the store's root key, encrypted for that key.
+Managers store none of these keys, but can encrypt for them (see `cluster.seal.offline_key`).
 
-An older cluster (before `strongroom upgrade finish`) has only one unlock key. There, a manager
-encrypts the slot in the same way as its seal file, so the unlock key opens both.
+An older cluster (before `strongroom upgrade finish`) has only one unlock key. Its slot is encrypted
+like a manager's seal file.
 
-Two keys are derived from a recovery key. An X25519 key decrypts the slot, and a *proof key* proves
-that the cluster created the slot:
-
-    recovery key  32 random bytes, written as SRRECV-1- and 8 groups of 7 base32 characters
-    X25519, proof HKDF-SHA256(recovery key, purpose)
-    slot          HPKE(public key, salted seal(proof key, root key)); id: see `KeySlot`
+A recovery key is 32 random bytes, written as SRRECV-1- and 8 groups of 7 base32 characters. Two
+keys are derived from it with HKDF-SHA256: a *proof key* and an X25519 key. The root key is first
+sealed with the proof key, which proves that the cluster created the slot. The result is then
+encrypted for the X25519 key with HPKE.
 """
 
 from collections.abc import Iterable, Sequence
@@ -79,8 +77,7 @@ class RecoveryKey:
     def open(self, slot: KeySlot, bound: bytes) -> SecretBytes:
         """Decrypt the store's root key from a backup's `slot`, or raise OpenFailed.
 
-        `bound` is the backup's encoded header. The slot is cryptographically bound to that header,
-        so decryption fails if the header was changed.
+        `bound` is the backup's encoded header. Decryption fails if the header was changed.
         """
         return offline_key.open_sealed(
             self._private_key, self.proof_key, _PURPOSE, _SLOT_INFO, slot.sealed, bound

@@ -1,9 +1,8 @@
 """Finds restored passwords that a rotation hook may have revoked since the backup was made.
 
-If a node still has the newer password, that node reports a lost version (see
-`cluster.backup.lost`). Otherwise nothing in the restored store shows that the password has changed,
-and every login with the restored password fails. In both cases, rotating the secret solves the
-problem.
+Every login with such a password fails until the secret is rotated. The restored store cannot tell
+that the password has changed, unless a node still has the newer password (see
+`cluster.backup.lost`).
 """
 
 from collections.abc import Collection, Iterator
@@ -69,9 +68,8 @@ def findings(view: View, principal: Principal, reports: LostReports) -> Iterator
 def _find_survivors(view: View) -> set[str]:
     """Return the ids of the nodes that probably still have their files from before the restore.
 
-    These are the nodes that joined before the restore. A node is left out if it got a new key with
-    a trust token, because its machine may have been replaced. Once the token's record is deleted,
-    the replacement goes unnoticed.
+    A node that has used a trust token is left out, because its machine may have been replaced. This
+    can be detected only while the used token is still in the store.
     """
     tokens = (stored.record for stored in view.join_tokens.intact())
     replaced = {trusted_node_id(token) for token in tokens if not token.uses_left}
