@@ -38,12 +38,13 @@ def is_out_of_time(error: Exception) -> bool:
 
 
 def fetch_dates(endpoint: str, refusing: ssl.SSLContext) -> str:
-    """Return a text with the validity dates of the certificate of the manager at `endpoint`.
+    """Fetch the certificate of the manager at `endpoint`, and describe its validity period.
 
-    Call this after a handshake has failed because of these dates, and pass that handshake's TLS
-    context as `refusing`. A failed handshake does not reveal the certificate. So this function
-    connects again, trusting the same CAs but ignoring dates. It sends no client certificate and no
-    request.
+    Call this after a TLS handshake has failed because of the certificate's dates. `refusing` is the
+    TLS context that refused the certificate.
+
+    A failed handshake does not reveal the certificate, so this function connects again. It trusts
+    the same CAs, but ignores dates. It sends no client certificate and no request.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

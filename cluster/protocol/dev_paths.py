@@ -15,8 +15,9 @@ VARIABLE = "STRONGROOM_DEV"
 SERVICE_VARIABLE = "STRONGROOM_DEV_SERVICE"
 """The environment variable that tells a program which service it belongs to.
 
-`exec` normally mounts the service's socket at a fixed path. If it cannot do so in a dev cluster, it
-sets this variable, and commands find the socket by the service's name.
+A program normally finds its service's socket at a fixed path, where `strongroom-agent exec` mounts
+it. In a dev cluster, mounting can be impossible. The socket is then found by the service name in
+this variable.
 """
 # The name of the dev cluster's context, and then paths below its directory.
 CONTEXT = "strongroom-dev"
@@ -34,10 +35,10 @@ Each service sees its own files in /run/secrets, but can also read the files of 
 """
 NO_ISOLATION = "none"
 SWAP = "swap"
-"""The word by which the agent tells `strongroom dev` that swap prevents isolation.
+"""The reason that the agent reports when it cannot isolate services because of swap.
 
-To isolate services, the agent mounts a tmpfs that must never be swapped to disk. It cannot do so if
-swap is active and the mount option `noswap` is unavailable.
+Isolation needs a tmpfs that is never written to disk. While swap is active, that requires the mount
+option `noswap`, which is not always available.
 """
 
 
@@ -48,11 +49,10 @@ def get_dev_directory() -> str:
 
 
 def find_directory_of_command() -> str:
-    """Return the dev cluster's directory, judging by the path of the running command.
+    """Return DIRECTORY if this command was started from a dev cluster's `DIRECTORY/bin`.
 
-    A dev cluster has its own commands in `DIRECTORY/bin`. The result is "" if this command was
-    started from anywhere else. This is needed because tools such as tox remove STRONGROOM_DEV from
-    the environment, but keep PATH.
+    Otherwise return "". Tools such as tox remove STRONGROOM_DEV from the environment, but keep
+    PATH. This function lets their commands find the dev cluster anyway.
     """
     directory, separator, _ = "".join(sys.argv[:1]).rpartition(f"/{PROGRAMS}/")
     is_dev = separator and directory.startswith("/") and os.access(f"{directory}/{MARKER}", os.F_OK)

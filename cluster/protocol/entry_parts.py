@@ -1,9 +1,9 @@
-"""Builds and recognises file names of the form `TARGET.partN`.
+"""Builds and recognises file names such as `db-url.part1`.
 
-An imported value can contain variables, as in `postgres://app:${PASSWORD}@db`. `secret import
---templates` turns such a value into a template, whose file name is TARGET. The literal text around
-the variables may be confidential too. So each piece of that text becomes a secret, with the file
-name `TARGET.partN`. Managers recognise these secrets by their file names, to give suitable advice.
+Suppose a user imports `db-url`, with the value `postgres://app:${PASSWORD}@db`. `secret import
+--templates` turns that value into a template. The text around the variable might be confidential
+too, so each piece of it becomes a secret. These secrets get the file names `db-url.part1` and
+`db-url.part2`. Managers look for such names when they choose what advice to give about a secret.
 """
 
 

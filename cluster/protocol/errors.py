@@ -1,13 +1,16 @@
 """The exception hierarchy for all errors that clients can receive.
 
-An error is raised in a manager, sent over HTTP, and shown by a client as a message and an exit
-code. A script must be able to tell what happened without parsing the message. So each class has a
-`code` that never changes, an HTTP `status`, and `retryable`, which says whether repeating the
-request may help. Other modules raise these exceptions without knowing about HTTP.
-`cluster.api.error_map` turns an exception into an HTTP response, `error_of` rebuilds the exception
-in the client, and `cluster.client.output` chooses the exit code.
+A script must be able to tell what happened without parsing a message. So each class has:
 
-An error message is in lower case and has no full stop. It names the cause and what to do next, and
+- `code`, a name that never changes
+- `status`, the HTTP status
+- `retryable`, which says whether repeating the request may help
+
+Modules raise these exceptions without knowing about HTTP. In the manager, `cluster.api.error_map`
+turns an exception into an HTTP response. In the client, `error_of` rebuilds the exception, and
+`cluster.client.output` chooses the exit code.
+
+An error message is in lower case and has no full stop. It names the cause and what to do next. It
 never contains a secret's value.
 """
 

@@ -32,8 +32,8 @@ class Failover:
     def move_on(self, known: Sequence[str] = ()) -> None:
         """Prepare the next attempt: move the addresses that just failed to the end of `order`.
 
-        The calling code may have learnt of more managers in the meantime, and can pass its current
-        list as `known`. Addresses that are new are tried first.
+        An error response can name further managers. Pass all addresses known so far as `known`. Any
+        new address among them is tried first.
         """
         count = self.order.index(self.reached) + 1 if self.reached else len(self.order)
         learnt = (endpoint for endpoint in known if endpoint not in self.order)

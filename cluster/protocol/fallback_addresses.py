@@ -50,10 +50,11 @@ def list_loopback_addresses(advertised: Sequence[str]) -> tuple[str, ...]:
 
 
 def guess_api_address(reached: str, managers: Sequence[str], join_addresses: Sequence[str]) -> str:
-    """Guess a manager's API address from the address at which it accepts joins.
+    """Guess the API address of the manager that responded at the join address `reached`.
 
-    `reached` is the join address at which the manager responded. `managers` lists the API addresses
-    that all managers advertise, and `join_addresses` lists their join addresses in the same order.
+    Each manager advertises two addresses: one for its API, and one for machines that join.
+    `managers` lists the API addresses. `join_addresses` lists the join addresses, in the same
+    order.
     """
     known = dict(zip(join_addresses, managers, strict=False))
     if reached in known:

@@ -36,10 +36,9 @@ CONNECT_TIMEOUT_S = 5.0
 HEAD_START_S = 2.0
 """The head start that each manager gets before the client also tries the next manager."""
 IDLE_LIMIT = 32 * 1024
-"""How many bytes a server may send in a row without adding anything to the response body.
+"""The maximum number of consecutive response bytes that are not part of the body.
 
-Such idle bytes are headers, trailers and chunk framing. The limit stops a server from sending them
-forever.
+Without it, a server could send headers, trailers or chunk framing forever.
 """
 
 _TARGET = re.compile(r"[!-~]+")
@@ -61,8 +60,8 @@ CERTIFICATE_REFUSED = (
 class Deadline:
     """The time limit for the socket operations of one request.
 
-    `monotonic_s` is a clock function, or None. With a clock, `timeout_s` limits all operations
-    together. Without a clock, each operation may take `timeout_s`.
+    If `monotonic_s` is None, `timeout_s` applies to each operation separately. To limit their total
+    time instead, pass a clock function as `monotonic_s`.
     """
 
     def __init__(self, timeout_s: float, monotonic_s: Callable[[], float] | None) -> None:
@@ -88,9 +87,9 @@ def connect_any(
 ) -> tuple[socket.socket, str]:
     """Connect to the first reachable endpoint; return the socket and the Host header's value.
 
-    If `trust_domain` is given, the server must be a manager of that cluster. A server that passes
-    the TLS check but is not a manager is an impostor. So this function then raises PermissionDenied
-    instead of trying the next endpoint.
+    If `trust_domain` is given, a TLS server must have a manager's certificate of that cluster. Any
+    other trusted certificate, such as a node's, indicates an attack. The function then raises
+    PermissionDenied, and tries no further endpoint.
     """
     connection, endpoint = _connect_first(endpoints, context, wait)
     if not isinstance(connection, ssl.SSLSocket):
@@ -105,10 +104,10 @@ def connect_any(
 
 
 def cause_of(error: errors.ClusterError) -> str:
-    """Return only the cause from a connection error's message.
+    """Return the message of a connection error, without the parts about managers.
 
-    This module's error messages call the server a manager, and give advice about managers. This
-    function removes those parts, so that the text suits other servers, such as a hook's server.
+    This module's messages assume that the server is a manager. Use this function when it is not,
+    for example in a hook.
     """
     cause = error.message.removesuffix(f"); {LOCKED_ADVICE}")
     cause = cause.removesuffix(f"); {certificate_dates.CLOCK_ADVICE}")
@@ -363,17 +362,22 @@ def stream_lines(
 ) -> Iterator[LineStream]:
     """Return a context manager that sends an HTTP request and yields the streamed response.
 
-    Each endpoint is either `host:port`, which needs the TLS `context`, or `unix:/path` for the
-    admin socket, which has no TLS. If `trust_domain` is given, the server must be a manager in that
-    trust domain. Otherwise any server that `context` accepts is used, so the caller must verify the
-    response in another way.
+    An endpoint of the form `host:port` needs the TLS `context`. The form `unix:/path` is for the
+    admin socket, which has no TLS. `on_connect` is called with the `host:port` that gets the
+    request.
 
-    `timeout_s` limits each socket operation or, if the clock `monotonic_s` is given, the whole
-    request. `on_connect` is called with the `host:port` to which the request is sent.
+    With `trust_domain`, the server must be a manager of that cluster. Without it, only `context`
+    checks the server, so you must verify the response in another way.
 
-    Raises Unavailable if no endpoint responds, PermissionDenied if the server is not a manager, and
-    Unauthenticated if every responding server refuses the client's certificate. Raises
-    OutcomeUnknown if the connection is lost during a request other than GET or HEAD.
+    `timeout_s` limits each socket operation. To limit the whole request, also pass a clock function
+    as `monotonic_s`.
+
+    The exceptions include:
+
+    - Unavailable: no endpoint responds.
+    - PermissionDenied: the server is not a manager.
+    - Unauthenticated: every responding server refuses the client's certificate.
+    - OutcomeUnknown: the connection is lost during a request other than GET or HEAD.
     """
     wait = Deadline(timeout_s, monotonic_s)
     connection, host = connect_any(endpoints, context, trust_domain, wait)
@@ -421,10 +425,11 @@ def exchange_over(
 def _is_refused(endpoint: str, context: ssl.SSLContext, wait: Deadline) -> bool:
     """Return whether the server at `endpoint` seems to reject the client's certificate.
 
-    Call this after the server has closed a connection without responding. In TLS 1.3, a server
-    checks the client's certificate only after the client has finished its handshake, and an asyncio
-    server sends no alert. So a rejection looks like a server crash. To distinguish the two, this
-    function sends a HEAD request, and returns True if the server again closes without responding.
+    In TLS 1.3, the client finishes its handshake before the server checks the certificate. An
+    asyncio server rejects it by closing the connection, without an alert. That looks like a crash.
+
+    Call this after such a close. It sends a harmless HEAD request. If the server closes that
+    connection too without responding, the result is True.
     """
     try:
         connection, host = connect_any([endpoint], context, None, wait)
@@ -514,7 +519,7 @@ class _Exchange:
     def _lost_connection_error(self, error: OSError | None) -> errors.ClusterError:
         """Return the exception to raise when the connection is lost or times out.
 
-        It is Unavailable for a read-only request, and OutcomeUnknown for any other request.
+        A write might have been applied, so it gets OutcomeUnknown. A read gets Unavailable.
         """
         self._ended |= error is not None and not isinstance(error, TimeoutError)
         if not self._safe:

@@ -270,12 +270,9 @@ def remove_service(name: str, *, keep_name: bool = True) -> ServiceRemoved:
 def list_tasks(name: str) -> TaskList:
     """List a service's tasks.
 
-    The response also shows:
-
-    - for each file, the desired version, the mounted version and the time of mounting
-    - why recent tasks ended
-    - why tasks could not be placed on a node
-    - which containers are waiting for the service's files
+    Each file of a task is shown with its desired version, its mounted version and the time of
+    mounting. The response also says why recent tasks ended, and why any task has no node. Finally,
+    it lists the containers that are waiting for the service's files.
     """
 
 

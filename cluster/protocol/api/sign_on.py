@@ -16,12 +16,13 @@ _PKCE: Final = Bounds(pattern="^[A-Za-z0-9._~-]{43,128}$")
 class SignOnDraft(Body):
     """A request to configure an OpenID Connect identity provider for single sign-on.
 
-    - `authorities`: the CA certificates (PEM) that verify the provider's server. By default, each
-      machine uses its system's CA certificates.
-    - `scopes`: the OAuth scopes to request. The default depends on what the provider supports.
-    - `required_groups`: if not empty, a user must be in one of these groups.
-    - `required_domains`: if not empty, a user needs a verified email address in one of these
-      domains.
+    `authorities` has the CA certificates (PEM) that verify the provider's server. By default, each
+    machine uses its system's CA certificates.
+
+    `scopes` lists the OAuth scopes to request. The default depends on what the provider supports.
+
+    If `required_groups` is given, a user must be in one of these groups. If `required_domains` is
+    given, a user needs a verified email address in one of these domains.
 
     No response ever contains `client_secret`.
     """

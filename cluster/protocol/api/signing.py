@@ -64,10 +64,8 @@ def remove_signing_key(key_id: str) -> RemovedSigningKey:
 class SignatureDraft(Body):
     """A request to submit the signature of a container image.
 
-    `document` has one of two formats:
-
-    - a cosign bundle
-    - a list of image digests, followed by an SSH signature of the list
+    `document` can be a cosign bundle. It can also be a list of image digests that ends with an SSH
+    signature.
     """
 
     document: str

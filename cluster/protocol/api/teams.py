@@ -11,8 +11,9 @@ LevelName = Literal["none", "view", "use", "control"]
 class TeamUpdate(Body):
     """A request to change a team's members, sign-on groups and grants.
 
-    `members` and `groups` map each name to an access level. `grants` maps a label (`KEY=VALUE`) to
-    the team's level of access to objects with that label. The level `none` removes the entry.
+    In all three mappings, the values are access levels. The keys are operator names in `members`,
+    group names in `groups`, and labels (`KEY=VALUE`) in `grants`. To remove an entry, set its level
+    to `none`.
     """
 
     members: Mapping[str, LevelName] = {}
@@ -50,9 +51,9 @@ class TeamList(TypedDict):
 
 
 class ReachedObject(TypedDict):
-    """A secret, config or service that a team's members can still reach (access).
+    """An object that a team's members can still access, although the team lost a grant for it.
 
-    The team has just lost a grant that covered the object, but other access remains.
+    The object is a secret, a config or a service.
     """
 
     kind: str
@@ -62,18 +63,17 @@ class ReachedObject(TypedDict):
     through: dict[str, str]
     """The object's labels that still give the access shown in `level`."""
     operators: list[str]
-    """The members of the team who can still access the object in another way.
+    """The members who still have access as deployers, or through a second team.
 
-    They belong to a second team that has access, or they are deployers. The list is empty if the
-    team itself still has access.
+    They are listed only if the team as a whole has lost its access.
     """
 
 
 class RemainingReach(TypedDict):
-    """Response fields with a warning: removing a team's grant did not end all access.
+    """A warning in a response: a team lost a grant, but its members still have access.
 
-    An object can have several labels, and each label can give access. `still_reached` lists the
-    objects that the team's members can still access.
+    This happens when an object has a second label that also gives access. `still_reached` lists
+    such objects.
     """
 
     still_reached: NotRequired[list[ReachedObject]]
@@ -114,8 +114,8 @@ def inspect_team(name: str) -> TeamDetails:
 def update_team(name: str, *, body: TeamUpdate) -> UpdatedTeam:
     """Change a team's members, sign-on groups and grants.
 
-    The change is refused if the team would lose access to a secret or config that its services
-    still use. Set `keep_services` to allow such a change.
+    A service keeps its secrets and configs even if its team loses access to them. To prevent that,
+    such a change is refused unless `keep_services` is set.
     """
 
 
@@ -123,6 +123,6 @@ def update_team(name: str, *, body: TeamUpdate) -> UpdatedTeam:
 def remove_team(name: str, *, keep_services: bool = False) -> RemovedTeam:
     """Remove a team.
 
-    The request is refused if operators would lose access to a secret or config that their services
-    still use. Set `keep_services` to remove the team anyway.
+    A service keeps its secrets and configs even if its operators lose access to them. If the
+    removal would cause that, it is refused unless `keep_services` is set.
     """

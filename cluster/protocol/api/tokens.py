@@ -53,11 +53,11 @@ class Token(Written):
     drained: bool
     reserved_for: NotRequired[list[str]]
     tagged_services: NotRequired[list[str]]
-    """Other teams' services that could run on the nodes that join with this token.
+    """Services that could unexpectedly run on the nodes that join with this token.
 
-    Those nodes accept every service that has a label in `reserved_for`. But until now, anyone could
-    use such a label as a mere tag. Each listed service has the label, and is controlled by someone
-    who has no rights to the label. The field appears only when the token is created.
+    Suppose the token reserves its nodes for `team=pay`. Until now, an operator with no rights to
+    `team=pay` could still put that label on a service. The new nodes would accept that service, so
+    it is listed here. The field appears only when the token is created.
     """
     uses_left: int
     expires_at: str

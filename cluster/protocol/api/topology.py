@@ -28,16 +28,15 @@ class PlacedService(TypedDict):
 
 
 class NotGiven(TypedDict):
-    """The secrets that a node has never been sent, as far as the receipts show.
+    """The secrets that were never sent to a node, according to the receipts.
 
-    `found` is their total number. A secret that the node received and later deleted is not
-    included.
+    `found` is their total number. A secret still counts as sent after the node has deleted it.
     """
 
     names: list[str]
-    """The names of some of the secrets that were never sent, in alphabetical order.
+    """A sample of the secrets that were never sent, sorted by name.
 
-    If the secret in the request's `secret` parameter is among them, it is moved to the front.
+    If the request named one of these secrets, that secret comes first.
     """
     found: int
     incomplete: bool
@@ -48,10 +47,10 @@ class NotGiven(TypedDict):
 
 
 class TopologyNode(TypedDict):
-    """A node in the cluster diagram, with some or all of its services.
+    """A node in the cluster diagram, with as many of its services as fit.
 
-    If the node has too many services to show, failing services have priority. Next come services
-    that use the secret named in the request. The remaining places are filled in name order.
+    Failing services are chosen first. Next come the services that use the requested `secret`. The
+    rest are chosen in name order.
     """
 
     name: str
@@ -73,19 +72,17 @@ class NodeGroup(TypedDict):
     manager: str | None
     nodes: int
     wanted: int
-    """How many of the group's nodes should get the version whose delivery the diagram shows.
-
-    The response's `change` field identifies that version.
-    """
+    """How many of the group's nodes should get the secret version in `Topology.change`."""
     reached: int
 
 
 class NewestChange(TypedDict):
-    """How far one version of a secret has been delivered.
+    """The progress of delivering one version of a secret.
 
-    By default, this is the newest version in the whole cluster. If the request names a secret, it
-    is that secret's primary version. `wanted` counts the nodes that should get the version, and
-    `reached` counts the nodes that have it.
+    `wanted` counts the nodes that should get the version. `reached` counts the nodes that have it.
+
+    If the request names a secret, its primary version is shown. Otherwise the cluster's most
+    recently added version is shown.
     """
 
     secret: str
@@ -112,9 +109,8 @@ class SecretSpread(TypedDict):
 class Topology(TypedDict):
     """The data for a diagram of the cluster's nodes, their managers and their secrets.
 
-    In a small cluster, the field `nodes` lists every node. A large cluster gets a summary instead:
-    node counts for each manager (`groups`), disconnected nodes (`away`), the progress of the latest
-    delivery (`change`), and failing tasks (`failing`).
+    If there are at most 12 nodes, `nodes` lists them all. Otherwise the response has a summary, in
+    `groups` and the fields after it.
     """
 
     found: int
@@ -150,10 +146,10 @@ def show_topology(
 ) -> Topology:
     """Show which node is connected to which manager.
 
-    For each node, the response shows the newest version of each secret that was sent to the node.
-    If there are more than 12 nodes, they are summarised in groups.
+    Each node is shown with the newest secret versions that were sent to it. More than 12 nodes are
+    summarised in groups.
 
-    `services` is the maximum number of services to show per node (default 4). `secret` names a
-    secret that is never omitted when lists are shortened. If `not_given` is true, the response also
-    shows the secrets that were not sent.
+    `services` limits the number of services shown per node (default 4). To make sure that a certain
+    secret is shown, pass its name as `secret`. Set `not_given` to also see the secrets that were
+    never sent.
     """

@@ -18,7 +18,7 @@ class Usage(TypedDict):
     Absent if there are no such services.
     """
     rollback_only_others: NotRequired[int]
-    """How many services hidden from the caller need the secret or config only for a rollback.
+    """Like `rollback_only`, but a count of the services that the caller cannot view.
 
     These services are also counted in `used_by_others`. Absent if the number is 0.
     """
