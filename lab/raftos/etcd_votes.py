@@ -1,9 +1,9 @@
 """Checks whether an etcd member votes twice in one Raft term if it is restarted in between.
 
-Two simulated candidates ask the member for its vote; `votes.py` does the same for raftos. etcd
-members send each other Raft messages with `POST /raft`. The candidates are HTTP servers in this
-process and are configured as the member's peers, so they receive the member's replies. The message
-format is from etcd 3.4, raftpb/raft.proto.
+Two simulated candidates ask the member for its vote with `POST /raft`. The member sends each reply
+as a new request, so the candidates are also HTTP servers.
+
+The message format is from etcd 3.4, raftpb/raft.proto. `votes.py` has the same check for raftos.
 """
 
 import asyncio
@@ -69,9 +69,10 @@ class _Peer(BaseHTTPRequestHandler):
 
 
 class _Voter:
-    """Sends vote requests to the etcd member under test, which listens on `port`.
+    """A client for the voter: the etcd member whose votes are being checked.
 
-    The requests imitate another member, and state `version` as that member's etcd version.
+    The voter listens on `port`. This client pretends to be another member, with the etcd version
+    given in `version`.
     """
 
     def __init__(self, port: int, version: str) -> None:

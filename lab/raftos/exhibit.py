@@ -24,15 +24,12 @@ from strongroom.lab.raftos.votes import raftos_votes
 RAFTOS, REPAIRED, ETCD = "raftos", "repaired", "etcd"
 _RESPONSE_TIMEOUT_S = 60.0
 _SILENCE_S = 8.0
-"""After this many seconds of silence, a write to a split cluster counts as unacknowledged.
+"""How long to wait before concluding that a split cluster will not acknowledge a write.
 
-That is the correct result. The wait is long enough for several Raft elections.
+The time is long enough for several Raft elections.
 """
 _NEVER_S = 4.0
-"""How long to wait before concluding that raftos will never acknowledge a write.
-
-It is used in the checks that trigger a known bug of raftos.
-"""
+"""How long to wait for a write that is expected to hang because of a bug in raftos."""
 _TRIES = 3
 _TRY_S = 20.0
 Run = Callable[[], Awaitable[Observed]]
@@ -71,8 +68,9 @@ class Exhibit:
     async def _split_of_raftos(self, tries: int) -> Observed:
         """Split a raftos cluster in half, to show the bug that both halves accept writes.
 
-        The bug does not always appear: on a busy machine, a leader may step down and never respond
-        to its write. So the check runs up to `tries` times.
+        The check runs up to `tries` times, until the bug appears. A busy machine can hide the bug,
+        because a leader may step down before it responds. The other implementations get only one
+        try.
         """
         start = self._start_raftos(f"{RAFTOS}/{tries}")
         seen = await checks.split(start, _TRY_S)

@@ -1,11 +1,10 @@
-"""Installs the raftos library into a separate venv, using a separate requirements lock file.
+"""Installs the raftos library into a venv of its own, with pinned dependencies.
 
 In a source checkout, the venv stays in build/ for reuse. Otherwise it is removed with the lab's
-other files. pip installs from the lab's offline bundle if the bundle exists, and otherwise from the
-configured package index.
+other files. If the lab has an offline bundle of packages, pip installs from that bundle.
 
-raftos is a source distribution from 2017, so building it needs setuptools. In a checkout,
-setuptools comes from the checkout's venv. Otherwise pip downloads setuptools.
+raftos dates from 2017 and must be built with setuptools. A checkout already has setuptools in its
+main venv. Without a checkout, pip downloads it.
 """
 
 import os
@@ -38,8 +37,8 @@ class Library:
     def is_current(self) -> bool:
         """Whether the raftos venv exists and can be reused.
 
-        The lock file, the Python version and the venv's path must be unchanged since the venv was
-        built.
+        The venv must be rebuilt if it was moved, or if `requirements.lock` or the Python version
+        has changed.
         """
         try:
             return (self._venv / _STAMP).read_text() == self._key()

@@ -6,8 +6,9 @@ The commands are `set`, `get` and `state`, as in {"id": 1, "do": "set", "name": 
 They run concurrently, and each response carries its command's id. A command that raftos never
 finishes gets no response. The program runs in the raftos venv, and exits at the end of its input.
 
-raftos has a bug: when it computes a majority, it omits the local node from the cluster's size.
-`--repaired` fixes the bug, to show that it is why both halves of a partition accept writes.
+raftos has a bug: a node forgets to count itself in the cluster's size. Two of four nodes then pass
+for a majority, so both halves of a split cluster accept writes. `--repaired` corrects the count, to
+prove that it is the cause.
 """
 
 import argparse

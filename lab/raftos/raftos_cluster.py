@@ -140,8 +140,9 @@ class RaftosCluster:
     async def put(self, key: str, value: str, among: Collection[str] = ()) -> str:
         """Set `key` to `value`, and return the name of the node that acknowledged the write.
 
-        `among` names the nodes that may get the write; by default, all may. If there are several,
-        the method first finds out which is the leader. A refused write is retried.
+        The write goes to the leader, and is retried if it is refused. `among` limits the search for
+        the leader to the named nodes. If `among` has only one node, that node is used without a
+        search.
         """
         while True:
             leader = (

@@ -1,8 +1,8 @@
 """A TCP relay that connects etcd members on loopback, and can simulate a network partition.
 
-All peers of a member connect to the same address, so the address does not identify the sender. The
-relay instead reads the `X-Server-From` header of a connection's first request. Requests without
-that header, such as version queries, are blocked during any partition.
+To block traffic between two members, the relay must know who opened each connection. It learns that
+from the `X-Server-From` header of the first request. Some requests, such as version queries, lack
+the header. They are blocked during any partition.
 """
 
 import asyncio
@@ -50,9 +50,10 @@ class StreamRelay:
         return f"{HOST}:{self._servers[target].sockets[0].getsockname()[1]}"
 
     def know(self, names: Mapping[int, str]) -> None:
-        """Tell the relay the name of each etcd member, by the member's numeric id.
+        """Give the relay a mapping from the etcd members' numeric ids to their names.
 
-        Call this before `cut`. `cut` takes names, but a request identifies its sender only by id.
+        Call this before creating a partition with `cut`. A partition is defined by names, but
+        requests carry only ids.
         """
         self._names = dict(names)
 

@@ -1,8 +1,7 @@
-"""The storage engine conformance tests, applied to raftos and etcd; `conformance.py` runs them.
+"""The tests that every storage engine must pass, applied to raftos and etcd.
 
-The tests share three raftos nodes and one etcd member, but each test starts with an empty store. On
-raftos, each test stores its records under a new name. On etcd, all keys are deleted before each
-test.
+`conformance.py` runs them. All tests share three raftos nodes and one etcd member, but each test
+starts with an empty store.
 """
 
 import asyncio

@@ -53,9 +53,9 @@ class Tally:
 
 
 def _find_missing_feature(error: BaseException) -> str:
-    """Return the feature that raftos lacks, if `error` is or contains a `NotExpressible`.
+    """Return the name of the missing raftos feature that caused `error`, or an empty string.
 
-    For any other error, return an empty string.
+    The name comes from a `NotExpressible` exception, which may be inside an exception group.
     """
     if isinstance(error, BaseExceptionGroup):
         return next(filter(None, map(_find_missing_feature, error.exceptions)), "")

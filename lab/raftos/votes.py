@@ -39,11 +39,11 @@ class Candidate(asyncio.DatagramProtocol):
         return f"{host}:{port}"
 
     async def request_vote(self, voter: int) -> bool:
-        """Ask the raftos node on port `voter` for its vote, and return whether it is granted.
+        """Ask a raftos node for its vote, and return whether the vote is granted.
 
-        raftos sends no reply when it denies a vote. But it always replies to a request with an
-        outdated Raft term. So this method sends such a request right after the real request. If the
-        first reply is for the outdated request, the vote was denied, and no timeout is needed.
+        `voter` is the node's port. raftos denies a vote by staying silent. To avoid waiting for a
+        timeout, this method also sends a second, outdated request. raftos always replies to that.
+        If this reply arrives first, the vote was denied.
         """
         for term in (TERM, TERM - 1):
             self._send(voter, term)
@@ -99,10 +99,10 @@ async def raftos_votes(python: Path, directory: Path) -> Observed:
 
 
 def count_votes(before: list[bool], after: list[bool]) -> Observed:
-    """Return how many votes a node had granted before its restart, and how many in total.
+    """Return two counts of a node's votes: before its restart, and in total.
 
-    `before` and `after` have one item for each request before and after the restart: True if the
-    vote was granted. A correct node grants only one vote in total.
+    `before` says for each request before the restart whether the node granted its vote. `after`
+    does the same for the later requests. A correct node votes only once in total.
     """
     return {
         f"candidates that have its vote of term {TERM}": sum(before),

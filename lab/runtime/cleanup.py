@@ -1,8 +1,10 @@
 """Prepares the lab's directories, and removes a lab's leftover processes, mounts and files.
 
-For safety, this module stops only processes that a lab started, and unmounts only below the lab's
-runtime directory. It empties a directory only if the directory contains the lab's marker file, and
-raises LabError otherwise.
+For safety, the clean-up has three limits:
+
+- It stops only processes that a lab started.
+- It unmounts nothing outside the lab's runtime directory.
+- It empties a directory only if the lab's marker file is there, and raises LabError otherwise.
 """
 
 import fcntl
@@ -50,7 +52,8 @@ def only_lab(layout: Layout) -> Iterator[None]:
 def _create_state(state: Path) -> None:
     """Create the lab's state directory and any missing parent directories.
 
-    Under sudo, the user who ran sudo becomes the owner of new parent directories, such as ~/.local.
+    Under sudo, a new parent such as ~/.local would belong to root. So it is given to the user who
+    ran sudo.
     """
     new_parents = [parent for parent in state.parents if not parent.exists()]
     state.mkdir(parents=True, exist_ok=True)
@@ -137,8 +140,8 @@ def clear_away(layout: Layout) -> list[str]:
 def prepare(layout: Layout, means: Means) -> None:
     """Create the lab's directories.
 
-    `means` says where secret files will go. With `Means.KERNEL`, a new tmpfs is mounted on the
-    runtime directory. With `Means.SHARED`, directories are created on an existing tmpfs.
+    `means` says how the lab gets a tmpfs. `Means.KERNEL` mounts a new tmpfs as the runtime
+    directory. `Means.SHARED` uses an existing tmpfs for the secret files.
     """
     for part in _FRESH[:-1]:
         (layout.state / part).mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -164,7 +167,8 @@ def prepare(layout: Layout, means: Means) -> None:
 def remove_all(layout: Layout, *, keep: bool) -> None:
     """Remove the mounts and files of a finished lab, except its logs.
 
-    If `keep` is true, remove only the runtime directory, and leave the managers' and nodes' data.
+    If `keep` is true, the whole state directory stays, including the data of the managers and
+    nodes.
     """
     unmount_below(layout.runtime)
     _remove_runtime(layout)
@@ -178,11 +182,10 @@ def remove_all(layout: Layout, *, keep: bool) -> None:
 
 
 def return_to_user(layout: Layout, *, everything: bool = False) -> None:
-    """If the lab runs under sudo, give its client files back to the user who ran sudo.
+    """If the lab runs under sudo, make the original user the owner of the CLI's files.
 
-    The `env` file and the CLI's configuration would otherwise belong to root, and the user needs
-    them to run `strongroom` in a second terminal. If `everything` is true, the user gets the whole
-    state directory.
+    These are the `env` script and the CLI's configuration. The user needs them to run `strongroom`
+    in a second terminal. If `everything` is true, the user gets all files in the state directory.
     """
     shared = [layout.state / "env", layout.config, *layout.config.rglob("*")]
     _give_to_sudo_caller(chain([layout.state], layout.state.rglob("*") if everything else shared))
@@ -208,8 +211,11 @@ def unmount_below(directory: Path) -> list[str]:
 def _refuse_foreign_directory(directory: Path) -> None:
     """Raise LabError if `directory` might contain files that the lab must not delete.
 
-    A symbolic link or another user's directory is always refused. Any other directory must be empty
-    or contain the lab's marker file.
+    An existing directory is accepted only if all of these are true:
+
+    - It is not a symbolic link.
+    - It belongs to the current user, or to the user who ran sudo.
+    - It is empty, or has the lab's marker file.
     """
     if not directory.exists():
         return

@@ -96,10 +96,10 @@ def _find_sudo_caller() -> pwd.struct_passwd | None:
 
 
 def sits_at_a_desktop() -> bool:
-    """Return whether the lab runs in an interactive desktop session that can open a browser.
+    """Return whether the user is at a local desktop, where the lab can open a browser.
 
-    Return False if the user logged in as root instead of using sudo, because the browser would then
-    run as root.
+    Returns False for a user who logged in as root, because a browser should not run as root. Using
+    sudo is fine.
     """
     here = os.environ
     return (

@@ -30,8 +30,8 @@ PERIOD_S = 0.1
 class Service:
     """One of the lab's example services, such as `red`.
 
-    It runs on `node` with the user id `uid`, and gets the secret named `secret` as a file named
-    `target`.
+    `node` is where it runs, and `uid` is its user id. `secret` names its secret, and `target` is
+    the name of that secret's file.
     """
 
     name: str
@@ -228,8 +228,9 @@ class Lab:
     def program_pid(self, service: Service) -> int:
         """Return the pid of the application process of `service`.
 
-        In a sandbox, the application is a grandchild of the process that the lab started:
-        `strongroom-agent exec` starts an init process, and that starts the application.
+        In a sandbox, the lab does not start the application directly. `strongroom-agent exec`
+        starts an init process, which starts the application. `exec` may also have a second child,
+        which only copies output.
         """
         started = self.processes[service.name].popen.pid
         if self.capabilities.means is Means.SHARED:
@@ -320,9 +321,9 @@ class Question:
     """The names of the checks that prove the answer. The answer is printed only if they pass."""
     explanation: str
     ideas: tuple[Idea, ...] = ()
-    """The design ideas that the step demonstrates.
+    """Which of the architecture's five main ideas the step demonstrates.
 
-    They are printed only after the correct answer, because they would give the answer away.
+    They would give the answer away, so they are printed after it.
     """
     can_be_shown: Callable[[Lab], bool] = lambda lab: not lab.capabilities.delivery
     """A function that returns whether this machine can demonstrate the correct answer."""
@@ -367,11 +368,11 @@ def on_node(service: Service, node: str) -> Service:
 
 
 def start_copy(lab: Lab, copy: Service, words: Sequence[str] = ()) -> str:
-    """Start an instance of a service's program, and wait for its first output.
+    """Start a copy of a service's program on a node, and wait for its first output.
 
-    `copy` is the service with the node to run it on, as `on_node` returns it. `words` is a command
-    to run instead of the usual program. Prints the command and the output, and returns the
-    process's name, such as "red-node2".
+    `copy` describes the service and names the node. If `words` is given, that command runs instead
+    of the usual program. The command and its output are printed. Returns the process's name, such
+    as "red-node2".
     """
     name = f"{copy.name}-{copy.node}"
     command = lab.exec_words(copy, *words) if words else lab.service_command(copy)

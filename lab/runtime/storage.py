@@ -29,9 +29,9 @@ class Storage:
     etcd: Path | None = None
     """The path of etcd; None on SQLite, or if the managers locate etcd themselves."""
     why_sqlite: str = ""
-    """What the user must do to get etcd instead of SQLite; empty if the lab uses etcd.
+    """Advice on how to switch from SQLite to etcd; empty if the lab already uses etcd.
 
-    The text is printed at the end of a sentence, as in "To run it, leave out `--engine sqlite`."
+    An example is "leave out `--engine sqlite`".
     """
     untested_minor: str = ""
     """The version of etcd, such as "3.7", if it is too new to have been tested.
@@ -52,10 +52,13 @@ class Storage:
 
 
 def choose_storage(wanted: str | None, checkout: Path | None) -> Storage:
-    """Choose the lab's storage engine, preferring etcd unless `wanted` is `sqlite`.
+    """Choose the lab's storage engine: etcd if possible, and otherwise SQLite.
 
-    If no tested etcd version is installed, a newer version is accepted, because the lab holds no
-    real secrets. Raises LabError if `wanted` is `etcd` and no usable etcd is found.
+    `wanted` is the value of `--engine`, which forces the choice. Raises LabError if it demands etcd
+    and no usable etcd is found.
+
+    A tested etcd version is preferred. A newer version is also accepted, because the lab holds no
+    real secrets.
     """
     if wanted == "sqlite":
         return Storage("sqlite", why_sqlite="leave out `--engine sqlite`")

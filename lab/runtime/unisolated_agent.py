@@ -1,8 +1,8 @@
 """Runs an agent for a lab that has no permission to mount file systems.
 
-It takes the same flags as `strongroom-agent run`, which has no such mode. As in `strongroom dev`,
-each service gets a directory on an existing tmpfs. All these directories belong to the current
-user, so the services can read each other's secrets.
+It takes the same flags as `strongroom-agent run`. Unlike that command, it does not isolate the
+services. Each service gets a directory on an existing tmpfs, as in `strongroom dev`. The current
+user owns all these directories, so the services can read each other's secrets.
 """
 
 import argparse

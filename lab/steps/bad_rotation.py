@@ -121,10 +121,10 @@ def _list_healthy_nodes(lab: Lab) -> list[str]:
 
 
 def _list_released_nodes(done: Done) -> list[str]:
-    """Return the nodes to which a rotation released (sent) the new value, in that order.
+    """Return the nodes to which a rotation sent the new value, earliest first.
 
-    `done` is the finished `secret rotate` command, whose output is parsed. Raises LabError if it
-    lists no node.
+    They are read from the output of `done`, a finished `secret rotate` command. Raises LabError if
+    the output lists no node.
     """
     end = " (service twitter): released"
     found = [line.removesuffix(end) for line in done.stdout.splitlines() if line.endswith(end)]
