@@ -59,7 +59,8 @@ def require_originals_stored(
 ) -> None:
     """Raise InvalidRequest if a password in the project's files differs from the stored value.
 
-    Secrets that have been rotated are expected to differ, and are skipped.
+    `values` has the stored values, by secret name. A rotated secret is skipped, because its value
+    is expected to differ.
     """
     for original in originals:
         is_same = values[original.secret] == original.value.encode(errors="surrogateescape")
@@ -87,10 +88,11 @@ def containers_of(move: Move, containers: Sequence[Tree]) -> list[Tree]:
 
 
 def require_same_bytes(move: Move, container: Tree, values: Mapping[str, bytes], up: str) -> None:
-    """Raise InvalidRequest unless a container receives the secret `values` from Strongroom.
+    """Check that a container runs with the right secrets. Raises InvalidRequest if not.
 
-    The container must also have been created with the compose override file, and must be healthy or
-    have exited with status 0. `up` is the compose command to suggest in the error message.
+    `values` has the expected values, by secret name. The container must have been created with the
+    compose override file. It must be running and healthy, unless it has exited with status 0. `up`
+    is the compose command to suggest in the error message.
     """
     name, state = engine.container_name(container), mapping(container, "State")
     if not _has_override(move, container):

@@ -17,11 +17,11 @@ _LITERAL: Final = r"""((?:'[^']*'|"[^"$`\\]*"|[\w@%+=:,./?-])*)"""
 
 
 def read_export(move: Move, variable: Variable, running: Tree) -> Text | None:
-    """Find the `export` command for `variable` in the wrapper script, and return its value.
+    """Return the text that the wrapper script exports as `variable`.
 
-    `running` is the service's definition with the override file applied. Its entrypoint contains
-    the script. Returns None if the command is missing, or contains anything other than literal text
-    and the variable's secrets.
+    The script is taken from `running`, the service's definition with the override file applied. The
+    text must consist only of literals and references to the variable's secrets. Returns None if
+    there is no such `export` command.
     """
     inserts = list(inserts_of(variable.text))
     rest = "".join(re.escape(move.shell_word((insert,))) + _LITERAL for insert in inserts)
@@ -40,8 +40,11 @@ def follow_edits(move: Move, service: Tree, running: Tree) -> Move:
     """Return `move` updated with the user's edits of environment variables.
 
     An adopted variable is set in two places: the user's compose file and the wrapper script. An
-    edit counts only if the user made it in both. `service` is the service's definition in the
-    compose file, and `running` is its definition with the wrapper script.
+    edit counts only if the user made it in both. An edit that contains a credential is ignored,
+    because the text goes into a config, which is not secret.
+
+    `service` is the service's definition in the compose file. `running` is the same definition with
+    the override file applied.
     """
 
     def follow(variable: Variable) -> Variable:

@@ -36,10 +36,10 @@ _NEXT_WORD: Final = "\0"
 _VALUE: Final = "\1"
 _LEXEME: Final = re.compile(rf"{PLACEHOLDER}|(?:(?!{PLACEHOLDER})\w)+|\n[ \t]*|.", re.DOTALL)
 _EMPTIED: Final = re.compile(r"\0?\x01|\x01\0")
-"""Matches the part of a command that disappears when a password is removed from `.env`.
+"""Matches a masked password in a command, with one adjacent word separator, if any.
 
-For example, `login $PASSWORD` loses the password and the gap before it. In the matched text, byte 1
-stands for the password, and NUL for the gap between two words.
+Byte 1 stands for the password, and NUL for the separator. Both disappear when the password is
+emptied in `.env`: `login $PASSWORD` becomes just `login`.
 """
 _SETTING: Final = re.compile(r"\0?\w[\w.-]*\0?")
 
@@ -47,13 +47,13 @@ _SETTING: Final = re.compile(r"\0?\w[\w.-]*\0?")
 def align_copies(
     resolved: credentials.Resolved, move: Move, found: credentials.Findings
 ) -> dict[str, Aligned]:
-    """Find the variables and commands of a service that the user has edited since the move.
+    """Return new text for each outdated variable or command in the override file.
 
-    Each original text is compared with its copy in the override file. The result has the updated
-    text of each copy that is outdated, by variable or field name.
+    The override file has copies of the service's settings. A copy becomes outdated when the user
+    edits the original. The result is keyed by the setting's name.
 
-    `found` has the service's current credentials. If a secret already stores one of them, this
-    function also sets `Credential.recorded` to that secret's name.
+    `found` has the service's current credentials. As a side effect, each credential that is already
+    stored gets its secret's name in `Credential.recorded`.
     """
     changed = {}
     for key, copy in move.copies().items():
@@ -172,13 +172,11 @@ def _is_plain_in_copy(resolved: credentials.Resolved, move: Move, lexeme: Lexeme
 
 
 def _merge(before: list[Lexeme], after: list[Lexeme], *, begins_word: bool) -> list[Lexeme] | None:
-    """Return the tokens that the override file should have for a passage that has changed.
+    """Merge two versions of a passage, or return None if the user's intention is unclear.
 
-    `before` is the passage in the override file, and `after` is the passage in the user's file. A
-    secret in `before` is preserved, because the user's file may lack it only due to
-    `--remove-originals`. `begins_word` says whether the passage starts a word of a command.
-
-    Returns None if the user's intention is unclear.
+    `before` is from the override file, and `after` is from the user's file. A secret in `before` is
+    never dropped, because `--remove-originals` may be what deleted it from the user's file.
+    `begins_word` says whether the passage starts a word of a command.
     """
     old, new = ("".join(map(_key_of, lexemes)) for lexemes in (before, after))
     if PLACEHOLDER in after:

@@ -21,8 +21,8 @@ from strongroom.cluster.features.adopt.moves import Move
 GUARD_VOLUME: Final = "_passwords-are-in-strongroom--start-with-its-override-file"
 """The name of an undefined volume, which makes compose fail without the override file.
 
-Compose does not check for undefined volumes if a service belongs to a profile and is started by
-name. In that case, the leading `_` makes Docker refuse to create the volume.
+Compose overlooks the undefined volume when the user starts a profile's service by name. That start
+fails anyway, because Docker refuses a volume name that begins with `_`.
 """
 
 
@@ -34,9 +34,9 @@ def guard_of(move: Move) -> str:
 def add_guards(text: str, moves: Sequence[Move]) -> str:
     """Return the compose file `text` with a guard added to each service in `moves`.
 
-    A guard is a mount that makes compose fail unless the override file replaces the mount. A guard
-    is omitted if a YAML anchor would also apply it to another service, which could then never
-    start. Raises InvalidRequest.
+    A guard is a mount that prevents a start without the override file. Services can share their
+    mounts through a YAML anchor. A guard is omitted if it would spread to a service that could then
+    never start. Raises InvalidRequest for invalid YAML.
     """
     guards = {move.service: guard_of(move) for move in moves}
     with yaml_text.refusing_bad_yaml():
@@ -73,11 +73,10 @@ def _plan_guards(
 
 
 def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
-    """Return the YAML nodes that determine which `volumes` a service has.
+    """Return the YAML nodes that a lookup of the service's `volumes` passes through.
 
-    A service can inherit `volumes` from another mapping, through a merge key (`<<`). The result
-    starts with `service`, followed by the inherited mappings that had to be searched. It ends with
-    the list of volumes, if there is one.
+    The lookup starts at `service`, and continues in the mappings inherited with `<<`. If it finds a
+    list of volumes, that list is the last node.
     """
     sources: list[yaml.Node] = []
     for source in yaml_text.merged_mappings(service):
@@ -90,10 +89,10 @@ def _find_sources(service: yaml.MappingNode) -> list[yaml.Node]:
 def _propose_edits(
     text: str, service: yaml.MappingNode, item: str
 ) -> Iterator[tuple[yaml.Node, yaml_text.Edit]]:
-    """Yield the ways to add the mount in `item` to a service, as (YAML node, edit of `text`).
+    """Yield alternative edits of `text` that add the mount `item` to a service, best first.
 
-    The preferred way comes first: extending the existing `volumes` list. If that list is missing or
-    inherited, the service can get a new list of its own.
+    The best edit extends the existing `volumes` list. The fallback gives the service a list of its
+    own. Each result is (affected YAML node, edit).
     """
     volumes = yaml_text.entries_of(service).get("volumes")
     if isinstance(volumes, yaml.SequenceNode):

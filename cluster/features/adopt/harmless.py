@@ -99,20 +99,23 @@ _ASSIGNS: Final = re.compile(r"[=>]|:.|.:")
 A colon alone does not count, because it may join a user and a password.
 """
 _SHORT: Final = 3
-"""The length up to which a value is harmless, unless it follows an option like `--password`."""
+"""The maximum length of a value that is too short to be suspicious.
+
+After an option like `--password`, even a short value is suspicious.
+"""
 
 
 def accept_copies(
     resolved: Resolved, before: Move | None, after: Move, harmless: Sequence[str]
 ) -> Move:
-    """Check that a service's plan copies no suspicious text into the override file.
+    """Raise InvalidRequest if the plan `after` copies suspicious text to the override file.
 
-    `after` is the new plan. `before` is the plan of an earlier run, whose text is not checked
-    again.
+    Two kinds of suspicious text are accepted:
 
-    Suspicious text raises InvalidRequest, unless the user has approved its variable or command with
-    `--harmless`. The values of that flag are in `harmless`. Returns `after` with these approvals
-    recorded.
+    - text that was already in `before`, the plan of an earlier run;
+    - text in the settings that `harmless` lists, which the user approved with `--harmless`.
+
+    Returns `after` with the user's approvals recorded.
     """
     confirmed = set(after.harmless)
     for key in after.copies():
@@ -188,11 +191,10 @@ def _split_names(names: str) -> frozenset[str]:
 
 
 def _mask_variable(match: re.Match[str], inserted: str) -> str:
-    """Return the text that replaces a matched `$NAME` before a command is checked for secrets.
+    """Return a replacement for a matched `$NAME`, so that it is not mistaken for a secret.
 
-    A real reference to a shell variable is harmless, so it is hidden from the check. But `$NAME`
-    could also be part of a password. It is therefore returned unchanged if NAME looks random, or if
-    it came from `.env`. `inserted` has the values that came from `.env`.
+    A password can contain `$` too. So the match stays unchanged if NAME looks random, or if the
+    match occurs in `inserted`, the text that compose took from `.env`.
     """
     name = match["braced"] or match["bare"]
     if match["bare"] and (match[0] in inserted or not (name.isupper() or _is_name(name))):
@@ -204,10 +206,10 @@ def _mask_variable(match: re.Match[str], inserted: str) -> str:
 
 
 class _Judge:
-    """Finds possibly secret tokens in `outline`, a text whose known secrets are masked.
+    """Finds the tokens of a text that may be unrecognised credentials.
 
-    `names` contains harmless words, such as the names of the project's services, images and users.
-    `inserted` is the text that compose substituted from `.env`.
+    `outline` is the text, with its known secrets masked. `names` contains harmless words, such as
+    the project's service names. `inserted` is the text that compose substituted from `.env`.
     """
 
     def __init__(
@@ -292,10 +294,10 @@ class _Judge:
 
 
 def _option_in_command(earlier: str, word: str, gap: str) -> str:
-    """Return `word` if the next word of the command may be its value, or else "".
+    """Return `word` if it may be an option that takes the next word as its value, or else "".
 
-    For example, `-p` may be followed by a password, but not in `mkdir -p`. `earlier` is the
-    preceding option or program name, and `gap` is the separator after `word`.
+    For example, `-p` may take a password, but not in `mkdir -p`. `earlier` is the preceding word,
+    here `mkdir`. `gap` is the separator after `word`.
     """
     if _END_OF_COMMAND.search(gap) or (earlier, word) == ("mkdir", "-p"):
         return ""

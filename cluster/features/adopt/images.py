@@ -1,11 +1,13 @@
-"""Lists the well-known images that read credentials from files or copy them to disk. Pure.
+"""Facts about how well-known images handle credentials. Pure.
+
+Some images can read a credential from a file. Some write their credentials to disk.
 
 The facts come from each image's start script or manual. A wrong entry would start a program without
 its password. A missing entry is safe: the service then gets a wrapper script, which works in every
 image with a shell.
 
-An entry uses a wildcard for variable names only if the image resolves all matching variables before
-any of them is read.
+An entry may use a wildcard for variable names. That is safe only if the image loads the files of
+all matching variables before it uses any of these variables.
 """
 
 import re
@@ -24,10 +26,10 @@ class Convention(NamedTuple):
     """The name of the variable that takes the file's path. `{}` is the original variable."""
     prefix: str = ""
     commands: tuple[str, ...] = ()
-    """The programs, such as `postgres`, for which the image reads the `*_FILE` variables.
+    """The programs that a custom `command` can run without disabling the `*_FILE` variables.
 
-    This matters if a service sets its own `command`. With the image's default command, the
-    variables are always read.
+    For example, the postgres image reads these variables only if the command is `postgres`. An
+    image's default command always reads them.
     """
     ignores_empty: bool = True
     """Whether the image reads the file even if the original variable is set to ""."""
@@ -95,13 +97,11 @@ _REGISTRY_OWNER: Final = re.compile(r"(?:[\w-]+\.)*([\w-]+)\.(?:com|io|org)(?::4
 
 
 def repository_of(image: str) -> str:
-    """Return an image's repository name, without registry, tag and digest.
+    """Return an image's short repository name, such as `postgres`.
 
-    For example, `registry.example/mirror/library/postgres:17@sha256:...` gives `postgres`.
-
-    A vendor's public registry stands for the vendor, so `registry.example.com/app` gives
-    `example/app`. But `localhost:5000/app` stays as it is, because an image in a private registry
-    may be a custom build.
+    - `registry.example/mirror/library/postgres:17` gives `postgres`.
+    - `registry.example.com/app` gives `example/app`, because a public domain names the vendor.
+    - `localhost:5000/app` is unchanged, because a private registry may hold a custom build.
     """
     parts = re.sub(r":[^/]*$", "", image.partition("@")[0]).split("/")[-2:]
     if domain := _REGISTRY_OWNER.fullmatch(parts[0].lower()):

@@ -56,14 +56,15 @@ class Servers:
                 self._credentials[host, credential.value].append(credential)
 
     def find_account(self, client: Credential, *, at_itself: bool = False) -> list[Credential]:
-        """Given a password in a client's settings, return the same password in the server's.
+        """Find where a server sets the password that `client` uses to log in.
 
         For example, the password in an application's DATABASE_URL leads to the database's
         POSTGRES_PASSWORD. The result is empty if no server matches.
 
-        Normally, the other services are searched. If `at_itself` is true, only the service that
-        contains `client` is searched, as for a database that has both variables. The real passwords
-        are unknown in that mode, so a match needs more evidence, such as an equal user name.
+        By default, all services except the client's are searched. With `at_itself`, only the
+        client's own service is searched, such as a database that has both variables. That mode is
+        for callers that no longer know the real values. So it needs further evidence, such as an
+        equal user name.
         """
         hosts, users = _find_login(project.mapping(self._services, client.service), client)
         fitting = defaultdict(list)
@@ -83,9 +84,9 @@ class Servers:
         return found
 
     def _judge(self, server: Credential, users: set[str]) -> _Evidence | None:
-        """Return the evidence that `server` is the password of one of `users`.
+        """Rate how well a server's password matches a client that logs in as one of `users`.
 
-        Returns None if the password belongs to a different user.
+        `server` is that password. Returns None if it is known to belong to a user outside `users`.
         """
         service = project.mapping(self._services, server.service)
         hosts, login_users = self._find_login(server)
@@ -126,7 +127,7 @@ def _find_login(service: project.Tree, credential: Credential) -> tuple[set[str]
 
 
 def _find_accounts(service: project.Tree, key: str) -> set[str]:
-    """Return the users to whom a password variable belongs, or nothing if unknown."""
+    """Return the user names that go with the password variable `key`. Empty if unknown."""
     if users := _read_siblings(service, key, _USER):
         return users
     if key == "POSTGRES_PASSWORD":
@@ -135,10 +136,10 @@ def _find_accounts(service: project.Tree, key: str) -> set[str]:
 
 
 def _read_siblings(service: project.Tree, key: str, ending: str) -> set[str]:
-    """Return the values of the variables that have the same prefix as a password variable.
+    """Return the values of variables related to `key`, such as DB_HOST for DB_PASSWORD.
 
-    `key` is the password variable's name, and `ending` is a regular expression for the rest of the
-    wanted names. For example, DB_PASSWORD can lead to the value of DB_HOST.
+    A related name has the same prefix as `key`. The rest of the name must match the regular
+    expression `ending`.
     """
     prefix = _PASSWORD.sub("", key)
     return {

@@ -33,9 +33,8 @@ def find_merges(
 ) -> tuple[dict[str, str], list[str]]:
     """Work out which secrets the user wants to merge with `--secret-name`.
 
-    Each flag assigns a secret name to a variable, which is written as `[SERVICE.]NAME`. `chosen`
-    has these assignments from all runs. `given` lists the variables named in this run, and only
-    they cause a merge.
+    `chosen` maps each variable to the secret name that the user chose, in this or an earlier run.
+    Only this run's choices cause a merge, and `given` lists their variables.
 
     Returns (merges, notes). The merges map each old secret's name to its replacement. The notes
     tell the user about flags that have no effect.
@@ -63,8 +62,9 @@ def find_merges(
 def list_split_passwords(resolved: Resolved, adoption: Adoption) -> Iterator[str]:
     """Yield advice for each password that is wrongly stored as two separate secrets.
 
-    Rotating only the database's secret would lock its client out. Releases up to 0.5.0 created such
-    pairs if the database also received the client's password variable.
+    The database then uses one secret, and its client the other. Rotating the database's secret
+    would lock the client out. Releases up to 0.5.0 made this mistake when the client's password
+    variable was also set in the database's container.
     """
     for move in adoption.moves:
         service = mapping(resolved.configuration, "services", move.service)

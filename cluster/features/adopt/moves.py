@@ -32,9 +32,9 @@ class Insert(Struct, frozen=True, omit_defaults=True):
     url: bool = False
     """Whether the value is percent-encoded at this position."""
     merged_from: str = ""
-    """The secret that this placeholder referred to before the user merged two secrets, or "".
+    """The name of the secret that this placeholder used before a merge, or "" without a merge.
 
-    The file in the container still has that old name.
+    The file in the container still has that name.
     """
 
     @property
@@ -54,9 +54,10 @@ class Variable(Struct, frozen=True, omit_defaults=True):
     source: str = ""
     """The `.env` variable that supplies this variable's whole value, if any."""
     setting: str = ""
-    """The variable that passes the secret file's path, such as `POSTGRES_PASSWORD_FILE`.
+    """The name of the variable that tells the image where the secret's file is.
 
-    If this field is empty, a wrapper script exports the secret's value instead.
+    An example is `POSTGRES_PASSWORD_FILE`. If this field is empty, a wrapper script exports the
+    secret's value instead.
     """
     prefix: str = ""
     emptied: bool = False
@@ -139,11 +140,11 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return sorted(found, key=lambda insert: places.get((insert.file, insert.url), len(places)))
 
     def numbered_after(self, earlier: "Move") -> "Move":
-        """Return a copy in which existing secrets keep the shell variables they had in `earlier`.
+        """Return a copy of this move that continues the numbering of secrets in `earlier`.
 
-        New secrets get higher numbers. Renumbering would break a running container: the file that
-        defines the variables is updated at once, but the script that reads them is not updated
-        until the next `docker compose up`.
+        Each secret has a numbered shell variable, such as `strongroom_1`. Changing a number would
+        break an existing container. The container gets the new definitions at once, but keeps its
+        old wrapper script until the next `docker compose up`.
         """
         inserts = earlier.inserts()
         if self.inserts()[: len(inserts)] == inserts:
@@ -165,7 +166,7 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return {variable.name: (variable.text,) for variable in self.variables} | words
 
     def with_copy(self, key: str, words: Sequence[Text]) -> "Move":
-        """Return a copy in which the variable or field named `key` has the text `words`."""
+        """Return a new `Move` in which `words` replaces the entry `key` of `copies()`."""
         if key in WORD_FIELDS:
             return replace(self, **{key: tuple(words)})
         variables = (
@@ -185,9 +186,10 @@ class Move(Struct, frozen=True, omit_defaults=True):
         return inserted | {file.target: file.secret for file in self.files}
 
     def templates(self) -> dict[str, str]:
-        """Return the templates for the generated files in the service's volume, by file name.
+        """Return the templates that generate files in the service's volume, by file name.
 
-        Examples are a URL that contains a password, and the file that defines the shell variables.
+        For example, one template may put a password into a URL. Another defines the wrapper
+        script's shell variables.
         """
         found = {
             variable.file: "".join(map(_template_part, variable.text))
