@@ -1,8 +1,8 @@
 """The message that a hook receives, and the results that a hook can return.
 
-The message contains secret values. It is therefore passed only on the hook's standard input or in a
-request body, never in an argument, an environment variable, a log or an error. Reference:
-docs/how-to/hooks.md#write-a-hook.
+The message contains secret values. A program receives it on standard input, and an HTTPS endpoint
+in the request body. It never appears in arguments, environment variables, logs or errors.
+Reference: docs/how-to/hooks.md#write-a-hook.
 """
 
 import base64
@@ -61,10 +61,10 @@ class HookCall:
     new: Credential
     previous: Credential
     active: tuple[Credential, ...] = ()
-    """The versions, other than `new` and `previous`, that the database must still accept.
+    """Further versions of the secret that the database must still accept.
 
-    Either a service pins such a version, or its overlap period has not ended. Only the built-in
-    database hooks receive this field.
+    An old version stays valid while it is pinned, and during its overlap. `new` and `previous` are
+    not repeated here. Only the built-in database hooks receive this field.
     """
 
     @property
@@ -79,9 +79,9 @@ class HookCall:
 
     @property
     def retained(self) -> tuple[Credential, ...]:
-        """The credentials that must still work after a `retire` or `rollback` call.
+        """The credentials that must still work after the hook has revoked a version.
 
-        The first is `new` for `retire`, and `previous` for `rollback`. Those in `active` follow.
+        The primary version comes first.
         """
         return (self.new if self.action is HookAction.RETIRE else self.previous, *self.active)
 
@@ -104,18 +104,16 @@ class HookCall:
 
 @dataclass(frozen=True, slots=True)
 class HookResult:
-    """The details that a successful hook call reports. They never include a secret or its hash.
+    """The details of a successful hook call. They never include a secret or its hash.
 
-    Only the built-in database hooks fill in the fields. An operator's own program or web service
-    reports just success or failure, and is trusted to have verified its work. Its result has the
-    default values.
+    Only the built-in database hooks report details. Other hooks are trusted to verify their own
+    work, so their result has the default values.
     """
 
     checked: bool = True
-    """Whether the hook verified its work.
+    """Whether the hook verified its work by trying to log in.
 
-    After `prepare` or `confirm`, this means that a login with the new credential succeeded. After
-    `retire` or `rollback`, it means that the revoked credential was refused.
+    A new credential must be accepted, and a revoked credential must be refused.
     """
     not_checked_reason: str = ""
     """Why the hook could not verify the credential change, or "" if it was verified."""
@@ -135,11 +133,11 @@ class HookResult:
 
 
 class CredentialRefused(HookFailed):
-    """Raised by a hook when a new credential cannot be put into use, and a retry would not help.
+    """Raised by a hook when the database cannot use a new credential.
 
-    Either the database server rejects the credential, or the server is configured so that the
-    change would lock clients out. The manager rolls the rotation back without delivering the new
-    version.
+    The server may have rejected the credential. Alternatively, its configuration means that the
+    change would lock clients out. A retry would not help, so the manager rolls back without
+    delivering the new version.
     """
 
 

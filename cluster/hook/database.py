@@ -36,10 +36,10 @@ class RoleServer(Protocol):
         """
 
     def find_role(self, value: SecretBytes) -> str:
-        """Return the name of the database role that goes with the password in `value`.
+        """Return the name of the database account (role) for the password in `value`.
 
-        The name is derived from the password, without asking the server. Returns "" if `value` does
-        not look like a generated password.
+        Each generated password determines its account's name, so the server is not asked. Returns
+        "" if `value` does not look like a generated password.
         """
 
 
@@ -47,9 +47,11 @@ class RoleServer(Protocol):
 class DatabaseHook:
     """A built-in hook that changes a database password, as configured by a TOML file.
 
-    `change` performs one step of a rotation, and `test` checks the setup without changing anything.
-    Both take a `HookCall` and a timeout in seconds, and raise HookFailed on failure. `role_server`
-    is set only if each version of the secret has its own database account.
+    The function `change` performs one step of a rotation. The function `test` only checks the
+    setup. Both take a timeout in seconds, and raise HookFailed on failure.
+
+    Some hooks create a database account for each version of the secret. `role_server` manages those
+    accounts, and is None for other hooks.
     """
 
     secret: str
@@ -67,9 +69,8 @@ The function raises HookFailed if a field is invalid.
 
 
 def describe_stray_role(role: str) -> str:
-    """Return a warning about a database account (`role`) that should have been disabled.
+    """Return a warning that no active version of the secret uses the database account `role`.
 
-    The account belongs to no active version of the secret. The warning includes the SQL that
-    disables it, and goes into `HookResult.other_passwords`.
+    The warning includes the SQL that disables the account.
     """
     return f'role {role} belongs to no active version; `ALTER ROLE "{role}" NOLOGIN` disables it'

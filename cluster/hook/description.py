@@ -32,10 +32,9 @@ def read_fields(description: Path) -> dict[str, str]:
 def check_fields(
     description: Path, fields: dict[str, str], needed: frozenset[str], optional: frozenset[str]
 ) -> None:
-    """Check the names in `fields`, which were read from the TOML file at `description`.
+    """Raise HookFailed if a hook's TOML file has missing or unknown fields.
 
-    Raises HookFailed if a name in `needed` is missing, or if a name is in neither `needed` nor
-    `optional`.
+    `description` is the file's path. `needed` and `optional` list the valid field names.
     """
     missing, unknown = sorted(needed - fields.keys()), fields.keys() - needed - optional
     if missing or unknown:
@@ -51,9 +50,9 @@ def check_fields(
 def read_file(path: Path, what: str, *, private: bool = False, limit: int = _FILE_BYTES) -> bytes:
     """Return the content of a file that a hook needs, such as a key.
 
-    Raises HookFailed if the file exceeds `limit` bytes, or if anybody but root and the manager's
-    user can write it. With `private`, others must not be able to read it either. `what` describes
-    the file in error messages.
+    The file must not exceed `limit` bytes. Only root and the manager's user may have write access.
+    With `private`, that also applies to read access. A violation raises HookFailed, with `what` as
+    the file's name in the message.
     """
     found = check_owned(path, what)
     if private and found.st_mode & _OTHERS:

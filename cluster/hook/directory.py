@@ -1,11 +1,11 @@
-"""The hook directory: finds hooks, and checks that only trusted users can change them.
+"""Finds hooks in the hook directory, and checks that only trusted users can change them.
 
 A hook called NAME is either an executable file `NAME` or a configuration file `NAME.toml`, never
-both. The TOML file points to an HTTPS endpoint or a database server.
+both. The TOML file names the server to contact.
 
-Anybody who can replace a hook can run code as the manager's user, and so become an admin. The hook
-and all of its parent directories must therefore be owned by root or the manager's user, and not be
-writable by anybody else. Reference: docs/how-to/hooks.md#write-a-hook.
+Anybody who can replace a hook can run code as the manager's user, and so become an admin. Only that
+user and root are trusted. The hook's owner and permissions are checked, as are those of all its
+parent directories. Reference: docs/how-to/hooks.md#write-a-hook.
 """
 
 import asyncio
@@ -62,9 +62,10 @@ class HookDirectory:
     """The function that builds a database hook from its TOML file, or None if unsupported."""
 
     def check(self, name: str, secret: str = "") -> None:
-        """Raise HookFailed unless the hook `name` is installed correctly.
+        """Raise HookFailed unless the hook called `name` is installed correctly.
 
-        If `secret` is given, a database hook must also be configured for the secret of that name.
+        A database hook is configured for one secret only. If `secret` is given, it must be that
+        secret's name.
         """
         found = self._find(name)
         described = self.read_description(found.path) if found.kind == "description" else None
@@ -125,11 +126,12 @@ class HookDirectory:
     ) -> HookResult:
         """Test the hook called `name` without changing any credential. Raises HookFailed.
 
-        `operation` is a random id for this test. A database hook tries to log in with `current`,
-        the primary version of its secret.
+        A database hook tries to log in with `current`, which is its secret's primary version.
 
-        Any other hook is called with the action `test` and the secret name in `secret`. It gets no
-        values, so it cannot set a password even if it mistakes the test for a rotation.
+        Any other hook is sent the action `test` and the secret's name (`secret`). No values are
+        sent, in case the hook mistakes the test for a real rotation.
+
+        `operation` is a random id for this test.
         """
         found = self._find(name)
         described = self.read_description(found.path) if found.kind == "description" else None
@@ -226,10 +228,9 @@ def _describe_kind(found: FoundHook) -> str:
 
 
 def _list_referenced_files(directory: Path, entries: Sequence[str]) -> set[str]:
-    """Return the paths of the certificates, keys and passwords that hooks are set up to use.
+    """Return the file paths that appear in the hooks' TOML files, such as paths of keys.
 
-    `entries` lists the file names in `directory`. The paths are read from the TOML files among
-    them.
+    `entries` lists the file names in `directory`.
     """
     named: set[str] = set()
     for entry in entries:
@@ -262,7 +263,10 @@ def _check_file(path: Path, name: str, *, executable: bool) -> None:
 
 
 def _check_first_line(path: Path, name: str) -> None:
-    """Raise HookFailed if a byte-order mark or a Windows line end breaks a script's `#!` line."""
+    """Raise HookFailed if a script cannot run because it was saved in a Windows format.
+
+    A byte-order mark or a CRLF in the `#!` line stops the kernel from finding the interpreter.
+    """
     first = b""
     with suppress(OSError), path.open("rb") as program:  # a program need not be readable
         first = program.readline(_FIRST_LINE_BYTES)

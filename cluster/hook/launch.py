@@ -1,7 +1,8 @@
 """Starts a hook so that the hook is killed when the manager exits.
 
 The manager runs this file as a script: `launch.py PARENT_PID PROGRAM [ARGUMENT...]`. The script
-imports no Strongroom module. It sets PR_SET_PDEATHSIG, which survives execve. Source: prctl(2).
+asks the kernel to kill it when its parent exits (PR_SET_PDEATHSIG). It then executes the hook,
+which inherits that setting. The script imports no Strongroom module. Source: prctl(2).
 """
 
 import ctypes

@@ -1,11 +1,11 @@
 """Runs external programs for a manager: hooks, database clients, unlock and backup commands.
 
-Secret values are passed on standard input. A program runs without a shell, with only PATH in its
-environment, and without the manager's file descriptors. The program's process group is killed on a
-timeout, and the program is killed if the manager exits.
+Secret values are passed on standard input. No shell is used, the environment contains only PATH,
+and the manager's file descriptors are not inherited. A timeout kills the program's whole process
+group. The program is also killed if the manager exits.
 
-A hook's output is discarded because it could contain a secret value, so only the exit status
-matters. The output of the other programs is captured.
+A hook's output is discarded, because it could contain a secret value. The output of the other
+programs is captured.
 
 This is not a sandbox. Every program runs as the manager's user, and so could add an admin through
 the admin socket.
@@ -48,8 +48,8 @@ async def run_client(
 ) -> tuple[int, str]:
     """Run a database client such as `psql`, and return its exit status and output.
 
-    `message` is the client's standard input. `files` supplies files that exist only in memory:
-    `{"ca": data}` creates a file with that data, and replaces `{ca}` in `arguments` with its path.
+    `message` is the client's standard input. Each entry of `files` becomes a file in memory. To
+    pass the path of `files["ca"]` to the client, write `{ca}` in `arguments`.
 
     Raises HookFailed if the client cannot start, is killed or times out.
     """
@@ -136,9 +136,8 @@ async def _run(
 async def _exchange(process: asyncio.subprocess.Process, message: bytes) -> bytes:
     """Write `message` to a process's stdin, wait for the process, and return its output.
 
-    The process may exit without reading its input, for example if it is a database client whose
-    login was refused. `Process.communicate` is avoided because it would then write to a closed
-    pipe, which makes uvloop raise RuntimeError.
+    The process may already have exited, for example after a refused database login.
+    `Process.communicate` is not used, because under uvloop it raises RuntimeError in that case.
     """
     if process.stdin is not None and not process.stdin.is_closing():
         process.stdin.write(message)
@@ -208,7 +207,8 @@ _WRITABLE_BY_OTHERS: Final = stat.S_IWGRP | stat.S_IWOTH
 def check_directory(directory: Path, what: str) -> None:
     """Raise HookFailed if an untrusted user could replace `directory` or the files in it.
 
-    Only root and the current user are trusted.
+    Only root and the current user are trusted. The path must not contain a symbolic link. `what`
+    names the directory in error messages.
     """
     for part in (directory, *directory.parents):
         try:

@@ -41,9 +41,9 @@ def weakest(checks: Iterable[Check]) -> Strength:
 def check_if(
     name: str, *, good: bool, yes: str, no: str, otherwise: Strength = Strength.WEAK
 ) -> Check:
-    """Build the result of the security check called `name`, which passed if `good` is true.
+    """Build the result of a security check from a boolean.
 
-    `yes` is the message for a pass, and `no` is the message for a failure. A pass is graded SECURE.
-    `otherwise` gives the grade for a failure.
+    If `good` is true, the grade is SECURE and the message is `yes`. If it is false, the grade is
+    `otherwise` and the message is `no`.
     """
     return Check(name, Strength.SECURE, yes) if good else Check(name, otherwise, no)

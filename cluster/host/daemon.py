@@ -1,8 +1,8 @@
-"""Handles signals, and the loss of the terminal, for the manager and agent daemons.
+"""Signal handling and log output for the manager and agent daemons.
 
-Both daemons ignore SIGHUP, which operators may send because it means "reload" to other software.
-Exiting would be harmful: systemd does not restart a service that SIGHUP killed, and a restarted
-manager must be unlocked again.
+Both daemons survive SIGHUP and the loss of their terminal. Operators may send SIGHUP because other
+software treats it as "reload". If it killed a daemon, systemd would not restart that daemon. A
+manager would also have to be unlocked again.
 """
 
 import asyncio
@@ -29,7 +29,10 @@ def handle_signals(warn: Callable[..., object]) -> asyncio.Event:
 
 
 class LogStream(Generic[AnyStr]):
-    """A log stream wrapper that ignores write errors, such as from a closed terminal or pipe."""
+    """Wraps a log stream, and ignores write errors.
+
+    A daemon must continue to run after its terminal has been closed.
+    """
 
     def __init__(self, stream: IO[AnyStr] | None) -> None:
         self._stream: IO[AnyStr] | None = stream

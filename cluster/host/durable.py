@@ -36,9 +36,10 @@ def create(path: Path, content: bytes) -> None:
 def replace(path: Path, content: bytes, *, shared: bool = False, flush: bool = True) -> None:
     """Create or overwrite a file atomically, and flush it to disk.
 
-    Pass `shared=True` if other processes may write the same file concurrently. Pass `flush=False`
-    to skip fsync when it is acceptable to lose the write in a power cut. If the write fails,
-    OSError is raised and the old file is left intact.
+    Pass `shared=True` if other processes may write the file at the same time. `flush=False` skips
+    fsync, so a power cut can undo the write.
+
+    A failed write raises OSError and leaves the old file intact.
     """
     _write_temporary(path, content, str(os.getpid()) if shared else "tmp", flush=flush).replace(
         path

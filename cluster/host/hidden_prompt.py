@@ -1,11 +1,11 @@
 """Reads a secret from the terminal without echo, and without ever truncating pasted text.
 
-`getpass` is unsafe for pasted text. The kernel's line editing truncates a long line. Any further
-lines are dropped, or reach the shell, which runs them and saves them in its history. This module
-therefore does its own line editing, and continues to read after Enter until no more input arrives.
+`getpass` is unsafe for pasted text. The kernel truncates a long line. Extra lines can be lost, or
+even reach the shell and its history. This module therefore does its own line editing, and reads a
+paste to its end.
 
-Most terminals can mark the start and end of pasted text (xterm's "bracketed paste"). On other
-terminals, a pause in the input is taken as the end of the paste.
+Most terminals mark the end of a paste (xterm's "bracketed paste"). On other terminals, a pause in
+the input counts as the end.
 """
 
 import os
@@ -36,8 +36,8 @@ _CHUNK: Final = 4096
 def read_lines(prompts: Sequence[str], advice: str) -> list[SecretBytes]:
     """Read one line without echo for each of `prompts`, and return the lines in UTF-8.
 
-    An empty line skips the remaining prompts. If the user pastes extra lines or a paste is cut off,
-    InvalidRequest is raised with `advice` at the end of its message.
+    An empty line skips the remaining prompts. Raises InvalidRequest if a paste is incomplete or has
+    too many lines. `advice` is appended to that error's message.
     """
     lines: list[SecretBytes] = []
     with _open_keyboard() as keyboard:

@@ -14,7 +14,10 @@ ENDED: Final = 5
 
 
 def problem_of(service: api.Service) -> tuple[str, str] | None:
-    """Return a (label, severity) badge if a service has failing or missing tasks, or None."""
+    """Return a badge that shows a problem with the service's tasks, or None.
+
+    A badge is a label and a severity, such as ("2 failing", "bad").
+    """
     if failing := service.get("tasks_failing"):
         return f"{failing} failing", "bad"
     if service["tasks_running"] < service["tasks_desired"]:
