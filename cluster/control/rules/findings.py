@@ -1,11 +1,12 @@
 """Builds *findings*, the problems that `strongroom status` reports. Pure.
 
-A finding has a message, and lists the affected secrets, nodes or other objects in `objects`. List
-only objects that the message names, so that the list discloses nothing extra.
+Three fields of a finding need care:
 
-The message is in the field `why`. It joins the problem, the suggested action, and a command that
-shows details. Older clients and piped output rely on that text, so put new advice in the field
-`fixes` instead.
+- `why` is the message: the problem, the suggested action, and a command that shows details. Older
+  clients and piped output rely on this text.
+- `fixes` lists suggested commands. Put new advice here, so that the message stays the same.
+- `objects` lists the affected objects, such as secrets and nodes. Include only objects that the
+  message names, so that the list discloses nothing extra.
 """
 
 import shlex

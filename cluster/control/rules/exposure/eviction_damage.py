@@ -34,9 +34,9 @@ def damaged_kinds(view: View) -> list[str]:
 def intact_held_versions(
     view: View, receipts: Iterable[ReceiptRecord]
 ) -> dict[SecretId, frozenset[VersionNumber]]:
-    """Return the versions that an evicted node's `receipts` show as exposed, by secret id.
+    """Map each secret's id to the versions that an evicted node may know.
 
-    Secrets whose records are damaged are skipped.
+    `receipts` holds the receipts of that node. Secrets whose records are damaged are skipped.
     """
     held: dict[SecretId, set[VersionNumber]] = {}
     for receipt in receipts:

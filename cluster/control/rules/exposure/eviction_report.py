@@ -46,10 +46,11 @@ def eviction_outcomes(
     now_s: float,
     failed: Mapping[SecretId, str] | None = None,
 ) -> list[SecretOutcome]:
-    """Return the rows of an eviction report, one per existing secret, sorted by name.
+    """Return the rows of an eviction report, sorted by secret name.
 
-    `held` has the versions that the evicted node may have received. `failed` has an error message
-    for each secret whose rotation could not be started.
+    `held` maps secret ids to the versions that the evicted node may have received. Each of these
+    secrets gets a row, unless it was removed. `failed` has an error message for each secret whose
+    rotation could not be started.
     """
     rows = []
     for secret_id, numbers in held.items():
@@ -100,7 +101,7 @@ def _row(
 
 
 def _outcome_for_primary(view: View, secret: SecretRecord, now_s: float) -> tuple[str, str]:
-    """Return (status, advice) for a secret whose current value an evicted node knew.
+    """Return (status, advice) for a secret whose primary version is exposed.
 
     The status is `ROTATING` if a rotation is running or about to start. Otherwise it is
     `MUST_ROTATE`, and the advice tells the operator what to do.
@@ -123,10 +124,10 @@ def _outcome_for_primary(view: View, secret: SecretRecord, now_s: float) -> tupl
 def _replaced_versions(
     view: View, secret: SecretRecord, numbers: Collection[VersionNumber], now_s: float
 ) -> Iterator[_Remaining]:
-    """Yield (number, status, reason) for each replaced version that may still be valid.
+    """Yield (number, status, reason) for each exposed old version that may still work.
 
-    Only the versions in `numbers`, which the evicted node had, are checked. A version may still be
-    valid because a service pins it, for example, or because its revocation is pending.
+    `numbers` lists the versions that the evicted node had. A version can still work after a
+    rotation has replaced it. For example, a service may pin it, or its revocation may be pending.
     """
     secret_id = SecretId(secret.id)
     owed = revocation_rules.list_owed(view, secret)
@@ -155,11 +156,12 @@ def _replaced_versions(
 def _outcome_after_revocations(
     view: View, secret: SecretRecord, numbers: Collection[VersionNumber]
 ) -> tuple[str, str]:
-    """Return (status, explanation) for a secret whose exposed versions are all out of use.
+    """Return (status, explanation) for a secret whose exposed versions are no longer used.
 
-    `numbers` lists the versions that the evicted node had; none may have a pending revocation. The
-    status is normally `NOTHING`, meaning that no action is needed. It is `MUST_ROTATE` if the third
-    party accepts additional passwords that the node might know.
+    `numbers` lists the exposed versions. Call this only if none of them awaits revocation.
+
+    The status is normally `NOTHING`: no action is needed. But the account at the third party may
+    have additional passwords. If the evicted node might know them, the status is `MUST_ROTATE`.
     """
     listed = {version.number: version for version in secret.versions}
     versions = [listed.get(number) for number in sorted(numbers)]

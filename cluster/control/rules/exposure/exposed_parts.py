@@ -1,12 +1,16 @@
 """Gives advice on an exposed secret that is only a fragment of an imported value. Pure.
 
-An import can split a value, such as a URL, into a template and several secrets, called *parts*. The
-usual advice to rotate does not suit a part. Most parts, such as a host name, contain no credential,
-and a generated value would break the URL.
+An imported value, such as a URL, may be stored as a template plus several secrets, called *parts*.
+An exposed part must not be rotated to a random value, because that would break the URL. Besides,
+most parts are harmless, such as a host name.
 
-Only the operator knows whether a part is harmless, and the exposure warning cannot be dismissed. So
-the advice offers two choices: store the part again with a new credential, or copy its text into the
-template and remove the secret. Source: docs/design/import.md#exposed-parts.
+Only the operator knows whether a part is harmless, and the warning cannot be dismissed. So the
+advice covers both cases:
+
+- If the part contains a credential, store the part again with a new credential.
+- If it is harmless, copy its text into the template and remove the secret.
+
+Source: docs/design/import.md#exposed-parts.
 """
 
 from dataclasses import dataclass
@@ -47,7 +51,7 @@ class ImportedEntry:
 
 
 def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
-    """Return the imported settings, such as URLs, that contain `secret` as a fragment.
+    """Return the imported values, such as URLs, that `secret` is a part of.
 
     The result is sorted by service name.
     """
@@ -61,12 +65,11 @@ def find_entries(view: View, secret: SecretRecord) -> list[ImportedEntry]:
 def list_part_fixes(
     principal: Principal, secret: SecretRecord, entries: list[ImportedEntry]
 ) -> list[Fix]:
-    """Suggest commands for dealing with an exposed `secret` that is a fragment of a setting.
+    """Suggest commands for an exposed `secret` that is a part of an imported value.
 
-    `entries` lists the imported settings, such as URLs, that contain the fragment. If the fragment
-    holds a credential, the operator should rotate it. Otherwise they can write its text directly
-    into the template, and remove the secret. Only services that `principal` may change are
-    mentioned.
+    `entries` lists the imported values that contain the part. The first command stores a new
+    credential. The other commands are for a harmless part, and end by removing the secret. Only
+    services that `principal` may change are mentioned.
     """
     own = [
         imported
@@ -104,10 +107,10 @@ def _find_entry(service: ServiceRecord, secret: SecretRecord) -> ImportedEntry |
 
 
 def _list_replacement_fixes(entries: list[ImportedEntry]) -> list[Fix]:
-    """Suggest commands that turn the harmless secrets in an imported setting into plain text.
+    """Suggest commands that replace the placeholders in an imported template with plain text.
 
-    The operator copies the template and fills in the secrets' text by hand. Then each service in
-    `entries` is switched to the copy.
+    This is for a template whose secrets contain no credential. The operator copies the template and
+    fills in the text by hand. Then each service in `entries` is switched to the copy.
     """
     old = entries[0].template.source
     new = f"{old[:58]}-plain"  # a name has at most 64 characters

@@ -1,9 +1,10 @@
-"""Reconstructs the receipts that a restore or quorum recovery has lost. Pure.
+"""Reconstructs the receipts that were lost in a restore or quorum recovery. Pure.
 
 A restored store has no receipts for deliveries after the backup. But each node reports which
-versions it has, so the receipts can be derived from that report. An eviction stores them, because
-the report is discarded when the node is removed. A false report can only make more versions count
-as exposed, never fewer.
+versions it has, and the missing receipts can be built from that report. When a node is evicted, its
+report is discarded, so the eviction stores these receipts.
+
+A false report can only add exposed versions. It cannot hide a recorded delivery.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -27,10 +28,10 @@ Only reports to this manager are included.
 
 
 def unstored_receipts(view: View, node_id: NodeId, reported: ListReported) -> list[ReceiptRecord]:
-    """Build the missing receipts for versions that a node has but a restored store lacks.
+    """Build a receipt for each of a node's lost versions that has no receipt yet.
 
-    The node has reported these versions. They are read from its stored status, and from `reported`,
-    which returns what the node has told this manager.
+    The lost versions come from two sources: the node's stored status, and the function `reported`.
+    That function returns what the node has told this manager.
     """
     node, status = view.nodes.get_intact(node_id), view.node_statuses.get_intact(node_id)
     if node is None:
@@ -64,9 +65,8 @@ def exposed_by_receipt(view: View, receipt: ReceiptRecord) -> set[VersionNumber]
     """Return the versions to mark as exposed when the node named in `receipt` is evicted.
 
     Usually this is just the receipt's version. But suppose that the node had version 5, and a
-    restore took the secret back to version 4. The store cannot mark version 5, although its value
-    probably still works. So version 4 is returned too: marking it tells the cluster that the secret
-    needs rotation.
+    restore took the secret back to version 4. Version 5 probably still works, but the store has no
+    record to mark. So version 4 is returned too, to make sure that the secret gets rotated.
     """
     stored = view.secrets.get_intact(receipt.secret_id) if receipt.service_id == REPORTED else None
     if stored is None or versions.find(stored.record, receipt.version) is not None:

@@ -1,12 +1,11 @@
-"""Detects that the store has lost writes, for example after a revert to a snapshot. Pure.
+"""Detects writes that are missing from the store, as after a revert to a snapshot. Pure.
 
-A manager commits each receipt, revision and certificate before sending the data to a node. So if a
-node has a version, revision or certificate that is not on record, either writes were lost or the
-node is lying.
+A manager records every version, revision and certificate before sending it to a node. If a node has
+something that is not on record, either writes were lost or the node is lying.
 
 Comparing revisions is not enough, because new writes soon raise the store's revision above the
-node's revision. A missing receipt or certificate remains detectable, because neither is written
-while the node is disconnected. Source: ADR 0034.
+node's revision. So receipts and certificates are compared too. New writes cannot hide their
+absence, because a disconnected node gets neither. Source: ADR 0034.
 """
 
 from collections.abc import Iterable, Iterator
@@ -24,17 +23,17 @@ from strongroom.cluster.store.records.members import NodeRecord
 from strongroom.cluster.store.view import View
 
 MARGIN_S: Final = 86_400.0
-"""How far off the recorded time of a node's last connection is assumed to be, at most.
+"""The tolerance for clock errors in the time at which a node was last connected.
 
 Reverting a manager's machine to a snapshot may have set its clock back.
 """
 
 
 class Loss(NamedTuple):
-    """A detected loss of writes from the store.
+    """Evidence that some writes are missing from the store.
 
-    `evidence` says what revealed the loss: a node's revision, secret version or certificate.
-    `incarnation` identifies the history of the store in which the writes were made.
+    `evidence` says what a node had that the store lacks: a revision, a secret version or a
+    certificate. `incarnation` is the store's incarnation at the time of the missing writes.
     """
 
     evidence: Evidence
@@ -92,13 +91,14 @@ def find_in_certificate(
 
 
 def _find_late_return(view: View, node: NodeRecord) -> int:
-    """Check whether `node` is reconnecting late, after a loss of writes was already handled.
+    """Return a nonzero number if `node` reconnects late after a revert of the store, else 0.
 
-    The first node to reconnect reveals such a loss. When an admin admits that node, the store
-    starts a new incarnation. Nodes that reconnect later still have data from the old incarnation.
+    When a store is reverted to a snapshot, the first node to reconnect reveals the revert.
+    Admitting that node starts a new incarnation. Any other node that reconnects after that is
+    *late*.
 
-    Returns 0 if `node` is not late. Otherwise, returns the number at which the old incarnation
-    began numbering new secret versions. Only versions from that number on can belong to the loss.
+    The number is the first version number of the previous incarnation. Secret versions with lower
+    numbers cannot have been lost in this revert.
     """
     revert, report = get_revert(view), get_report(view, node.id)
     previous = view.cluster[CLUSTER_ID].record.previous_incarnation
@@ -132,9 +132,9 @@ def _select_unexplained(
 
 
 def _may_be_swept(view: View, node: NodeRecord, key: VersionKey, now_s: float) -> bool:
-    """Return whether routine cleanup may have deleted the node's receipt for a version.
+    """Return whether the node's receipt for a version may have been deleted because it was old.
 
-    `key` identifies the secret and the version. The cleanup is done by `duties.sweep`.
+    `key` identifies the secret and the version. `duties.sweep` deletes old receipts.
     """
     stored = view.source(SecretId(key.secret_id))
     if stored is None:

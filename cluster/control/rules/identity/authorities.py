@@ -1,22 +1,23 @@
-"""Rules for rotating an intermediate CA (an *authority*) while the root CA stays. Pure.
+"""Rules for rotating an intermediate CA (an *authority*). The root CA does not change. Pure.
 
-A rotation has three steps. In each step, every certificate holder renews its certificate and its
-list of trusted CAs:
+A rotation has three steps, so that all certificate holders can always verify each other. In each
+step, every holder renews its certificate and its list of trusted CAs:
 
 1. `trust`: both CAs are trusted, and the old CA signs.
 2. `sign`: both CAs are trusted, and the new CA signs.
 3. `forget`: the old CA and its key are deleted, and only the new CA is trusted.
 
-For the workload authority, a step ends when all services have renewed, or when all certificates
-issued before the step have expired. For the control authority, a step waits until every running
-manager, every node and every operator has renewed, because anyone who misses a step can no longer
-verify a manager. So all holders can verify each other at all times. After a restore, every step
-also waits for the nodes that await admission, because the backup does not show which CAs those
-nodes trust now.
+For the workload authority, a step ends when all services have renewed. It also ends when all
+certificates from before the step have expired.
 
-Each step rewrites the record of the signing CA. Issuing a certificate requires that record to be
-unchanged, so a manager with an outdated view cannot issue certificates. Source:
-docs/design/keys.md#authorities.
+For the control authority, a step waits for the running managers, the nodes and the operators.
+Anyone who missed a step could no longer verify a manager.
+
+After a restore, every step also waits for the nodes that await admission. The backup does not show
+which CAs those nodes trust now.
+
+A manager with an outdated view must not issue certificates. So each step rewrites the record of the
+signing CA, which makes such a manager's transaction fail. Source: docs/design/keys.md#authorities.
 """
 
 from collections.abc import Collection, Sequence
@@ -47,13 +48,13 @@ STEPS: Final = (AuthorityStep.TRUST, AuthorityStep.SIGN, AuthorityStep.FORGET)
 MAX_RELOAD_TIME_S: Final = 60.0
 """The longest time that a CA rotation waits for applications to reload their certificates.
 
-Agents retain replaced files for the same time.
+This matches how long an agent retains a file after replacing it.
 """
 _RELOAD_FRACTION: Final = 0.2
 """The pause between the steps of a CA rotation, as a fraction of a certificate's lifetime.
 
-Programs need the pause to load their new certificates. An ordinary renewal can leave them just as
-little time, so the rotation demands nothing more of them.
+Programs use the pause to load their new certificates. They must already be this fast to cope with
+an ordinary renewal. The pause never exceeds `MAX_RELOAD_TIME_S`.
 """
 
 
@@ -73,10 +74,10 @@ def find_rotation(view: View, role: str) -> Stored[AuthorityRecord] | None:
 
 
 def step_mark(view: View, role: str) -> str:
-    """Return an id for the current step in the rotation of the CA with `role`, or "".
+    """Return a text that identifies the current step of a CA rotation.
 
-    The result is "" if that CA is not being rotated. Whoever renews a certificate is marked with
-    this id, which shows who has already renewed during the step.
+    The text is recorded with each certificate renewal, to show who has renewed during the step.
+    `role` selects the CA. Returns "" if that CA is not being rotated.
     """
     found = find_rotation(view, role)
     return "" if found is None else f"{found.record.step.value} {found.record.id[-16:]}"
@@ -145,9 +146,9 @@ def members_to_renew(
 ) -> list[ManagerRecord | NodeRecord | OperatorRecord]:
     """Return the managers, nodes and operators for which a CA rotation is waiting.
 
-    In each step of the control authority's rotation, all of them must renew their certificates.
-    `alive` holds the ids of the running managers. The rotation does not wait for a stopped manager,
-    which renews when it starts.
+    They have yet to renew their certificates in the current step of the control authority's
+    rotation. `alive` holds the ids of the running managers. A stopped manager is left out, because
+    it renews when it starts.
     """
     mark = step_mark(view, CONTROL)
     if not mark:

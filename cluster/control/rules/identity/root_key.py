@@ -15,18 +15,19 @@ REPEATED_S: Final = 3_600.0
 def repeats_last_rotation(cluster: ClusterRecord, now_s: float) -> bool:
     """Return whether a request to rotate the root key should be treated as a retry.
 
-    A request soon after the last rotation counts as a retry, unless there is a new reason to
-    rotate. The removal of an unlock key, an operator or a manager is such a reason. Store formats
-    before 3 do not track these removals, so with them no request counts as a retry.
+    It is a retry if the last rotation is recent, and nobody has lost access since that rotation
+    began. Removing an unlock key, an operator or a manager counts as a loss of access.
+
+    Before format 3, the store cannot record such a removal, so the result is always False.
     """
     return cluster.root_key_fresh and now_s - cluster.root_key_at < REPEATED_S
 
 
 def expose_root_key(view: View) -> list[Replace]:
-    """Return write steps to flag the root key as possibly known to an outsider.
+    """Return write steps that mark the root key as possibly known to an outsider.
 
-    Use this when removing a manager, an operator, or a key that unlocks the root key. With the flag
-    set, a request to rotate the root key is never mistaken for a retry.
+    Use this when removing a manager, an operator, or a key that unlocks the root key. The next
+    request to rotate the root key is then carried out, however recent the last rotation is.
     """
     stored = view.cluster.get_intact(CLUSTER_ID)
     if stored is None or not stored.record.root_key_fresh:

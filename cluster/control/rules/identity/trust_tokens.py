@@ -7,9 +7,9 @@ from strongroom.cluster.store.records.members import JoinTokenRecord
 TRUST_PREFIX: Final = "trust/"
 """The name prefix that distinguishes a stored trust token from a join token.
 
-Both use the same record type, whose `name` field says which machine may join. A trust token has
-`trust/<node id>` there. That is not a valid node name, so an older manager that mistakes the record
-for a join token lets nobody join. See `node_trust`.
+Both use the same record type. In a join token, the `name` field says which machine may join. In a
+trust token, the field is `trust/<node id>`. No node can have that name, so even an older manager
+cannot accept a trust token for a join. See `node_trust`.
 """
 
 

@@ -10,14 +10,14 @@ So tasks move as rarely as possible. The rules, in order of priority:
 - A task is never on a node where the rules in `delivery` forbid the service.
 - A task on a node that is down is replaced on another node. If no other node is suitable, the task
   stays, because its node may come back.
-- A node that is back and may still be running the service's program is the first choice for a new
-  task. `returned_nodes` decides whether a replaced task moves back to such a node.
+- A node that reconnects after an outage may still be running the service's program, so it is the
+  first choice for a new task. `returned_nodes` decides whether its replaced task moves back.
 - An unhealthy task moves if its service is configured that way, but only to a node where the
   service has not been unhealthy before.
 - New tasks go to connected nodes, chosen by the service's placement preferences and then by lowest
   load. Older services are placed first.
-- Two services with the same uid never share a node, because uids isolate services from each other.
-  The service that had the uid first keeps the node, even if the other service is older.
+- Two services with the same uid do not share a node, because uids isolate services from each other.
+  The service that had the uid first stays. Nodes with given volumes are exempt.
 
 Begin with `Plan.steps`, which makes two passes: it decides which tasks stay, and then places the
 missing tasks. On a first reading, skip `Part`, an optimisation for large clusters. The functions
@@ -79,10 +79,10 @@ The number is limited because diagnosing each service requires a scan of all nod
 
 
 def uid_seniority(service: ServiceRecord) -> tuple[float, float, str]:
-    """Return a sort key that puts first the service that has had its uid for longer.
+    """Return a sort key that decides which service stays if two on a node have the same uid.
 
-    If two services on a node have the same uid, the first stays. The key is the time of the last
-    update, because the service that was updated later must have caused the conflict.
+    The service with the lower key stays. Such a conflict can only come from an update. So the
+    service that was updated last must have caused it, and gets the higher key.
     """
     return service.updated_at, service.created_at, service.id
 
@@ -106,7 +106,7 @@ def _describe_shortage(replicas: int, missing: int, taken: int) -> str:
 def _describe_left_out(taken: int) -> str:
     """Return the message for a global service that is missing on some suitable nodes.
 
-    `taken` is the number of nodes on which another service has already taken its uid.
+    `taken` is the number of those nodes. On each of them, another service has the same uid.
     """
     return (
         f"it is missing on {taken} of the nodes that fit: another service has its uid there; give "
@@ -169,10 +169,10 @@ def _select_permitted(
 
 
 def _select_without_image_check(view: View, service: ServiceRecord, node_ids: set[str]) -> set[str]:
-    """Return the nodes in `node_ids` that are ruled out because they cannot verify images.
+    """Return the nodes in `node_ids` that cannot verify images, if `service` requires that.
 
-    This matters only if the service has a signing policy. Pass only nodes that are ready and that
-    meet all other requirements of the service.
+    The result is empty if the service has no signing policy. Pass only ready nodes that meet all
+    other requirements of the service.
     """
     needs, pool = needs_of(view, service), NodePool()
     if not needs.has_policy:
@@ -285,8 +285,9 @@ def shortages(view: View, services: Iterable[ServiceRecord]) -> Iterable[Finding
 def _propose_update(view: View, service: ServiceRecord) -> Fix | None:
     """Suggest a `service update` command for a service that has too few tasks.
 
-    The command removes constraints that no node meets, or lowers the number of replicas. Returns
-    None if neither would help, for example because the nodes are merely down.
+    If no node meets the service's constraints, the command removes constraints. If there are too
+    few nodes, it lowers the number of replicas. Returns None if neither applies, for example if
+    nodes are merely down.
     """
     nodes = [stored.record for stored in view.nodes.values() if stored.record.revoked_at is None]
     if not nodes:
@@ -310,10 +311,11 @@ def _propose_update(view: View, service: ServiceRecord) -> Fix | None:
 def _find_uid_conflicts(
     view: View, service: ServiceRecord, statuses: dict[str, NodeStatusRecord], with_task: set[str]
 ) -> set[str]:
-    """Return the nodes that `service` cannot use because its uid is taken there.
+    """Return the nodes that `service` cannot use because another service there has the same uid.
 
-    `with_task` holds the nodes on which `service` already runs. It loses such a node only if the
-    other service had the uid first.
+    `with_task` holds the nodes on which `service` already runs. Such a node is returned only if the
+    other service had the uid first. Nodes with given volumes are never returned, because services
+    may share a uid there.
     """
     earlier_uids = view.holds.earlier_uids()
     uids = {service.spec.uid, *earlier_uids.get(service.id, ())}
@@ -337,7 +339,7 @@ def _find_uid_conflicts(
 
 _GLOBAL: Final = "global: the node fits"
 _RANKED_PER_LOOK: Final = 16
-"""Ranking this many nodes by load takes about as long as one look at a task.
+"""The number of nodes that can be ranked by load in the time needed to examine one task.
 
 `Plan.steps` uses this ratio to estimate how much work it has done.
 """
@@ -407,18 +409,19 @@ def place(
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Limits a placement plan to the services and nodes that changed, to save work.
+    """The part of the cluster that needs new placement. Planning only this part saves work.
 
-    The plan examines all tasks of the services in `whole`, and all tasks on the nodes in
-    `node_ids`. All other tasks stay where they are, and the other fields summarise them. If the
-    summary is not enough to place a service, the plan adds that service to `Plan.undecided`.
+    The plan examines the tasks of the services in `whole`, and the tasks on the nodes in
+    `node_ids`. All other tasks stay where they are. The plan knows them only from a summary in the
+    remaining fields. If that summary is not enough to place a service, the service is added to
+    `Plan.undecided`.
     """
 
     whole: Collection[str]
     """The ids of the services to plan in full, on all nodes.
 
-    A service is included if it has changed or has a task to move. So is every other service with
-    the same uid.
+    These are the services that have changed or have a task to move. Services that share a uid with
+    any of them are included too.
     """
     node_ids: Collection[str]
     """The ids of the nodes that have changed since the last placement round."""
@@ -501,7 +504,7 @@ class Plan:
         self._part_pool: NodePool | None = None
         self._looks = 0
         self.undecided: set[str] = set()
-        """The services that this partial plan has too little information to place.
+        """The services that could not be placed by looking at only a part of the cluster.
 
         If there are any, discard the plan's changes, add these services to `Part.whole`, and plan
         again.
@@ -551,10 +554,10 @@ class Plan:
         self._unhealthy, self._avoided = unhealthy, avoided
 
     def set_returned_nodes(self, returned: Mapping[str, Collection[str]]) -> None:
-        """Set the reconnected nodes to prefer for each service's new tasks.
+        """Tell the plan which nodes are back after an outage, so that it prefers them.
 
-        `returned` maps a service id to the nodes that lost a task of the service while they were
-        down, and that may still be running its program.
+        `returned` maps a service id to the nodes that ran the service before they went down. These
+        nodes may still be running the service's program.
         """
         self._returned = returned
 
@@ -613,10 +616,10 @@ class Plan:
         return {task.node_id for task in self._tasks.get(service.id, ())}
 
     def _add_tasks(self, service: ServiceRecord) -> None:
-        """Place the missing tasks of a service, and end any old tasks that are thereby replaced.
+        """Place the missing tasks of a service, and end the old tasks that they replace.
 
-        A global service gets a task on every suitable node. Other services get enough tasks to
-        reach their replica count, on the nodes that `_choose_nodes` picks.
+        A global service gets a task on every suitable node. Any other service is brought up to its
+        replica count, if there are enough nodes.
         """
         existing = self._existing[service.id]
         replicas = service.spec.replicas
@@ -657,10 +660,10 @@ class Plan:
             )
 
     def _add_on_changed_nodes(self, service: ServiceRecord, part: Part) -> None:
-        """Add tasks of a service on the nodes that have changed (`part.node_ids`).
+        """Add tasks of a service, considering only the changed nodes in `part.node_ids`.
 
-        This shortcut is only for a service that wants every suitable node: a global service, or one
-        with more replicas than nodes. Such a service already runs on all suitable unchanged nodes.
+        Use this only for a global service, or for a service with more replicas than suitable nodes.
+        Such a service already runs wherever it can, so unchanged nodes need no check.
         """
         if self._part_pool is None:
             self._part_pool = self._pool_of(part.node_ids)
@@ -827,7 +830,8 @@ class Plan:
     def _find_candidates(self, service: ServiceRecord, pool: NodePool) -> tuple[set[str], int]:
         """Find the nodes in `pool` that may get a new task of `service`.
 
-        Returns their ids, and the number of nodes that were excluded only by a uid conflict.
+        Returns their ids and a count. The count says how many more nodes would qualify if no other
+        service there had the same uid.
         """
         fitting = pool.fitting(service.spec.constraints) - self._nodes_of(service)
         fitting = select_nodes(self._needs[service.id], pool, fitting)
@@ -857,7 +861,10 @@ class Plan:
     def _drop_task(
         self, service: ServiceRecord, existing: _ExistingTasks, ending: task_history.Ending
     ) -> None:
-        """End a task that the first pass had retained, and free its load and uids on its node."""
+        """End a task that the plan had earlier decided to leave in place.
+
+        The task no longer counts towards its node's load, and its uids become free on that node.
+        """
         task = ending.task
         self._end_task(existing, ending)
         self._add_load(task.node_id, -1)
