@@ -162,9 +162,9 @@ class _File(NamedTuple):
 def _find_file(source: LocalApi, service: str, path: Sequence[str]) -> _File:
     """Return the service's file that a Vault client asks for.
 
-    `path` holds the segments of the Vault path. They are joined with dots, because Strongroom's
-    names cannot contain a slash: `myapp/db` becomes `myapp.db`. The result is looked up first as a
-    file name, then as the name of a secret or config.
+    `path` holds the segments of the Vault path. Strongroom's names cannot contain a slash, so
+    `myapp/db` becomes `myapp.db`. If no file has that name, a secret or config with that name is
+    used.
     """
     spec = source.find(service, ".".join(path))
     return _File(spec.target, spec.version, source.written_at(service, spec))

@@ -1,11 +1,11 @@
 """Decides whether a container may start with one of the agent's Docker volumes.
 
-A volume is refused while it lacks any file of its service, because many programs would run without
-a password if the password file were missing. If the service has a signing policy, the volume is
-also refused while any container with an unsigned image refers to it.
+The agent refuses to mount a volume until all of its service's files are there. Many programs would
+otherwise run without a password. If the service has a signing policy, every container that uses the
+volume must also have a signed image.
 
-`find_refusal` makes the decision, both for Docker's mount requests and before the agent starts a
-blocked container.
+`find_refusal` makes the decision. It is called for each mount request from Docker, and before the
+agent starts a blocked container.
 """
 
 from dataclasses import dataclass
@@ -63,8 +63,8 @@ class Admission:
     def awaits_files(self, volume: Volume) -> bool:
         """Return whether `volume` is waiting for files that the node has not received yet.
 
-        If so, it is worth delaying Docker's mount request. Files that the agent withholds because
-        of an unsigned container image do not count.
+        If so, it is worth delaying Docker's mount request. The result is False if the node has the
+        files, but withholds them because of a signing policy.
         """
         if self.gate.is_restricted(volume.name):
             return bool(self._explain_undelivered(volume))
@@ -73,12 +73,12 @@ class Admission:
     def get_wait_s(self, volume: Volume) -> float:
         """Return how many seconds Docker's request to mount `volume` may wait for the files.
 
-        This is normally `volume.wait_s`. But if no manager is reachable, the agent prefers to
-        refuse at once and start the container later, unless the user chose a waiting time.
+        This is normally `volume.wait_s`. But waiting for a manager in a container can deadlock.
+        While Docker starts up, it accepts no commands until all mounts have finished. Nobody can
+        then unlock that manager.
 
-        This avoids a deadlock when the manager itself runs in a container. While Docker starts up,
-        it accepts no commands until all mounts have finished. So nobody could unlock the manager,
-        and the files would not arrive.
+        So the wait is cut short while the agent is not connected to a manager. This applies only if
+        the agent can start the container later, and the user has not chosen a waiting time.
         """
         starts_later = self.engine is not None and not self._allows_empty(volume)
         if self.deliveries.is_in_session or volume.has_own_wait or not starts_later:

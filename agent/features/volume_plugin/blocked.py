@@ -3,15 +3,15 @@
 The code calls such a container *blocked*. Messages, the wire protocol and the manual call it
 "held".
 
-The agent saves no list of blocked containers. Instead it reads each container's `State.Error`,
-where Docker keeps the reason for a failed start until a start succeeds. The agent therefore also
-finds containers that failed before the agent started. Containers that a user stopped, or never
-started, have no such error and are left alone. `docker stop` has no effect on a blocked container.
-To prevent the agent from starting the container, remove the container.
+The agent needs no saved list of blocked containers. Docker records why a start failed in the
+container's `State.Error`, until a start succeeds. Containers without such an error are left alone.
+
+`docker stop` has no effect on a blocked container. Remove the container if the agent should not
+start it.
 
 One background task sends all requests to Docker, so the agent's main loop never waits for Docker.
-The task does not poll while no container is blocked, because a request would start a
-socket-activated Docker daemon.
+The task polls only while there is a problem, because each request would wake a socket-activated
+Docker daemon.
 """
 
 import asyncio
@@ -91,7 +91,7 @@ class BlockedContainers:
         self._refused: set[str] = set()
         """The names of the volumes that the agent refused to mount since it last polled Docker."""
         self._replaced: dict[str, list[BlockedContainer]] = {}
-        """Errors to report for volumes that no longer belong to the plugin, by volume name.
+        """The error reports for volumes that Docker has replaced, keyed by volume name.
 
         If Docker cannot reach the plugin, it may replace one of the plugin's volumes with an empty
         local volume of the same name.
@@ -206,7 +206,8 @@ class BlockedContainers:
     ) -> None:
         """If `container` is blocked, start it, or record why it cannot start yet.
 
-        `owner` is the container whose network namespace `container` shares, if any.
+        `container` may use another container's network (`--network container:NAME`). That other
+        container is `owner`, and it must start first.
         """
         volumes = self._find_volumes(container)
         owner_hold = self._holds.get(owner.id) if owner is not None else None
@@ -244,14 +245,14 @@ class BlockedContainers:
             await self._start(engine, container, hold, volumes)
 
     async def _renew_error(self, engine: Engine, container: ListedContainer, hold: _Hold) -> None:
-        """Make Docker replace the outdated error message that it shows for a blocked container.
+        """Refresh the error message that Docker shows for a blocked container.
 
-        If the container failed while the agent was down, the message says that the plugin is
-        missing. This method tries once to start the container. The start fails again, and Docker
-        stores the current reason.
+        If the container failed while the agent was down, Docker still says that the plugin is
+        missing. So this method provokes one more failed start, and Docker records the current
+        reason.
 
-        This is done only while no manager is reachable, because users then cannot see the reason
-        anywhere else.
+        This is skipped if a manager is reachable, because users can then get the reason from the
+        manager.
         """
         deliveries = self._admission.deliveries
         if hold.has_renewed_error or deliveries.is_in_session or deliveries.is_connecting:
@@ -282,11 +283,10 @@ class BlockedContainers:
         hold.causes = ()  # the next check removes it; those that use its network follow before
 
     def _find_failed_subpaths(self, error: str, volumes: Iterable[Volume]) -> dict[str, str]:
-        """Find out from Docker's `error` message which files a container failed to mount.
+        """Return {volume name: file name} for the files that Docker's `error` says are missing.
 
         A container can mount a single file of a volume with Docker's `subpath` option. If the
-        volume lacks that file, the container fails to start. Returns {volume name: missing file's
-        name}.
+        volume lacks that file, the container fails to start.
         """
         files = {}
         for volume in volumes:
@@ -321,8 +321,8 @@ def _restate(
 def _is_about_volumes(error: str, container: ListedContainer, volumes: Iterable[Volume]) -> bool:
     """Return whether `container` failed to start because of one of the agent's `volumes`.
 
-    `error` is Docker's message about the failure. It must show either that the agent refused the
-    mount, or that Docker could not reach the agent.
+    `error` is Docker's message about the failure. Two causes count: the agent refused the mount, or
+    Docker could not reach the agent.
     """
     names = {volume.name for volume in volumes}
     drivers = {mount.driver for mount in container.mounts or () if mount.name in names}

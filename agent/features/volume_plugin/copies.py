@@ -1,9 +1,10 @@
 """Copies a service's files into a Docker volume, and erases files that the service no longer has.
 
 Each update writes a new set of files, and the previous set remains for a short time. Each set has a
-manifest that says which secrets are in which file. When a secret is removed from the service, the
-agent uses the manifests to erase it from every set. Every user in a container can read the
-manifests, so they omit the service's settings.
+manifest that says which secrets are in which file. With these manifests, the agent can erase a
+secret from every set.
+
+The manifests omit the service's settings, because every user in a container can read them.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -56,10 +57,9 @@ class Copy(NamedTuple):
         Older sets of files in the volume are cleaned too. Returns whether the current set lost a
         file. If `service` is None, all files are erased.
 
-        There is one exception. If a service swaps secret A for secret B, its own tmpfs retains A
-        for one more minute. During that minute, A's id is in `swapped`, and A may stay in the
-        volume. It must not stay longer, because the agent checks leases only for files in the
-        service's tmpfs.
+        `swapped` has the ids of secrets that were just replaced by other secrets. The service's own
+        tmpfs retains their files for one more minute, and so may the volume. The copies must not
+        outlive the originals, because leases are enforced only on the originals.
         """
         service = service or _NOTHING
         generations, held = self.mount.generations, set(self.mount.held())
@@ -82,9 +82,8 @@ class Copy(NamedTuple):
     ) -> set[str]:
         """Return the names of the volume's files to which `service` has lost access.
 
-        This examines the current set of files, or the older set in the directory `name`. `swapped`
-        has the ids of secrets that were just replaced by other secrets. Their files may stay for
-        now.
+        `name` is the directory of an older set of files, or None for the current set. `swapped` has
+        the ids of secrets that were just replaced by other secrets. These do not count as lost yet.
         """
         earlier, held = (
             removal.load_contents(self.mount, name),
@@ -120,11 +119,10 @@ class Copy(NamedTuple):
 
 
 def _has_other_sources(earlier: ServiceAssignment, service: ServiceAssignment) -> bool:
-    """Return whether a volume's manifest is out of date about where its files come from.
+    """Return whether a service was recreated or lost a file since a volume was written.
 
-    `earlier` is the service as the manifest describes it, and `service` is its current state. The
-    result is True if the service has since been recreated or has lost a file. The manifest must
-    then be rewritten, even if the files' contents are unchanged.
+    `earlier` is the service according to the volume's manifest. If the result is True, the manifest
+    must be rewritten, even if the files' contents are unchanged.
     """
     return earlier.service_id != service.service_id or detached.loses_files(earlier, service)
 

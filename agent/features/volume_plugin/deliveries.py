@@ -18,10 +18,11 @@ class Deliveries:
         may_serve: Callable[[wire.FileSpec], bool],
         get_connection_failure: Callable[[], str],
     ) -> None:
-        """Set up the comparison of assigned files (`session`) with mounted files (`table`).
+        """Store the objects that show whether a service's files have been delivered.
 
-        `may_serve` returns False for a file whose lease has expired. `get_connection_failure`
-        returns why the last attempt to reach a manager failed, or an empty string.
+        `session` knows which files are assigned, and `table` knows which are mounted. `may_serve`
+        returns False for a file whose lease has expired. `get_connection_failure` returns why no
+        manager could be reached, or an empty string.
         """
         self._table = table
         self._session = session
@@ -87,9 +88,10 @@ class Deliveries:
         return f"no manager is reachable{detail}; start the managers, or run `strongroom unlock`"
 
     def _has_all_files(self, assigned: wire.ServiceAssignment) -> bool:
-        """Return whether every assigned file is mounted, in any version.
+        """Return whether all files of a service are mounted, and none has an expired lease.
 
-        After a failed update, a service keeps running with the earlier versions.
+        An earlier version of a file counts too, because a service runs on with it after a failed
+        update.
         """
         mounted = self._table.mounted.get(assigned.service_id)
         if mounted is None or self._has_lapsed(mounted):

@@ -24,8 +24,8 @@ remove the wrong volume.
 def describe_replaced(volume: Volume, listed: Iterable[ListedContainer]) -> list[BlockedContainer]:
     """Return error reports for `volume`, which Docker has replaced with an empty local volume.
 
-    There is one report for each container in `listed` that uses the volume, or a single report if
-    no container does. Each report includes the commands that repair the problem.
+    Each container in `listed` that uses the volume gets a report with repair instructions. An
+    unused volume still gets one report.
     """
     users = [
         container
