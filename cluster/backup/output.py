@@ -41,7 +41,7 @@ class BackupOutput:
     def write(self, content: bytes | memoryview) -> None:
         """Append `content` to the backup file.
 
-        Raises OSError, except for a full disk, which `flush` reports later.
+        A full disk raises no error here; `flush` reports it later. Other failures raise OSError.
         """
         self._size += len(content)
         if self._left_bytes and free_bytes(self.part.parent) < self._left_bytes + len(content):

@@ -1,18 +1,15 @@
 """Opens and verifies a backup, on any machine, without a cluster. Changes nothing.
 
-A backup is needed when the cluster is gone, which is too late to learn that it is damaged. So it
-can be checked beforehand, at three depths:
+A backup should be checked before it is needed. There are three levels of checking:
 
-    check_file     needs no key; finds a file that was cut off or damaged
-    OpenBackup     needs a key; yields the sealed records, and finds a file that was forged
-    Verification   decrypts everything, and compares the records with the audit log
+- `check_file` detects a truncated or damaged file. It needs no key.
+- `OpenBackup` needs a key, and also detects a forged file.
+- `Verification` decrypts everything, and compares the records with the audit log.
 
 A starting manager makes the same checks as `Verification`, so a backup that passes can be restored.
 
-A backup consists of a full backup file and any number of *increments*. An increment lists all
-records that existed when it was written, but contains only the new and changed records.
-`OpenBackup` therefore reassembles the store from all the files.
-`backup.file` defines the format.
+A backup consists of a full backup file and any number of increments. `OpenBackup` reassembles the
+store from all these files. `backup.file` defines the format.
 """
 
 import os
@@ -147,10 +144,10 @@ def check_files(paths: Sequence[Path]) -> None:
 
 @contextmanager
 def _name_file(path: Path, paths: Sequence[Path]) -> Iterator[None]:
-    """Prefix the message of an error in the `with` block with the file name of `path`.
+    """Add the file's name to errors about an invalid file that the `with` block raises.
 
-    This tells the user which file is bad. `paths` lists all files of the backup. If there is only
-    one file, the error is left unchanged.
+    `path` is the file being read, and `paths` lists all files of the backup. If there is only one
+    file, no name is needed.
     """
     try:
         yield
@@ -178,9 +175,12 @@ class OpenBackup:
     def open(cls, path: Path, key: OpeningKey, *increments: Path) -> "OpenBackup":
         """Open a backup and its increments, without reading the records yet.
 
-        Raises PermissionDenied if `key` does not decrypt the newest file. Raises InvalidRequest if
-        a file is not a backup, has too new a format, or is not based on the file before it. May
-        also raise IntegrityError or OSError.
+        Raises:
+
+        - PermissionDenied if `key` does not decrypt the newest file.
+        - InvalidRequest if a file has an unsupported format, or the files do not form a chain.
+        - IntegrityError if a file is damaged.
+        - OSError if a file cannot be read.
         """
         paths = path, *increments
         last = read_covers(paths)[-1]
@@ -259,8 +259,8 @@ class OpenBackup:
     def entries(self) -> Generator[Sealed, None, None]:
         """Yield every record of the backup, and then the audit records in commit order.
 
-        Raises IntegrityError if a file was truncated or changed, possibly only after the last entry
-        was yielded.
+        Raises IntegrityError if a file was truncated or changed. That error may come only after the
+        last entry.
         """
         if len(self.paths) > 1:
             yield from self._join_files()
@@ -280,10 +280,9 @@ class OpenBackup:
                     yield decode_export_piece(part)
 
     def _join_files(self) -> Generator[Sealed, None, None]:
-        """Yield the records and audit records of a backup with increments.
+        """Yield the combined content of a full backup and its increments.
 
-        Each file is read twice: from the newest to the oldest for the records, and then from the
-        oldest to the newest for the audit records.
+        The records come first, and then the audit records. Each file is therefore read twice.
         """
         streams: list[str] = []
         trimmed: dict[str, int] = {}
@@ -425,7 +424,7 @@ class Verification:
             self.exports.add(piece.name)
 
     def _verify_record(self, kind: Kind, sealed: Sealed) -> None:
-        """Check that a record decrypts, and is stored under the storage key for its id.
+        """Check that a record decrypts, and that its engine key matches its id.
 
         The record is remembered, so that `_check_chains` can compare it with the audit log.
         """

@@ -27,8 +27,8 @@ async def record_status(
 ) -> bool:
     """Store the result of a manager's scheduled backup, for `strongroom status` to show.
 
-    A `status` of None clears the result. `own` is the principal of the manager itself, and
-    authorises the write. Returns False if the write fails.
+    A `status` of None clears the result. The write is made as `own`, the manager's own identity.
+    Returns False if the write fails.
     """
 
     def decide(view: View) -> InternalDecision:

@@ -229,7 +229,10 @@ def _create(args: Namespace) -> None:
 
 
 def opening_key(args: Namespace) -> "OpeningKey | None":
-    """Read the recovery key or unlock key that the flags name; None if they name neither."""
+    """Read the key that decrypts a backup, from the file given on the command line.
+
+    Returns None if no key file was given.
+    """
     from strongroom.cluster.backup.keys import RecoveryKey, UnlockKey
     from strongroom.cluster.client.credentials import read_credential
 

@@ -25,7 +25,10 @@ from strongroom.cluster.protocol.api.status import read_status
 TIMEOUT_S: Final = 60.0
 """How long a backup download waits for more data from the manager before it fails."""
 COPY_TIMEOUT_S: Final = 600.0
-"""The download timeout if the manager must first copy and open its storage engine's data."""
+"""The timeout for a backup from a starting manager that still waits for a majority.
+
+Such a backup takes longer, because the manager must first make a copy of its data.
+"""
 SHOWN_EVERY: Final = 1_000
 _SCHEDULED_NAME: Final = re.compile(r"strongroom-.+-\d{4}-\d\d-\d\dT\d\d-\d\d-\d\dZ\.backup")
 
@@ -74,10 +77,10 @@ def create_backup(args: Namespace) -> CreatedBackup:
 
 
 def _waits_for_quorum(args: Namespace) -> bool:
-    """Return whether the manager behind --admin-socket is still in the state "starting".
+    """Return whether the local manager is unlocked, but has not opened its store yet.
 
-    Such a manager is unlocked, but cannot open its store until a majority of managers is running.
-    Returns False if the flag was not given.
+    Opening the store needs a majority of the managers. Without --admin-socket, the local manager is
+    not asked, and the result is False.
     """
     if args.admin_socket is None:
         return False
@@ -232,8 +235,8 @@ def _new_file(name: str, base: str | None) -> Iterator[tuple[Write, str]]:
     `name` is a file, a directory, or `-` for standard output. The file has a temporary name until
     the `with` block ends, and is deleted if the block raises.
 
-    For an incremental backup, `base` is the path of the earlier backup. If both are in one
-    directory, the new file gets the same owner where possible.
+    `base` is the backup that an increment builds on. If the new file is in the same directory, it
+    gets the owner of `base` where possible. The manager's backup schedule can then read it.
     """
     if name == "-":
         if sys.stdout.isatty():

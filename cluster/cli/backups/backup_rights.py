@@ -55,7 +55,7 @@ def add_rights_verbs(verbs: Verbs) -> None:
 def print_rights(
     args: Namespace, rights: "Sequence[Right]", admin_socket: str | None = None
 ) -> None:
-    """Print the access rights that a restore has disabled until an admin confirms them.
+    """Print the access rights that wait for an admin's confirmation after a restore.
 
     In text format, each right is followed by the command that enables it again.
     """

@@ -54,7 +54,7 @@ def print_restore_report(args: Namespace, result: api.Restored, as_of: str, cont
 def print_recovery_report(review: api.Review, admin_socket: str) -> None:
     """Print who still has access after a quorum recovery, and how to let the others back in.
 
-    If root must run the suggested commands, they use the socket path in `admin_socket`.
+    If the admins may be locked out, the suggested commands are for root and use `admin_socket`.
     """
     rights, nodes = review.get("rights", []), review.get("waiting_nodes", [])
     if operators := ", ".join(review["operators"]):
@@ -100,13 +100,11 @@ def advise_on_old_passwords(names: Sequence[str], context: str | None = None) ->
 
 
 def _select_context(context: str) -> PrintedCommands:
-    """Make sure that the commands suggested after a restore will reach the restored cluster.
+    """Return a printer of suggested commands that will reach the restored cluster.
 
-    `context` is the name of that cluster's context. If it is not the default context, this function
-    prints a `context use` command. An environment variable can override that command; in that case,
-    each suggested command gets `--context` instead.
-
-    Returns the object that prints the suggested commands.
+    `context` is that cluster's context. If needed, a `context use` command is printed first. But if
+    an environment variable selects another context, each suggested command gets `--context`
+    instead.
     """
     settings, for_people = read_settings(), sys.stdout.isatty()
     if settings.context not in {None, context}:

@@ -1,13 +1,13 @@
 """`secret where`, `node exposure` and `node evict`: which nodes may have received which secrets.
 
 When a node is stolen, the operator needs to know which secrets the thief has. A manager writes a
-*receipt* before it sends a value, so the receipts list these secrets without relying on the node.
-`secret where` shows the receipts for one secret, and `node exposure` the receipts for one node.
-Whether a node has deleted a file is known only from the node's own report.
+*receipt* before it sends a value, so the receipts list these secrets. `secret where` shows the
+receipts for one secret. `node exposure` shows those for one node. Only the node itself can say
+whether it has deleted a file.
 
-`node evict` sends a single request, which removes the node and, with `--rotate`, starts rotating
-the node's secrets. The command then waits briefly for the node to report that it wiped its files,
-and finally waits until the old versions no longer work.
+`node evict` removes the node, and waits briefly for it to wipe its files. With `--rotate`, the same
+request starts rotating the node's secrets. The command then waits until the old versions no longer
+work.
 """
 
 import time
@@ -97,9 +97,9 @@ _REPORT: Final[Columns[api.SecretOutcome]] = (
 )
 
 Place = tuple[str | None, Sequence[Volume] | None, str | None]
-"""The location of a delivered file, as (node name, Docker volumes, error).
+"""The location of a delivered file, as (node name, Docker volumes, error message).
 
-The error is the message that the file's table row already shows, if any.
+The message is already shown in the table, so warnings need not repeat it.
 """
 
 
@@ -315,10 +315,10 @@ def _evict(args: Namespace) -> int:
 
 
 def _wait_for_wipe(connection: Connection, response: api.EvictionReport) -> api.NodeExposure | None:
-    """Wait up to `WIPE_S` for an evicted node to report that it wiped its files.
+    """Wait up to `WIPE_S` for an evicted node to confirm that it wiped its files.
 
-    `response` is the manager's response to the eviction. Returns a report of which secrets the node
-    has received, or None if the managers are unavailable.
+    `response` identifies the node. Returns a report of the secrets that the node received, or None
+    if no manager is available.
     """
     end_s = connection.clock.monotonic_s() + WIPE_S
     while True:
@@ -335,9 +335,8 @@ def _fetch_exposure(
 ) -> api.NodeExposure | None:
     """Ask a manager which secrets an evicted node has received.
 
-    `response` is the manager's response to the eviction, and identifies the node. The result always
-    lists every secret, and the versions that are still in use. Older versions are added only up to
-    a size of `max_bytes`. Returns None if the managers are unavailable.
+    `response` identifies the node. `max_bytes` limits only how much history is returned: versions
+    still in use are always listed. Returns None if no manager is available.
     """
     try:
         return connection.send(api.show_node_exposure(response["id"], max_bytes=max_bytes))
@@ -350,11 +349,10 @@ def _fetch_exposure(
 def _wait_for_rotations(
     args: Namespace, connection: Connection, response: api.EvictionReport
 ) -> tuple[ExitCode, api.EvictionReport]:
-    """Wait for the rotation of the secrets that an evicted node had.
+    """Wait until each rotation started by an eviction is done or needs an operator's help.
 
-    The wait ends when each secret is either rotated or needs an operator's help. It can also time
-    out. `response` is the manager's response to the eviction. Returns the exit code, and that
-    response with the latest status of each secret.
+    The wait is limited by --timeout. Returns the exit code, and a copy of `response` with the
+    latest status of each secret.
     """
     report = {cell(row.get("secret")): row for row in response["secrets"]}
     started = {name for name, row in report.items() if row.get("outcome") == _ROTATING}
@@ -400,12 +398,11 @@ def _wait_for_rotations(
 def _present_outcomes(
     exposure: api.NodeExposure, report: Mapping[str, api.SecretOutcome]
 ) -> dict[str, api.SecretOutcome]:
-    """Return how far the rotation of each of an evicted node's secrets has got, by name.
+    """Return the current rotation status of an evicted node's secrets, by secret name.
 
-    `exposure` is a manager's latest response about the node, and normally includes these statuses.
-    Older managers omit them. In that case, a secret counts as still rotating if the node had the
-    version that is primary now. The other fields are then copied from the earlier statuses in
-    `report`.
+    The statuses come from `exposure`, a manager's latest response. Older managers send none. With
+    them, the earlier statuses in `report` are reused, and a secret counts as "rotating" until the
+    exposed version stops being primary.
     """
     if "secrets" in exposure:
         return {row["secret"]: row for row in exposure["secrets"]}

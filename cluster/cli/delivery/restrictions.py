@@ -17,8 +17,8 @@ _FORMAT_WITH_CONFINEMENT = 3
 def update_reservation(args: Namespace, *, has_other_changes: bool) -> ExitCode | None:
     """Apply `--reserve` and `--reserve-rm`, which limit the services that a node may run.
 
-    `has_other_changes` is true if the command also has other flags to apply. Returns None if the
-    command should go on to apply them, or else the exit code.
+    Returns the exit code if the command is finished. Returns None if the caller should go on to
+    apply the command's other flags. `has_other_changes` says whether there are any.
     """
     connection = connect(args)
     change = api.RestrictionChange(add=args.reserve, remove=args.reserve_rm)
@@ -53,8 +53,8 @@ def print_node_preview(args: Namespace, node: NodePreview) -> None:
 def update_confinement(args: Namespace, *, has_other_changes: bool) -> ExitCode | None:
     """Apply `--confine` and `--confine-rm`, which limit the nodes that may get a secret.
 
-    `has_other_changes` is true if the command also has other flags to apply. Returns None if the
-    command should go on to apply them, or else the exit code.
+    Returns the exit code if the command is finished. Returns None if the caller should go on to
+    apply the command's other flags. `has_other_changes` says whether there are any.
     """
     connection = connect(args)
     change = api.RestrictionChange(add=args.confine, remove=args.confine_rm)
@@ -87,10 +87,10 @@ def require_confinement(connection: Connection) -> None:
 
 
 def describe_tagged(service: str) -> str:
-    """Return the warning that an outsider's service could run on a reserved node.
+    """Return the warning that a reservation does not keep the named service off a node.
 
-    For example, a node is reserved for `team=shop`. Another team's service is already tagged with
-    that label, so the reservation does not keep it off the node. `service` is that service's name.
+    For example, a node is being reserved for `team=shop`. The service is already tagged with that
+    label, although operators outside the shop team control it.
     """
     return (
         f"service {service} has the label already, so it may run there, but operators without "
@@ -102,12 +102,13 @@ def describe_tagged(service: str) -> str:
 def _ask_for_consent(
     args: Namespace, preview: api.RestrictionImpact, outcome: str, question: str
 ) -> bool:
-    """Show the effects of a reservation or confinement, and ask for confirmation if required.
+    """Show the effects of a reservation or confinement, and return whether to apply it.
 
-    `outcome` describes the restriction after the change, for `--dry-run`. `question` is the prompt.
+    If the change needs confirmation, the operator is asked `question`. Declining raises
+    InvalidRequest.
 
-    Returns whether to apply the change, which is False for `--dry-run`. Raises InvalidRequest if
-    the operator declines.
+    With `--dry-run`, the result is False. The output then includes `outcome`, which describes the
+    new restriction.
     """
     lines = list(describe_impact(preview))
     if args.dry_run:
