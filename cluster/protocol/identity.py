@@ -42,7 +42,7 @@ class _Parts(NamedTuple):
 class SpiffeId(_Parts):
     """The identity in a certificate: `spiffe://TRUST_DOMAIN/KIND/SUBJECT`.
 
-    `subject` is the id of a manager or node, or the name of an operator or service.
+    For managers and nodes, `subject` is their id. For operators and services, it is their name.
     """
 
     __slots__ = ()
@@ -64,8 +64,8 @@ class SpiffeId(_Parts):
     def parse(cls, uri: str) -> "SpiffeId":
         """Parse the SPIFFE id `uri`, or raise InvalidRequest.
 
-        The URI is not normalised, so only its canonical form is accepted. In another SPIFFE
-        implementation, path normalisation has allowed impersonation.
+        Only the exact form is accepted; paths such as `a/../b` are not normalised. Another SPIFFE
+        implementation did normalise paths, and that let attackers impersonate others.
         """
         match uri.split("/"):
             case ["spiffe:", "", trust_domain, kind, subject] if kind in set(Kind):
@@ -96,11 +96,10 @@ class Caller(NamedTuple):
 
 
 def manager_identity(certificate: Mapping[str, object] | None, trust_domain: str) -> SpiffeId:
-    """Return the SPIFFE id in a server's certificate, if the server is a manager.
+    """Check that a server is a manager of `trust_domain`, and return its SPIFFE id.
 
-    `certificate` is the result of `getpeercert()`, which is empty if TLS did not verify the
-    certificate. Raises PermissionDenied if it is empty or does not name a manager of
-    `trust_domain`.
+    `certificate` is the result of `getpeercert()`. Raises PermissionDenied if the check fails. It
+    always fails for an unverified certificate, because `getpeercert()` is then empty.
     """
     names = (certificate or {}).get("subjectAltName", ())
     uris = [name for kind, name in names if kind == "URI"] if isinstance(names, tuple) else []

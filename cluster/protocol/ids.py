@@ -29,8 +29,8 @@ ID_SIZE = 16
 FORMER_MANAGER = "former manager"
 """The value of a version's `exposed_by` if a manager, not a node, may have leaked it.
 
-`exposed_by` normally names an evicted node. But a restore with `--new-authorities` assumes that the
-old managers' keys were stolen. It marks versions as exposed, and has no node to name.
+A restore with `--new-authorities` sets it, because that option means that the old managers' keys
+may have been stolen.
 """
 
 _BASE32 = "abcdefghijklmnopqrstuvwxyz234567"
@@ -87,12 +87,10 @@ def strip_directory(target: str) -> str:
 def qualify_target(target: str, files: Iterable[tuple[str, str]]) -> str:
     """Return an argument for `--secret-rm` or `--config-rm` that selects only the file `target`.
 
-    These options accept either a secret's name or a file name, which can be ambiguous. Suppose that
-    a service gets the secret `a` in the file `b`, and the secret `b` in the file `c`. `--secret-rm
-    b` would select the secret `b`, so the result for the file `b` is the full path,
-    `/run/secrets/b`. Without such a clash, the result is `target` itself.
+    The result is usually `target` itself. But these options look for a secret or config of that
+    name first. If that would select a different file, the result is `/run/secrets/TARGET`.
 
-    `files` has a (secret or config name, file name) pair for each file of the service.
+    `files` describes the service's files as (source name, file name) pairs.
     """
     is_ambiguous = any(source == target and other != target for source, other in files)
     return f"/run/secrets/{target}" if is_ambiguous else target
@@ -121,10 +119,11 @@ def check_target(text: str) -> str:
 class Incarnation(NamedTuple):
     """A period of the store's history within which revision numbers can be compared.
 
-    A migration, a restore or a quorum recovery copies the records into a new storage engine, whose
-    revision numbers start again. To an agent, the store would seem to have been rolled back. So
-    each of these operations begins a new incarnation, with a higher `counter`. `unique` is random,
-    and distinguishes incarnations with the same counter, such as two restores of one backup.
+    Revision numbers start again after a migration, a restore or a quorum recovery. An agent would
+    mistake that for a store that went back in time. So each of these operations begins a new
+    incarnation, with a higher `counter`.
+
+    Two restores of one backup can get the same counter. The random `unique` tells them apart.
     """
 
     counter: int
@@ -134,9 +133,9 @@ class Incarnation(NamedTuple):
         return f"{self.counter}.{self.unique}"
 
     def supersedes(self, other: "Incarnation") -> bool:
-        """Return whether an agent whose data came from `other` may accept this incarnation's data.
+        """Return whether this incarnation equals `other` or has a higher counter.
 
-        This is true if the two are equal, or if this incarnation has a higher counter.
+        An agent that has seen `other` accepts data only from such an incarnation.
         """
         return self == other or self.counter > other.counter
 

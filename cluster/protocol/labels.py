@@ -14,9 +14,9 @@ _VALUE = re.compile(r"[a-zA-Z0-9._/@:+-]{0,128}")
 def without_labels(
     labels: Mapping[str, str], remove: Collection[str]
 ) -> tuple[dict[str, str], list[str]]:
-    """Return `labels` minus `remove`, and the entries of `remove` that matched no label.
+    """Remove labels from a copy of `labels`. Return (remaining labels, unmatched entries).
 
-    The entry `KEY` matches a label with any value. `KEY=VALUE` matches only that value.
+    Each entry in `remove` is `KEY` or `KEY=VALUE`. A bare key matches any value.
     """
     remaining, absent = dict(labels), []
     for text in remove:

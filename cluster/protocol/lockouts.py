@@ -1,7 +1,8 @@
-"""Builds warnings about programs whose logins will fail when a hook revokes a password.
+"""Builds warnings about programs that will be locked out when a hook revokes a password.
 
-Such a program is called *fixed*: it read its secrets at startup, and nothing restarts it after a
-rotation. The functions are pure. Source: docs/design/internals.md#lockouts.
+Some programs read their secrets only at startup. If nothing restarts them after a rotation, they
+keep using the old password. The code calls them *fixed* programs. The functions are pure. Source:
+docs/design/internals.md#lockouts.
 """
 
 from collections.abc import Mapping
@@ -11,9 +12,9 @@ from typing import Final
 from strongroom.cluster.protocol.api.lockouts import Lockout
 
 SHELL_FILE: Final = "strongroom.sh"
-"""The name of the file that a shell sources to get a service's secrets as variables.
+"""The name of the script that sets a shell variable for each of a service's secrets.
 
-`compose adopt` adds this file to the service's volume.
+`compose adopt` adds the script to the service's volume. A shell loads it with `.`.
 """
 EXEC_FILE: Final = "with-secrets"
 """The name of the script that runs a command with a service's secrets in its environment.
@@ -26,11 +27,10 @@ _NAME_LENGTH: Final = 128
 
 
 def limit_programs(programs: Mapping[str, tuple[str, ...]]) -> dict[str, tuple[str, ...]]:
-    """Return a copy of `programs` that is small enough to send and store.
+    """Truncate a task's `fixed_programs`, so that it is small enough to send and store.
 
-    Each key names a program that got its secrets as environment variables. The value lists the
-    service's files that the program did not get. Long names are cut, and excess entries are
-    dropped.
+    Each key of `programs` names a program that has secrets in its environment. The value lists the
+    service's files that are absent from that environment, and so cannot lock the program out.
     """
     return {
         name[:_NAME_LENGTH]: tuple(target[:_NAME_LENGTH] for target in lacking[:_MAX_TARGETS])

@@ -25,10 +25,10 @@ PART_BYTES: Final = 256 * 1024
 One service's data is never split. If that data alone is too large, its part exceeds the limit.
 """
 _HELD_BYTES: Final = wire.MAX_AGENT_MESSAGE_BYTES - 16 * 1024
-"""The maximum size of the list in a message that reports what a node holds.
+"""The maximum size of the contents of one Held or Inventory message.
 
-Such a list has versions, files or signing policies. It can be part of the agent's Hello message, so
-this limit leaves room for that message's other fields.
+An agent can send its list of held versions inside its Hello message. So the limit leaves room for
+Hello's other fields.
 """
 
 
@@ -42,8 +42,8 @@ def split_manifest(
 ) -> list[wire.ManifestPart | wire.Snapshot | wire.Delta]:
     """Split `manifest` into messages that are small enough to send.
 
-    The services are divided into groups. Each group except the last becomes a ManifestPart. The
-    final message is a copy of `manifest` with only the last group.
+    The last message has the same type as `manifest`. Services that do not fit into it come first,
+    in ManifestPart messages.
     """
     services = manifest.services if isinstance(manifest, wire.Snapshot) else manifest.changed
     *first, last = _group(services, encoded_bytes, PART_BYTES)
@@ -69,11 +69,12 @@ def split_ack(ack: wire.Ack) -> list[wire.Ack]:
 
 
 def split_held(held: Iterable[wire.VersionKey], names: Mapping[str, str]) -> list[wire.Held]:
-    """Return the Held messages that tell a manager which versions a node already holds.
+    """Return the Held messages that tell a manager which versions a node already has.
 
-    `held` lists these versions, and `names` maps their secret ids to names. A long list takes
-    several messages. If the manager reads only the first message, it merely sends some values
-    again.
+    `held` lists the versions. `names` maps secret ids to secret names.
+
+    A long list takes several messages. It is safe to send only the first: the manager then just
+    resends values that the node already has.
     """
 
     def size_of(key: wire.VersionKey) -> int:

@@ -4,10 +4,10 @@ from ipaddress import IPv6Address, IPv6Network
 
 
 def network_of(host: str) -> str:
-    """Return the address or network under which requests from `host` are rate-limited.
+    """Return the key under which requests from `host` are counted for rate limits.
 
-    For IPv6 this is the /64 network, because one machine can use every address in that network.
-    Otherwise it is `host` itself.
+    For IPv4, the key is `host` itself. For IPv6, it is the /64 network, because one machine can use
+    every address in that network.
     """
     try:
         address = IPv6Address(host)

@@ -1,8 +1,10 @@
-"""The texts of the agents' notices that managers and commands need to recognise.
+"""Defines the notices that managers and commands need to recognise.
 
-A notice is a status text that says why a task's programs do not use the task's current files yet.
-It can have several parts, separated by semicolons. Notices not defined here are only displayed. The
-texts are sent over the network and stored, so they must never change. Source:
+When a task's files change, its programs might not use the new files at once. The agent explains why
+in a short text, the *notice*. A notice can have several parts, separated by semicolons. Agents also
+send texts that are not defined here; those are meant only for display.
+
+The texts are sent over the network and stored, so they must never change. Source:
 docs/design/internals.md#notifications.
 """
 
@@ -43,9 +45,9 @@ def parts_of(notice: str) -> list[str]:
 
 
 def outstanding_in(notice: str) -> str:
-    """Return the parts of `notice` about work that is still outstanding or has failed.
+    """Return the parts of `notice` that report unfinished or failed work.
 
-    These are all parts except `UNPROVEN`, which describes a restart that is already done.
+    Only `UNPROVEN` is dropped, because it describes a restart that has finished.
     """
     return join_notices(*(part for part in parts_of(notice) if part != UNPROVEN))
 
@@ -69,10 +71,14 @@ def owes_notification(notice: str) -> bool:
 
 
 def start_failure_in(notice: str) -> str:
-    """Return the failures in `notice` if a program has not started with its new secrets.
+    """Return the failure text in `notice` if a program did not start with its new secrets.
 
-    Either the program was restarted and failed, or it was not restarted and still has an old value
-    in its environment. For any other notice, the result is "".
+    That covers two cases:
+
+    - The program failed after its restart.
+    - The program was not restarted, so its environment still has an old value.
+
+    Otherwise the result is "".
     """
     failure = failure_in(notice)
     return failure if failure.startswith((RESTART_FAILED, OLD_ENVIRONMENT)) else ""

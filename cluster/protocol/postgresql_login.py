@@ -1,8 +1,8 @@
-"""Splits a secret value that was generated for a `postgresql` hook into role and password.
+"""Splits the value of a secret with a `postgresql` hook into a role suffix and a password.
 
-PostgreSQL has one password for each role, so each version of a secret gets its own role. The first
-8 characters of the value are the suffix of the role's name. The remaining characters are the role's
-password.
+During a rotation, two versions must be valid at once. But a PostgreSQL role has only one password.
+So each version gets its own role. The role's name ends with the first 8 characters of the value.
+The rest of the value is the password.
 """
 
 import re

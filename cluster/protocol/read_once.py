@@ -19,8 +19,8 @@ KEY: Final = "key"
 def add_read_once_warning(response: ReadOnceWarning, labels: Mapping[str, str], hook: str) -> None:
     """Add a warning to a rotation's `response` if the secret's `labels` include `read-once`.
 
-    `hook` is the name of the secret's hook, or empty. A password with a hook needs no warning,
-    because the hook gives the application the new password.
+    The exception is a password with a hook, because the hook changes the password in the
+    application. `hook` is the name of the secret's hook, or empty.
     """
     if labels.get(LABEL) == KEY or (labels.get(LABEL) == PASSWORD and not hook):
         response["read_once"] = labels[LABEL]

@@ -7,10 +7,10 @@ from collections.abc import Collection, Sequence
 
 
 def advise_on_root_key(waiting: Sequence[str], running: Collection[str]) -> str:
-    """Return the end of a sentence that starts with "waiting for": which managers, and what to do.
+    """Return advice about the managers in `waiting`, which have not saved the new root key.
 
-    `waiting` names the managers that have not saved the new root key. Those that are also in
-    `running` may need more disk space. The others must be started and unlocked, or removed.
+    The advice depends on whether a manager is in `running`. The text is printed after the words
+    "waiting for". Example: "m2, m3: start and unlock them, or ...".
     """
     stopped = [name for name in waiting if name not in running]
     unable = [name for name in waiting if name in running]

@@ -54,9 +54,9 @@ class IdRange:
 
 
 def check_id(name: str, number: int) -> None:
-    """Raise InvalidRequest unless `number` is a valid uid or gid.
+    """Raise InvalidRequest unless `number` is a valid Unix id.
 
-    `name` is "uid" or "gid", for the error message.
+    `name` is the word for the id in the error message: "uid" or "gid".
     """
     if number in _UNCHANGED:
         raise InvalidRequest(

@@ -1,9 +1,11 @@
-"""Suggests the intended flag or command when a user types an unknown flag or command.
+"""Suggests what a user meant by an unknown flag or command.
 
-Users follow a suggestion without reading the help, so a wrong suggestion does harm. Suppose that a
-user types `--remove-secret db`. The flag `--secret` looks similar, but would keep `db` and detach
-all other secrets. So a suggested flag must have the same *noun* (`secret`) and the same *direction*
-(add or remove). Spelling correction is limited to one-letter typos. This module imports only the
+Users follow a suggestion without reading the help, so a wrong suggestion does harm. Suppose a user
+types `--remove-secret db`. The flag `--secret` looks similar. But it would keep `db` and detach all
+other secrets.
+
+So a suggestion must match the typed flag in two ways: in its *noun* (`secret`), and in its
+*direction* (add or remove). Only one-letter typos are corrected. This module imports only the
 standard library.
 """
 
@@ -136,10 +138,10 @@ def _find_synonym(word: str, known: Collection[str]) -> list[str]:
 
 
 def _correct(word: str, known: Collection[str]) -> list[str]:
-    """Correct a typo in `word`. Return a list with the best match in `known`, or an empty list.
+    """Return a list with the word in `known` that is one typo away from `word`, if any.
 
-    A match must not be more than one letter longer or shorter than `word`. Two extra letters could
-    reverse the meaning, as in `lock` and `unlock`.
+    The lengths may differ by one letter at most. Two extra letters could reverse the meaning, as in
+    `lock` and `unlock`.
     """
     of_like_length = [name for name in known if abs(len(name) - len(word)) <= 1]
     length = max(len(word), _SHORTEST_WORD)
@@ -147,10 +149,10 @@ def _correct(word: str, known: Collection[str]) -> list[str]:
 
 
 def _correct_flag_word(word: str, vocabulary: Collection[str]) -> list[str]:
-    """Correct a typo in one word of a flag's name, using the known words in `vocabulary`.
+    """Correct the spelling of one word of a flag's name. `vocabulary` has the valid words.
 
-    The result is a list, because the prefix `un` or `no` becomes a separate word: `unconfine` gives
-    `["un", "confine"]`.
+    The result is usually a list of one word. But the prefixes `un` and `no` are split off:
+    `unconfine` gives `["un", "confine"]`.
     """
     if word in vocabulary or word in _ADDING or word in _REMOVING:
         return [word]
@@ -161,10 +163,10 @@ def _correct_flag_word(word: str, vocabulary: Collection[str]) -> list[str]:
 
 
 def _read_meaning(words: Sequence[str]) -> _Meaning:
-    """Return a flag's noun and direction. `words` is the flag's name, split into words.
+    """Return the noun and direction of the flag whose name consists of `words`.
 
-    For example, `--secret-rm` has the noun `secret` and the direction REMOVE. `--remove` has an
-    empty noun, so it is never suggested.
+    For example, `["secret", "rm"]` has the noun `secret` and the direction REMOVE. A bare
+    `--remove` has no noun. Suggestions need a matching noun, so that flag is never suggested.
     """
     directions = [word for word in words if word in _ADDING or word in _REMOVING]
     if not directions or words == ["detach"]:

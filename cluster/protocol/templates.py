@@ -10,10 +10,11 @@ Filters transform the value. They come before the format's name, and apply from 
     {{ secret "NAME" | field "KEY" | base64-decode | json }}
     {{ secret "NAME" | postgresql-user "ACCOUNT" | url }}
 
-The language has no expressions, conditions, variables or nested templates, because operators write
-the templates and the agent interprets them as root. Managers refuse to store an invalid template,
-and agents validate each template again. Parsing takes linear time. `agent.mounts.rendering` inserts
-the values.
+Operators write the templates, but the agent interprets them as root. So the language is minimal:
+it has no expressions, conditions, variables or nested templates.
+
+Managers refuse to store an invalid template, and agents validate each template again. Parsing takes
+linear time. `agent.mounts.rendering` inserts the values.
 """
 
 import re
@@ -67,9 +68,10 @@ class Insert(NamedTuple):
     """A parsed template placeholder, such as `{{ secret "NAME" | json }}`."""
 
     name: str
-    """The name that selects which of the service's secrets or configs to insert.
+    """The NAME in a placeholder such as `{{ secret "NAME" }}`.
 
-    It is matched against the service's file names first, then against secret or config names.
+    If the service has a file of that name, that file is meant. Otherwise it is the name of the
+    secret or config itself.
     """
     escape: Escape
     config: bool = False
@@ -183,9 +185,13 @@ _PLACES: Final = {
 def parse(text: bytes) -> tuple[Part, ...]:
     """Parse the template `text` into a sequence of literal bytes and `Insert` placeholders.
 
-    Raises InvalidRequest, with the line number, if a `{{` does not start a valid placeholder. Also
-    raises it if a placeholder is where escaping would be unsafe, such as inside quotes or a
-    comment.
+    Raises InvalidRequest if:
+
+    - the template is too large
+    - a `{{` does not start a valid placeholder
+    - a value cannot be escaped safely at its position, for example inside quotes
+
+    In the last two cases, the message gives the line number.
     """
     if len(text) > MAX_TEMPLATE_BYTES:
         raise InvalidRequest(f"a template takes at most {MAX_TEMPLATE_BYTES} bytes")
