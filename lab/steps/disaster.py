@@ -187,7 +187,7 @@ def _list_ready_nodes(lab: Lab, *words: str) -> set[str]:
 
 
 def _fetch_restore_finding(lab: Lab) -> str:
-    """Return the original cluster's warning that it has been restored somewhere else.
+    """Return the warning that a restored copy of this cluster exists at another site.
 
     The warning comes from `strongroom status`. Returns an empty string if there is none.
     """

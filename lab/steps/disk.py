@@ -37,10 +37,10 @@ def _grep_disks(lab: Lab) -> None:
 
 
 def _plant_value(lab: Lab, directory: Path, name: str) -> Path:
-    """Plant a random value under `directory`, to test that a disk search finds it.
+    """Write a random value to disk under `directory`, to test that a search finds it.
 
-    Returns the path of the planted file, which has the value as text, hex and base64. The value is
-    also saved in `lab.value_file(name)`, as input for the search.
+    Returns the new file, which has the value as text, hex and base64. The search must know what to
+    look for, so the value is also saved in `lab.value_file(name)`.
     """
     value = secrets.token_urlsafe(24).encode()
     lab.value_file(name).touch(0o600)
@@ -56,11 +56,11 @@ def search_disks(
 ) -> None:
     """Check that no file under `directory` contains a secret value.
 
-    Each file in `needles` holds one value to search for. A broken search would also find nothing,
-    so a test value is first planted under `directory`, and must be found.
+    Each file in `needles` holds one value to search for. To prove that the search works, a test
+    value is also written under `directory`. That value must be found.
 
-    If `control` is true, that safeguard is tested too. The search is repeated after the planted
-    file is deleted, and must then fail.
+    If `control` is true, the search runs again after the test value is deleted. It must then report
+    that its result proves nothing.
     """
     copy, planted = _plant_value(lab, directory, "planted"), lab.value_file("planted")
     words = [LAB_PYTHON, "-m", "strongroom.lab.probes.disk_search", "--planted", str(planted)]

@@ -19,9 +19,9 @@ _STILL_ROTATES = "a rotation reached blue without the old leader"
 
 
 class FileWatch:
-    """Records when the secret file of `service` first contains the value in `wanted`.
+    """Watches the secret file of `service`, and records when its content equals `wanted`.
 
-    Use it in a `with` block, during which a thread polls the file. The result is in `seen_at`.
+    A thread polls the file during the `with` block. The time is stored in `seen_at`.
     """
 
     def __init__(self, lab: Lab, service: Service, wanted: bytes) -> None:

@@ -1,8 +1,7 @@
 """The tour steps in which attackers try to read the secret of the service `red`.
 
-The attackers are another service on the same node, and a thief with another node's private key.
-Each attack is repeated with the necessary rights, to prove that only the missing rights made it
-fail.
+The first attacker is another service on the same node. The second has stolen the private key of a
+different node. Each attack is also run where it should succeed, to prove that the attack works.
 """
 
 from dataclasses import dataclass
@@ -13,10 +12,9 @@ from strongroom.lab.runtime.stage import BLUE, RED, TWITTER, Idea, Lab, Question
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """Says how to repeat a blocked attack as a user for whom it should succeed.
+    """A control experiment: a blocked attack is repeated by a user who should succeed.
 
-    This control experiment proves that the attack itself works. `who` names that user in the
-    output.
+    This proves that the attack itself works. `who` names that user in the output.
     """
 
     who: str
@@ -93,8 +91,9 @@ def as_uid_of(service: Service) -> tuple[str, ...]:
 def attempt(lab: Lab, attacker: Service, way: str, words: list[str], control: Control) -> None:
     """Check that an attack fails in the sandbox of `attacker`, but works with enough rights.
 
-    `words` are the arguments for `attacker.py`. `way` is a phrase for the output, such as "through
-    /proc". `control` says which user repeats the attack outside the sandbox, where it must succeed.
+    `words` are the arguments for `attacker.py`. `way` describes the attack in the output, as in
+    "through /proc". `control` names the user who has enough rights, and who repeats the attack
+    outside the sandbox.
     """
     program = [PYTHON, "-I", lab.app("attacker.py")]
     done = lab.shell.attempt(*lab.exec_words(attacker, *program, *words))

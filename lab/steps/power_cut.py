@@ -14,9 +14,9 @@ from strongroom.lab.steps.unlocking import missing, show_all_ready, start_locked
 _EXIT_UNAVAILABLE = 5
 _THIEF = "thief"
 _THIEFS_PORT = 6
-"""The first port of the thief's manager, counted from the lab's first port.
+"""The port offset for the manager that the thief starts from a stolen disk.
 
-The thief starts that manager from a stolen disk. It uses three consecutive ports.
+The offset is relative to the lab's first port. The manager also uses the next two ports.
 """
 
 

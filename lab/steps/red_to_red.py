@@ -122,10 +122,11 @@ def _list_failed_requests(lab: Lab) -> list[str]:
 
 
 def _serials(lab: Lab, end: str) -> list[str]:
-    """Return the serial numbers of the peer's certificates, from the log of one process.
+    """Return the serial numbers of the certificates that one end of the connection has seen.
 
-    `end` names that process: the client or the server. Each number appears once, oldest first, so a
-    new number means that the peer's certificate was renewed.
+    `end` names the client's or the server's process. Each number appears once, oldest first, so a
+    new number shows a renewal. The server also calls itself once as a test, but its own
+    certificates are left out.
     """
     met = [line.split()[1] for line in output_of(lab, end) if line.startswith(f"{_RED} ")]
     # Red on node1 has called itself once, as a control.

@@ -25,14 +25,15 @@ It stands in for an account with valuable files, such as postgres.
 """
 _NOT_SHOWN = "teams that share a node"
 _LEFT_S = 5.0
-"""How long the scenario gives team red's leftover commands to try to read blue's secret.
+"""How long to wait before checking that team red has not stolen team blue's secret.
 
-They are the on-change commands of a service that has been removed.
+Red removes a service while its on-change command is running. Blue then reuses the service's name.
+The wait gives any leftover command time to try to read blue's file.
 """
 _SLOW = 9
-"""How many services with a hanging health check team red creates, to delay blue's checks.
+"""The number of services that team red creates in order to delay blue's health checks.
 
-This is more than the number of health checks that a node starts at the same time.
+Each has a health check that hangs. The number exceeds how many checks a node starts at once.
 """
 _CROWD = 150
 """The number of connections that the attacker opens, which exceeds the limit per operator."""

@@ -57,9 +57,9 @@ def unlock_words(lab: Lab, name: str) -> list[str]:
 def show_all_ready(lab: Lab) -> None:
     """Wait until every manager is ready, and print the status; raise LabError on a timeout.
 
-    The function waits a second time after printing, because the first "ready" may be out of date.
-    The cluster considers a killed manager alive for a while, and may then briefly show it as down
-    although it has restarted.
+    After printing, the function waits again, because the first "ready" can be stale. It can come
+    from the lease of a killed process. That lease may expire before the restarted manager takes it
+    over.
     """
     everyone = list(lab.managers)
     ready: list[str] = []

@@ -1,8 +1,9 @@
-"""Wraps `strongroom-agent` in an exercise's shell, to add the right `--run-dir` to `exec`.
+"""A wrapper for `strongroom-agent`, used in an exercise's shell.
 
     agent_command RUNTIME PROGRAM ARGUMENT ...
 
-Both of the lab's agents run on one machine, so neither has the default run directory.
+The lab runs two agents on one machine, so each has its own run directory. The wrapper adds
+`--run-dir` to each `exec` command, to select the agent that has the service.
 """
 
 import argparse
@@ -21,8 +22,8 @@ def main(runtime: str, program: str, *words: str) -> int:
     """Replace this process with the real `strongroom-agent`, adding `--run-dir` if needed.
 
     `runtime` is the lab's runtime directory. `program` is the path of the real agent, and `words`
-    are its arguments. The function returns, with an error code, only if no node has the service
-    named by `--service`.
+    are its arguments. If no node has the requested service, the function returns an error code
+    instead.
     """
     service = _service_without_run_dir(words)
     if service is not None:
@@ -40,10 +41,9 @@ def main(runtime: str, program: str, *words: str) -> int:
 
 
 def _service_without_run_dir(words: tuple[str, ...]) -> str | None:
-    """Return the service for which a `--run-dir` must be added to the arguments in `words`.
+    """Return the value of `--service`, if `words` is an `exec` command without `--run-dir`.
 
-    This is the value of `--service`. Returns None if the command is not `exec`, or already has
-    `--run-dir`.
+    For any other command line, return None.
     """
     if words[:1] != ("exec",):
         return None

@@ -1,13 +1,12 @@
 """The class's scoreboard: a web server that collects and displays the students' progress.
 
-    who                   needs                     gets
-    anybody               nothing                   the scoreboard, and a form to submit results
-    a new student         the class's join code     a student key, if the chosen name is unused
-    a student's lab       the student key           to report that student's progress and CTF flags
-    the trainer           a secret URL              the trainer's page
+- Anybody can see the scoreboard, and use its form to submit results.
+- A new student joins with the class's join code and an unused name, and gets a student key.
+- A student's lab reports that student's progress, with a proof derived from the key.
+- The trainer has a page at a secret URL. It shows the join code and who is stuck. It also has a
+  switch that lets students read the solutions.
 
-The trainer's page shows the join code and the students who are stuck, and lets the trainer allow or
-forbid reading the solutions. The server uses plain HTTP, and stores only the class's progress.
+The server uses plain HTTP, and stores only the class's progress.
 """
 
 import hmac

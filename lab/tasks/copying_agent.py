@@ -2,9 +2,9 @@
 
     copying_agent RUNTIME FLAG ...    the flags of `strongroom-agent run`
 
-RUNTIME is the lab's runtime directory. The copying is implemented as a volume driver, because the
-agent calls that driver after every change of the secret files, before it reports the change. So no
-value is missed, even if a service had it only briefly.
+RUNTIME is the lab's runtime directory. The agent makes the copy directly after each change to the
+secret files, before it reports the change. So no value is missed, even if a service had it only
+briefly.
 """
 
 import argparse

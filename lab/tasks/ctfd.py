@@ -1,8 +1,10 @@
 """Exports the exercises as a CSV file of challenges for the capture-the-flag platform CTFd.
 
-Import the file in CTFd under Config > Backup > Import CSV. Each student has a personal flag for
-each exercise, but CTFd accepts any of these flags from any student. To detect a copied flag, the
-trainer can inspect CTFd's list of submissions.
+Import the file in CTFd under Config > Backup > Import CSV.
+
+A flag is a secret string which proves that an exercise was solved. Each student has different
+flags, but CTFd also accepts a flag copied from a classmate. The trainer can detect that in CTFd's
+list of submissions.
 """
 
 import csv

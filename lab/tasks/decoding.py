@@ -19,12 +19,12 @@ from urllib.parse import unquote_to_bytes
 
 _DEPTH = 4
 _LIMIT = 16 << 20
-"""Limits the work of one search: it stops decoding after this many bytes, over all layers.
+"""The number of decoded bytes after which a search stops decoding further layers.
 
-Decompressing a stream also produces at most this many bytes.
+It is also the maximum output of one decompression.
 """
 _LARGE_PART = 16
-"""The number of consecutive characters of an API key that must be visible to count as a leak.
+"""An API key counts as leaked if this many of its characters appear in a row.
 
 A masked key, which shows only a few characters, stays below this threshold.
 """
@@ -50,7 +50,7 @@ def contains(data: bytes, value: bytes) -> bool:
 def find_keys(data: bytes, keys: Collection[str]) -> list[str]:
     """Return the API keys among `keys` that appear in `data`, in plain or encoded form.
 
-    A key counts if at least 16 of its consecutive characters appear.
+    Part of a key is enough, if that part is at least 16 characters long.
     """
     readings = list_readings(data) if keys else ()
     return sorted({key for reading in readings for key in keys if shows_part(reading, key)})
@@ -93,8 +93,8 @@ def _rearrange(data: bytes) -> Iterator[bytes]:
 def _decode(data: bytes) -> Iterator[bytes]:
     """Yield the results of decoding `data` as base64, base32 and hex.
 
-    These encodings work in groups of characters, such as four for base64. Other text may precede
-    the encoded value, so it is unknown where a group starts. Every possible start is tried.
+    Unrelated text may precede an encoded value, and shift its alignment. So each encoding is tried
+    at every alignment: base64, for example, at four offsets.
     """
     data = _BLANKS.sub(b"", data)
     for digits, group, decode in (

@@ -1,7 +1,7 @@
 """Tracks which secret values each service and node has received during an exercise.
 
-Every service and node is represented by a `Recipient`. The module `copying_agent` records each
-delivered value in these objects.
+Each service and each node has a `Recipient`, which collects copies of those values. The module
+`copying_agent` makes the copies.
 """
 
 from contextlib import suppress
@@ -24,10 +24,7 @@ def to_node(name: str) -> Recipient:
 
 
 def to_other_services(layout: Layout, owner: str) -> list[Recipient]:
-    """Return the records of the values delivered to all services except the one named `owner`.
-
-    There is one `Recipient` per service, including services that have since been removed.
-    """
+    """Return the `Recipient` of every service except `owner`, including removed services."""
     services = (found for found in list_recipients(layout) if found.name.startswith(_SERVICE))
     return [service for service in services if service != to_service(owner)]
 

@@ -63,8 +63,8 @@ PS1='task$ '
 def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, shows: bool) -> int:
     """Run an exercise until the learner exits; return 0 if it was solved.
 
-    `student` is the key file that identifies the learner in a class, if any. `shows` turns on the
-    exercise's web page. Raises LabError if the exercise cannot be set up.
+    In a class, `student` is the file with the learner's student key. If `shows` is true, the
+    exercise's web page is also started. Raises LabError if the exercise cannot be set up.
     """
     narrator = Narrator()
     if storage.limit_managers(task.managers) != task.managers:
@@ -98,8 +98,8 @@ def run(task: Task, layout: Layout, storage: Storage, student: Path | None, *, s
 def _start_page(lab: Lab) -> str:
     """Start the web server for the exercise's page, and return the page's URL.
 
-    Call this before `set_up`. Some exercises lock the managers there, and the web server must first
-    reach the cluster while it is still unlocked.
+    Call this before `set_up`, which may lock the managers. The web server needs an unlocked cluster
+    for its first connection.
     """
     layout = lab.layout
     place = map(str, (layout.state, layout.runtime, layout.first_port))

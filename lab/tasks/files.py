@@ -10,9 +10,10 @@ from pathlib import Path
 
 @contextmanager
 def locked(file: Path) -> Iterator[None]:
-    """Hold an exclusive lock for changing `file`.
+    """Keep other writers away from `file` during the `with` block.
 
-    The lock is taken on the parent directory, because each write replaces `file` with a new file.
+    Each write replaces the file, so a lock on the file itself would be lost. The parent directory
+    is locked instead.
     """
     descriptor = os.open(file.parent, os.O_RDONLY | os.O_CLOEXEC)
     try:

@@ -36,8 +36,8 @@ def _commit(directory: Path, message: str, *files: str) -> None:
 def _create_public(lab: Lab) -> None:
     """Create the exercise's public git repository, `public.git`.
 
-    The exercise simulates a stranger who sees everything that is pushed. After each push, a git
-    hook appends the repository's content to a file that represents the stranger's knowledge.
+    A simulated stranger sees everything that is pushed. A git hook saves the stranger's copy before
+    the push returns.
     """
     hook = lab.layout.apps / "git-hooks" / "post-receive"
     hook.parent.mkdir(exist_ok=True)
@@ -102,8 +102,8 @@ def _read(file: Path) -> bytes:
 def _judge_search(lab: Lab, facts: Facts) -> Iterator[str]:
     """Check that the learner identified the leaked API keys; yield a message if not.
 
-    The check passes if all keys that never leaked are still valid. A learner who revoked such a key
-    cannot undo that. They can pass instead by writing all leaked keys to the file `found`.
+    Normally, the learner shows this by revoking only leaked keys. But a wrong revocation cannot be
+    undone. So the learner can also pass by listing all leaked keys in the file `found`.
     """
     public = _STRANGER.read(lab.layout)
     private = set(facts["others"]) - set(decoding.find_keys(public, facts["others"]))

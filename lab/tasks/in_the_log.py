@@ -59,8 +59,8 @@ def _judge_revocation(lab: Lab, facts: Facts) -> Iterator[str]:
 def _logs_key_at_debug_level(lab: Lab) -> bool:
     """Return whether the learner's shop application logs its API key at the `debug` level.
 
-    This starts a second instance of the shop with a dummy key. It then orders an existing item and
-    a nonexistent item.
+    To find out, a second copy of the shop runs with a dummy key. It gets one valid order and one
+    invalid order, so that error messages are checked too.
     """
     key, port = secrets.token_hex(20), lab.layout.story_port(1)
     key_file = lab.value_file("made-up-key")
