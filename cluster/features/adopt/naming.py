@@ -1,8 +1,8 @@
 """Groups the credentials of a compose project into secrets, and names each secret. Pure.
 
-Equal passwords share a secret if their variables have the same name, or if they belong to a client
-and its server (see the `logins` module). A secret that an earlier `compose adopt` created is not
-renamed.
+Two equal passwords share a secret if their variables have the same name. They also share a secret
+if a client uses the password to log in to a server (see `logins`). A secret from an earlier run
+keeps its name.
 """
 
 import hashlib
@@ -36,14 +36,11 @@ def object_name(*parts: str) -> str:
 
 
 def find_selector(chosen: Mapping[str, str], service: str, key: str, stem: str) -> str:
-    """Find the `--secret-name` flag that applies to a credential, and return its selector.
+    """Return the key of `chosen` that applies to a credential, or "" if none does.
 
-    A *selector* is the part of the flag that picks a credential, such as `DB_PASSWORD` or
-    `web.DB_PASSWORD`. The form with a service takes precedence. `chosen` maps each selector to the
-    secret name that the user chose.
-
-    `service`, `key` and `stem` are the fields of the `Credential`. A selector can name either `key`
-    or `stem`. Returns "" if no flag applies.
+    `chosen` has the user's `--secret-name` flags. Its keys are *selectors*, such as `DB_PASSWORD`
+    or `web.DB_PASSWORD`. The most specific selector wins. `service`, `key` and `stem` are the
+    fields of the `Credential`.
     """
     selectors = (f"{service}.{key}", f"{service}.{stem}", key, stem)
     return next((selector for selector in selectors if selector in chosen), "")
@@ -124,11 +121,11 @@ def _recorded_names(group: Sequence[Credential], moved: _Moved) -> list[str]:
 def _choose_name(
     group: Sequence[Credential], base: Sequence[str], moved: _Moved, values: Mapping[str, str]
 ) -> str:
-    """Return the name of the secret for a group of credentials.
+    """Return the name of the secret that will store the credentials in `group`.
 
-    If an earlier run has named the secret, that name is taken from `moved`. Otherwise the parts in
-    `base` are joined into a new name. A number is appended if the name is already used for a
-    different value. `values` maps the names chosen so far to their values.
+    The name from an earlier run, found in `moved`, is preferred. A new name is built from the words
+    in `base`, with a number if that name is taken. A name is taken if `values` maps it to a
+    different password.
     """
     first = group[0]
     value = first.value

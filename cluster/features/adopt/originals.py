@@ -28,10 +28,11 @@ def find_originals(resolved: Resolved, move: Move) -> list[Original]:
 
 
 def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]:
-    """Return the names of a service's secrets whose values are gone from the project's files.
+    """Return the secrets that a service would lack if it started without the override file.
 
-    `present` is the result of a fresh search for credentials in the service. That search finds a
-    password even if the user has edited the text around it.
+    These are the secrets whose values were removed from the project's files. `present` has the
+    credentials that the service's settings still contain. It helps to recognise a password after
+    the user has edited the text around it.
     """
     service = mapping(resolved.configuration, "services", move.service)
     environment = environment_of(service)
@@ -63,10 +64,10 @@ def find_removed(resolved: Resolved, move: Move, present: Findings) -> list[str]
 
 
 def find_hidden_edits(resolved: Resolved, move: Move) -> list[str]:
-    """Return the names of the variables and fields whose edits the override file hides.
+    """Return the names of the settings that the user has edited without effect.
 
-    The override file has its own copy of each adopted variable or command, and compose uses that
-    copy. So an edit of the original has no effect. A changed password does not count as an edit.
+    The override file has its own copy of each adopted variable or command. That copy hides any
+    later edit of the original. A changed password does not count as an edit.
     """
     service = mapping(resolved.configuration, "services", move.service)
     environment = environment_of(service)

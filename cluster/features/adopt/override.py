@@ -40,10 +40,10 @@ def render_override(adoption: moves.Adoption) -> str:
 
 
 def patch_override(text: str, before: moves.Adoption, after: moves.Adoption) -> str:
-    """Update the text of the override file from the plan in `before` to the plan in `after`.
+    """Return the override file `text` with `*_FILE` variables replaced by wrapper scripts.
 
-    This is used when a service needs a wrapper script instead of `*_FILE` variables. The user's
-    edits are preserved. Raises InvalidRequest if the user has rewritten a part that must change.
+    `before` is the old plan, and `after` is the new plan. The user's edits are preserved. Raises
+    InvalidRequest if the user has rewritten a part that must change.
     """
     if text == render_override(before):
         return render_override(after)

@@ -33,7 +33,7 @@ Needles = Sequence[tuple[str, Needle]]
 
 
 class Place(NamedTuple):
-    """A location, such as a file or container, that has or may have secret values."""
+    """A location that may still contain secret values, such as a file or a container."""
 
     kind: str
     where: str
@@ -108,9 +108,10 @@ def _search_files(project: Project, resolved: Resolved, needles: Needles) -> Ite
 
 
 def read_files(project: Project, first: Collection[Path]) -> Iterator[tuple[Path, str] | Place]:
-    """Yield (path, text) for the files in `first`, then for the project's other files.
+    """Yield (path, text) for each file of the project, starting with the files in `first`.
 
-    Also yields a `Place` to report files that were not searched.
+    The number and size of the files read are limited. If anything was skipped, `Place` items at the
+    end say so.
     """
     skipped = 0
     for count, path in enumerate(_walk(first, project)):

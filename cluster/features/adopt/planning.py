@@ -2,13 +2,13 @@
 
 After `compose adopt`, a password is a file in a volume. A container that reads `DB_PASSWORD` from
 its environment must still get the password, without any change to its image. The plan for one
-service is called a *move*. It delivers each kind of credential (left) in one way (right):
+service is called a *move*. It has three ways to deliver a credential:
 
-    an entry of `secrets:`                the same file, now in the volume
-    a variable that the image is known    a *setting*, such as `POSTGRES_PASSWORD_FILE`, names
-      to read from a file (`images`)      the file
-    any other variable, or an argument    a *wrapper*: a shell reads the file, and then starts
-                                          the original entrypoint
+- An entry of `secrets:` remains a file, which is now in the volume.
+- Some images can read a variable's value from a file (see `images`). They get the file's path in a
+  *setting*, such as `POSTGRES_PASSWORD_FILE`.
+- Other variables and command arguments need a *wrapper*. This shell script reads the file, and then
+  starts the original entrypoint.
 
 If none of these ways works, the service is left unchanged, and the report gives the reason. Inside
 `make_plan`, that reason is raised as an InvalidRequest.
@@ -100,11 +100,9 @@ class Plan:
     def warnings(self) -> list[str]:
         """Return warnings about passwords that are used inside shell scripts.
 
-        A shell can alter a password that contains a character such as `$`. There are two warnings:
-
-        - A script may still let the shell alter the password.
-        - A script no longer does so after adoption, so the program may get a different password
-          than before.
+        A shell can alter a password that contains a character such as `$`. The user is warned where
+        this can still happen. The user is also warned where adoption stops it, because the program
+        may have relied on the altered password.
         """
         moves = self.adoption.moves
         protected = {move.service for move in moves if move.scripts_read_values}
@@ -128,10 +126,11 @@ def make_plan(
 ) -> Plan:
     """Plan how to move a compose project's credentials into Strongroom.
 
-    `before` records what earlier runs have already moved. `inspect` looks up an image by name, and
-    returns None if the image is not available. `harmless` contains the values of `--harmless`.
-    `is_edited` says that the user has edited the override file, whose variables and commands must
-    then not be rewritten.
+    - `before` records what earlier runs have already moved.
+    - `inspect` looks up an image by name, and returns None if the image is not available.
+    - `harmless` lists the settings that the user approved with `--harmless`.
+    - `is_edited` is true if the user has edited the override file. The variables and commands in
+      that file are then not rewritten.
     """
     plan = Plan(before)
     moves = {move.service: move for move in before.moves}
@@ -232,10 +231,10 @@ def _find_emptied(resolved: Resolved, moves: Mapping[str, Move]) -> Iterator[Lef
 
 
 def _add_to_copies(move: Move, edits: Mapping[str, Aligned], findings: Findings) -> Move:
-    """Return `move` with the user's edits applied to its copies of variables and commands.
+    """Return `move` with new text for the variables and commands that the user has edited.
 
-    `edits` has each new text, by variable or field name. If the user has written new credentials
-    into these texts, they are appended to `findings.added`.
+    `edits` maps each setting's name to its new text. Any new credentials in that text are appended
+    to `findings.added`.
     """
     for key, words in edits.items():
         findings.added += list_added(words)
@@ -320,8 +319,8 @@ class _ServicePlanner:
     def _plan_files(self, before: Move | None, prefix: str) -> Move:
         """Choose where to mount the secrets volume, and which `secrets:` entries to put in it.
 
-        `prefix` starts the service's name in Strongroom. If an earlier run has planned the service,
-        that plan (`before`) is returned unchanged.
+        `prefix` is the first part of the service's name in Strongroom. `before` is the plan from an
+        earlier run. If there is such a plan, it is returned unchanged.
         """
         entries = [
             project.mapping(entry) for entry in project.sequence(self._service.get("secrets"))
@@ -378,11 +377,11 @@ class _ServicePlanner:
         )
 
     def _private_file_options(self, files: list[SecretFile]) -> dict[str, str]:
-        """Return the volume options that keep a service's secret files private.
+        """Return volume options that preserve the owner and mode of private secret files.
 
-        Some programs refuse a key file that other users can read, so the options preserve the
-        files' owner and mode. But they apply to the whole volume. So the result is empty unless all
-        the service's credentials are private files with the same owner and mode.
+        Some programs refuse a key file that other users can read. A volume has only one owner and
+        mode, though. So options are returned only if all the service's credentials are private
+        files that agree in both.
         """
         entries = [
             project.mapping(self._resolved.configuration, "secrets", file.key) for file in files
@@ -459,10 +458,10 @@ class _ServicePlanner:
         return replace(move, entrypoint=entrypoint, command=command if inline else None)
 
     def wrap_healthcheck(self, move: Move) -> Move:
-        """Return `move` with a wrapper script for the healthcheck, if secrets may be needed.
+        """Return `move` with a wrapper script around the healthcheck, if that may need secrets.
 
-        The Docker Engine starts a healthcheck as a separate process, which does not inherit the
-        variables that the main program's wrapper exports.
+        Docker starts a healthcheck as a separate process. So it does not inherit the secret
+        variables of the main program.
         """
         if move.healthcheck is not None:
             return move
@@ -495,7 +494,10 @@ class _ServicePlanner:
         return None if words is None else as_texts(tuple(words))
 
     def _require_shell(self) -> Image:
-        """Return the service's image. Raises InvalidRequest if it is missing or has no shell."""
+        """Return the service's image, after checking that it has a shell for the wrapper script.
+
+        Raises InvalidRequest if there is no shell, or if the image is not on this machine.
+        """
         cause = "its image is not known to read this from a file"
         if "wasm" in f"{self._service.get('platform')} {self._service.get('runtime')}":
             raise InvalidRequest(f"{cause}, and WebAssembly has no shell for a wrapper")

@@ -1,8 +1,8 @@
-"""Finds the scripts that may break because `compose adopt` moves a variable or file.
+"""Finds the user's scripts that may break when `compose adopt` moves a password.
 
-A script on the host may read a variable from `.env`, where its value is removed. A script that
-`docker compose exec` or a scheduler starts in a container bypasses the wrapper that exports the
-variables. Any text file may be such a script.
+A script on the host breaks if it reads the password from `.env`, because the value is removed
+there. A script in a container breaks if it is started separately, as by `docker compose exec`. It
+then bypasses the wrapper that exports the secret variables. Any text file may be such a script.
 """
 
 import re
@@ -34,22 +34,27 @@ _READERS_SHOWN: Final = 40
 
 
 class Reader(NamedTuple):
-    """A file or compose field that refers to a variable or file moved into Strongroom."""
+    """A script that may still read a password from its old location.
+
+    An example is a backup script that uses `$DB_PASSWORD`. `where` says where the script is, which
+    may be inside the compose file. `names` lists the moved variables and files that it may use.
+    """
 
     where: str
     names: tuple[str, ...]
     lines: tuple[int, ...] = ()
     prefix: str = ""
-    """For a hook such as `post_start`, the text that the user must put before its command.
+    """The text that the user must put before the command, so that the command gets the secrets.
 
-    The prefix runs a script that gives the command the secrets. It is empty for other readers.
+    It is set only for compose lifecycle hooks, such as `post_start`.
     """
 
 
 def find_readers(project: Project, resolved: Resolved, moves: Sequence[Move]) -> list[Reader]:
-    """Return the scripts and fields that refer to variables or files moved into Strongroom.
+    """Return the scripts that may still read a moved password from its old location.
 
-    This still works after the passwords have been removed from the project's files.
+    The search is by name, so it also works after the passwords have been removed from the project's
+    files.
     """
     names = sorted(_find_names(project, resolved, moves), key=len, reverse=True)
     if not names:
@@ -120,9 +125,10 @@ def _find_names(project: Project, resolved: Resolved, moves: Sequence[Move]) -> 
 
 
 def _name_in_scripts(project: Project, path: Path) -> str:
-    """Return the string to search for when looking for scripts that use the file `path`.
+    """Return the name by which to recognise the file `path` in a script.
 
-    A plain name such as `db` could be any word, so its directory is included.
+    This is usually the file name. A name such as `db` would match unrelated words, so its directory
+    is included.
     """
     return path.name if re.search(r"[._-]", path.name) else project.display_path(path)
 

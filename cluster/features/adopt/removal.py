@@ -94,11 +94,11 @@ def carry_out(
 
     This also adds the guard mounts, which stop services from starting without the override file.
 
-    `overrides` has the texts of override files to test with, starting with the project's real
-    override file. The edits are undone, and InvalidRequest is raised, in two cases:
+    The edits are then tested, and undone if a test fails. That raises InvalidRequest.
 
-    - With any of these override files, the edits change the output of `compose config`.
-    - A service in `moved` can still start without an override file.
+    - The output of `compose config` must be the same as before. This is tested with each override
+      file text in `overrides`. The first text must be the project's real override file.
+    - No service in `moved` can start without an override file.
 
     Files are written in place. That preserves their owner, mode and links, and avoids copying the
     remaining passwords to a temporary file.
@@ -127,10 +127,11 @@ def carry_out(
 
 
 def _with_guards(project: Project, removal: Removal, moves: Sequence[Move]) -> dict[Path, bytes]:
-    """Return the new content of each file, with guard mounts added to the compose files.
+    """Return the new content of each file to edit, with guards added to the compose files.
 
-    A guard stops a service from starting without its passwords. The compose files come first in the
-    result, so that a killed process cannot leave passwords removed and guards unwritten.
+    A guard is a mount that stops a service from starting without its passwords. The compose files
+    come first in the result, so they are written first. Even if the process is killed, the guards
+    then exist before `.env` loses its passwords.
     """
     edited = {}
     for path in project.files:
@@ -204,7 +205,7 @@ def _is_inside(path: Path, project: Project) -> bool:
 
 
 class _Users:
-    """Works out which parts of a compose project still use a password's variable or file.
+    """Finds out whether anything in a compose project still uses a password's original.
 
     A password must stay if, for example, a service that was not adopted reads it. `variables` has
     the text of `.env` and of each `env_file`, by path.
@@ -240,11 +241,11 @@ class _Users:
                     self._inserted.update(referenced_names(assignment.value))
 
     def editable_in(self, path: Path) -> Callable[[str], bool]:
-        """Return a function that tests, by name, whether a variable's password may be removed.
+        """Return a function that tells whether a variable in the file `path` may be emptied.
 
-        `path` is the file that defines the variable, such as `.env`. Removal is allowed if every
-        service that used the variable now gets it from Strongroom, and no container mounts the
-        file.
+        The function takes the variable's name. It returns True if every service that used the
+        variable now gets it from Strongroom. It always returns False if a container mounts the
+        file, because a program may read the value there.
         """
         if self.is_mounted(path):
             return lambda _: False

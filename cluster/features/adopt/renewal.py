@@ -1,11 +1,14 @@
 """Updates the override file of an adopted compose project after an image update.
 
-A service's wrapper script contains copies of the image's entrypoint, command and healthcheck, which
-can become stale. They are updated by a three-way merge of the recorded copy, the new image, and the
-user's edits of the override file. In a conflict, the user's edit wins.
+A service's wrapper script contains copies of the image's entrypoint, command and healthcheck. A
+newer image makes these copies stale, and the user may have edited them too. A three-way merge
+combines both changes. In a conflict, the user's edit wins.
 
-The same merge applies edits of the compose file (module `following`) and of the wrapper script
-(module `exports`), and fixes unsafe shell scripts (module `scripts`).
+Three other kinds of change are merged in the same way:
+
+- the user's edits of the compose file (module `following`);
+- the user's edits of variables in the wrapper script (module `exports`);
+- fixes for unsafe shell scripts (module `scripts`).
 """
 
 import json
@@ -46,9 +49,9 @@ class Renewal:
     override: str
     notes: list[str] = field(default_factory=list)
     rewritten: list[str] = field(default_factory=list)
-    """The services in which the update rewrites a file that a `*_FILE` variable points to.
+    """The services that need a restart, because the update changes a file that they read.
 
-    These services must be restarted to read the new content.
+    This concerns files whose path is passed in a `*_FILE` variable.
     """
 
 
@@ -60,11 +63,14 @@ def plan_renewal(
     inspect: Callable[[str], Image | None],
     harmless: Sequence[str] = (),
 ) -> Renewal:
-    """Plan the update of the override file for newer images and for the user's edits.
+    """Plan how to bring the override file up to date with newer images and the user's edits.
 
-    `adoption` records what earlier runs have moved, and `override` is the file's current text. The
-    result has the new version of both; no file is written. `inspect` looks up an image by name, and
-    `harmless` has the values of the `--harmless` flag.
+    No file is written.
+
+    - `adoption` records what earlier runs have moved.
+    - `override` is the current text of the override file.
+    - `inspect` looks up an image by name.
+    - `harmless` lists the settings that the user approved with `--harmless`.
     """
     renewal = Renewal(adoption, override)
     wrapped = [move for move in adoption.moves if overridden_words(move)]
@@ -113,8 +119,8 @@ def _apply_user_edits(
 ) -> Move:
     """Return `move` updated with the user's edits of variables and commands since adoption.
 
-    An edit is skipped if it conflicts with an edit of the override file, or could copy a secret
-    into that file. Notes for the user are added to `renewal`.
+    An edit of the compose file is skipped if the override file has a conflicting edit. An edit is
+    also skipped if its text may contain a secret. Notes for the user are added to `renewal`.
 
     `found` has the service's current credentials. `running` is the service's definition with the
     override file applied.

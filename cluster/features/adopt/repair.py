@@ -95,8 +95,7 @@ def plan_repair(
 def _find_own_fields(resolved: Resolved, effective: Resolved, move: Move) -> tuple[str, ...]:
     """Return the fields, such as `command`, that the user added to the override file by hand.
 
-    They are found by comparing the project without that file (`resolved`) and with it
-    (`effective`).
+    `resolved` is the project without the override file, and `effective` is the project with it.
     """
     plain = mapping(resolved.configuration, "services", move.service)
     edited = mapping(effective.configuration, "services", move.service)
