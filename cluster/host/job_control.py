@@ -19,14 +19,14 @@ CATCHABLE: Final = frozenset(signal.valid_signals() - {signal.SIGKILL, signal.SI
 SENT_BY_KERNEL: Final = 0x80
 """The `si_code` of a signal that the kernel sent, for example after Ctrl-C (SI_KERNEL).
 
-A signal's `si_code` tells where it came from. Codes from 1 to 0x7F mean an event on a child process
-or a file descriptor. Source: sigaction(2).
+`si_code` is the field that gives a signal's origin. Smaller positive codes report events of child
+processes and file descriptors. Source: sigaction(2).
 """
 _SENT_FOR_DESCRIPTOR: Final = -5
 """The `si_code` of a signal that announces activity on a file descriptor (SI_SIGIO).
 
-The pipe in `StopReports` is set up to raise SIGCHLD when data arrives. This code distinguishes
-those signals from a real SIGCHLD.
+The wrapper receives SIGCHLD whenever data arrives on its `StopReports` pipe. This `si_code` shows
+that the pipe caused the signal, and not a child process.
 """
 INTERRUPTED: Final = 128 + signal.SIGINT
 _STOPPING: Final = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
@@ -38,8 +38,8 @@ _PIPE_BYTES: Final = 65_536
 def should_forward(number: int, code: int, sender: int) -> bool:
     """Return whether a wrapper process should forward signal `number` to its child program.
 
-    `code` and `sender` are the signal's `si_code` and `si_pid`. A signal is not forwarded if it
-    concerns only the wrapper, or if the terminal has already sent it to the whole process group.
+    Signals that concern only the wrapper are not forwarded. Neither are signals that the child has
+    already received from the terminal. `code` and `sender` are the signal's `si_code` and `si_pid`.
     """
     if code != SENT_BY_KERNEL:
         return code <= 0 and code != _SENT_FOR_DESCRIPTOR and sender != os.getpid()
@@ -50,14 +50,14 @@ def should_forward(number: int, code: int, sender: int) -> bool:
 
 
 def suspend(number: int, reports: int | None = None) -> None:
-    """Suspend this process as its child was suspended, and return after SIGCONT.
+    """Suspend this wrapper process because its child was suspended. Return on SIGCONT.
 
-    `number` is the signal that stopped the child, or 0 to do nothing. `reports` is the read end of
-    a `StopReports` pipe. If that pipe has unread data, the child may already have resumed, so the
-    function returns at once.
+    `number` is the signal that stopped the child; 0 does nothing. `reports` is the read end of a
+    `StopReports` pipe. An unread report cancels the suspension, because the child may be running
+    again.
 
-    The process never stops itself with SIGSTOP, which could leave it suspended forever. It uses
-    SIGTSTP, SIGTTIN or SIGTTOU, which the kernel ignores if no shell exists to resume the job.
+    The wrapper never uses SIGSTOP, which would suspend it even with no shell to resume it. If
+    SIGSTOP stopped the child, the wrapper uses SIGTSTP instead, but only on a terminal.
     """
     if number == signal.SIGSTOP and os.isatty(0):
         number = signal.SIGTSTP  # editors react to Ctrl-Z that way
@@ -93,10 +93,9 @@ class StopReports:
             os.write(self.writer, bytes([number]))
 
     def follow(self) -> None:
-        """Read the pending reports. If the program is suspended, suspend this process too.
+        """If the reports show that the wrapped program is suspended, suspend this process too.
 
-        The method returns once this process is resumed. Close this process's copy of `self.writer`
-        before calling it.
+        The call blocks until this process is resumed. Close `self.writer` in this process first.
         """
         # A stop would discard a SIGCONT that is still to be forwarded.
         with suppress(BlockingIOError):
@@ -112,8 +111,8 @@ class StopReports:
 def is_called_by_shell() -> bool:
     """Return whether this process was started by a shell, directly or through `sudo`.
 
-    That decides how a wrapper ends after Ctrl-C, when its parent should see exit status 130. A
-    shell translates death by SIGINT into 130. Other parents need an explicit exit with that status.
+    After Ctrl-C, the parent should see exit status 130. A shell reports that status when SIGINT
+    kills a process. Under any other parent, this process must call `exit(130)` itself.
     """
     process = Path("/proc", str(os.getppid()))
     try:

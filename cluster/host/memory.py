@@ -1,13 +1,11 @@
 """Prevents a process's memory from being swapped to disk, and reads memory limits.
 
-Managers and agents hold encryption keys and secret values in memory, and the kernel may write any
-page to swap. Locking the memory prevents swapping, but makes later allocations fail if
-RLIMIT_MEMLOCK applies. This module therefore locks memory only if no such limit applies, and
-otherwise reports the reason. It can also list active swap areas and check whether a path is on a
-tmpfs.
+Managers and agents hold keys and secret values in memory. Locking the memory keeps them out of
+swap. If RLIMIT_MEMLOCK limits the process, locking is refused, because later allocations could
+fail.
 
-Only the standard library is used. Sources: mlockall(2), proc_swaps(5), statfs(2),
-user_namespaces(7).
+The module also lists swap areas, and checks whether a path is on a tmpfs. It uses only the standard
+library. Sources: mlockall(2), proc_swaps(5), statfs(2), user_namespaces(7).
 """
 
 import contextlib
@@ -66,7 +64,10 @@ def usable_memory(root: Path = Path("/")) -> int:
 
 
 def lock_refusal() -> str:
-    """Return why this process cannot lock its memory, with advice, or "" if it can."""
+    """Explain why this process cannot lock its memory, and how to fix that.
+
+    Returns "" if the memory can be locked.
+    """
     limit = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
     if limit == resource.RLIM_INFINITY:
         return ""
@@ -83,9 +84,8 @@ def lock_memory() -> None:
 
     Each page is locked on first use (MCL_ONFAULT), so unused parts of thread stacks take no RAM.
 
-    Raises OSError if the process is subject to RLIMIT_MEMLOCK. Under that limit mlockall might
-    succeed, but a later allocation could fail, because the full size of each new mapping is charged
-    against the limit.
+    Raises OSError if RLIMIT_MEMLOCK limits this process, even if locking would succeed now. Later
+    allocations could exceed the limit and fail, because unused pages count towards it too.
     """
     if refusal := lock_refusal():
         raise PermissionError(errno.EPERM, refusal)
@@ -96,10 +96,10 @@ def lock_memory() -> None:
 
 
 def keep_without_root() -> None:
-    """Try to keep this process's memory locked after it drops root. Call this beforehand.
+    """Prepare a process with locked memory to drop its root privileges.
 
-    Other users can lock only RLIMIT_MEMLOCK bytes, and allocations beyond that would fail. This
-    function therefore removes the limit. If that is not permitted, it unlocks the memory instead.
+    Without root, RLIMIT_MEMLOCK would apply and make allocations fail. This function therefore
+    removes the limit. If that is not permitted, it unlocks the memory instead.
     """
     no_limit = (resource.RLIM_INFINITY, resource.RLIM_INFINITY)
     try:

@@ -8,7 +8,7 @@ NOT_LINUX = (
 )
 
 _LIBRARIES = {"_ctypes": "libffi", "_sqlite3": "SQLite", "_ssl": "OpenSSL", "zlib": "zlib"}
-"""Maps each optional standard module that Strongroom needs to the C library it is built from."""
+"""Standard modules that a Python build may lack, with the C library that each requires."""
 
 
 def explain_missing_module(error: ImportError) -> str:

@@ -29,11 +29,11 @@ class Clock:
         return time.time()
 
     def skew_s(self) -> float:
-        """Return how many seconds the system clock is ahead of `now_s()`. This class returns 0.
+        """Return how many seconds the system clock is ahead of `now_s()`; 0 in this class.
 
-        A manager uses a subclass, whose `now_s()` follows the other managers if the system clock is
-        wrong. OpenSSL still uses the system clock, so code that issues certificates needs the
-        difference.
+        The two can differ on a manager, which adopts the other managers' time if its system clock
+        is wrong. The difference matters for certificates, because OpenSSL checks them against the
+        system clock.
         """
         return 0.0
 

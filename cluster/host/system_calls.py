@@ -50,9 +50,9 @@ def send_pidfd_signal(pidfd: int, number: int) -> None:
 def require_memory_files() -> None:
     """Raise InvalidRequest unless this process can create and reopen an in-memory file.
 
-    TLS private keys are loaded through such files (memfd), to keep them off the disk. Call this
-    function before an irreversible step, such as using up a join token or creating a cluster.
-    Otherwise that step could produce a certificate whose key cannot be loaded.
+    TLS private keys are loaded through such files (memfd), to keep them off the disk. Check this
+    before using up a join token or creating a cluster, because the new certificate would be
+    unusable.
     """
     consequence = "so it cannot load a TLS key without writing it to a disk"
     try:

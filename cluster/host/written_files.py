@@ -1,8 +1,8 @@
 """Reads configuration files, tokens and key files that people have edited or pasted.
 
-The text may be UTF-8, with or without a byte-order mark, or UTF-16. Mail programs and terminals
-often damage a token or key by wrapping lines and substituting typographic quotes and dashes. This
-module repairs such damage, but never alters the value of a secret.
+UTF-8 and UTF-16 are accepted, and a byte-order mark is ignored. Copying a token through mail or a
+terminal can add line breaks and typographic punctuation. This module repairs such damage in tokens
+and keys. It never alters the value of a secret.
 """
 
 import codecs
@@ -58,10 +58,10 @@ def read_credential_file(file: str, what: str) -> SecretBytes:
 
 
 def read_secret_file(file: str, limit: int, what: str) -> SecretBytes:
-    """Return the content of a file that holds a secret, cut off after `limit` + 1 bytes.
+    """Read a file that holds a secret, stopping just past `limit` bytes.
 
-    The extra byte lets the caller detect that the file is too large. `what` describes the content
-    in error messages, such as "join token".
+    A result longer than `limit` shows the caller that the file is too large. `what` describes the
+    content in error messages, such as "join token".
     """
     with open_secret_file(file, what) as opened:
         return SecretBytes(opened.read(limit + 1))
@@ -88,11 +88,12 @@ def open_secret_file(file: str, what: str) -> Iterator[BufferedReader]:
 def credential(
     content: SecretBytes, what: str, if_empty: str = "check the file or the pipe"
 ) -> SecretBytes:
-    """Return a pasted token or key without whitespace and quotes. `content` is wiped.
+    """Clean up a pasted token or key, and return it. The original `content` is wiped.
 
-    Typographic dashes become hyphens. Raises InvalidRequest if the input is empty or too long. In
-    the error, `what` names the credential, such as "join token", and `if_empty` is the advice for
-    empty input.
+    Whitespace and quotes are removed, and typographic dashes become hyphens.
+
+    Raises InvalidRequest if the input is empty or exceeds `CREDENTIAL_LIMIT`. `what` names the
+    input in that error, such as "join token". `if_empty` is the advice to give for empty input.
     """
     if len(content) > CREDENTIAL_LIMIT:
         raise InvalidRequest(f"the input is too long for a {what}; check the file or the pipe")

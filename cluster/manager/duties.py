@@ -5,15 +5,15 @@ The duties are:
 - placing tasks on nodes
 - rotating secrets, certificate authorities and the root key
 - trimming the audit log
-- checking signed-on operators against an LDAP directory
-- marking the nodes that were connected to a dead manager as down
+- checking that operators' LDAP accounts are still valid
+- marking nodes as down after their manager has died
 
-An election (a campaign) chooses the manager that performs the duties. The winner holds a key in the
-storage engine, and a duty's writes succeed only while it still holds that key. So a manager that
-was replaced while it was paused or disconnected cannot write.
+The managers elect one of them to perform the duties. Each write by a duty succeeds only if its
+manager is still the elected one. This blocks a manager that was replaced without noticing, for
+example while it was paused.
 
-To show that it is alive, each manager also holds a separate liveness key in the storage engine. The
-liveness key expires soon after the manager dies.
+Separately, each running manager holds a liveness key in the storage engine. That key expires soon
+after the manager dies.
 """
 
 import asyncio
@@ -87,26 +87,25 @@ class Duties:
     is_able: Callable[[], bool] = lambda: True
     """Returns whether this manager is fit to perform the duties.
 
-    A manager is unfit if it cannot write to the store. It is also unfit if some of its records are
-    damaged, and another manager has an intact copy of the store.
+    A manager that cannot write to the store is unfit. A manager with damaged records is unfit too,
+    but only if an undamaged manager can take over.
     """
     feature_duties: Mapping[str, Duty] = field(default_factory=dict)
     """The duties that optional features add, by name.
 
-    The sign-on feature adds "directory", which checks that operators' LDAP accounts are still
-    valid. Without that feature, nothing can check those accounts, so a fallback duty ends those
-    operators' access.
+    For example, the sign-on feature adds "directory", which rechecks operators' LDAP accounts. If
+    that duty is missing, operators from LDAP lose their access, because their accounts cannot be
+    checked.
     """
     has_right_clock: Callable[[], bool] = lambda: True
     _alive: frozenset[ManagerId] = frozenset()
     _orphaned_since: dict[NodeId, float] = field(default_factory=dict)
 
     async def stay_alive(self) -> None:
-        """Show the other managers that this manager is running, until cancelled.
+        """Hold the key in the storage engine that shows that this manager is alive.
 
-        To do so, it holds its liveness key in the storage engine. After a restart, the key may
-        still belong to the previous process. It is taken over at once, because letting it expire
-        would make this manager briefly appear to be down.
+        Runs until cancelled. A restarted manager takes over its old key at once. If it waited for
+        the key to expire, it would briefly appear to be down.
         """
         name, value = (
             f"{upgrade.ALIVE_PREFIX}{self.manager_id}",
@@ -218,10 +217,10 @@ class Duties:
                 await self._look_for_orphans(guard)
 
     async def _look_for_orphans(self, guard: interface.Compare) -> None:
-        """Find the orphans, which are nodes whose manager has died, and mark them as down.
+        """Find the nodes whose manager has died (orphans), and mark them as down.
 
-        Each node first gets `ORPHAN_AFTER_S` seconds to connect to another manager. `guard` is a
-        condition that makes the write fail if this manager is no longer the elected one.
+        Each node first gets `ORPHAN_AFTER_S` seconds to connect to another manager. `guard` makes
+        the write fail if another manager has taken over the duties.
         """
         self._alive = await self._fetch_live_managers()
         now = self.clock.monotonic_s()

@@ -40,7 +40,7 @@ class ManagerParts:
     _created: dict[object, object] = field(default_factory=dict)
 
     def create_once(self, create: Callable[[Self], T]) -> T:
-        """Return `create(self)`, computing it only on the first call with that function.
+        """Return `create(self)`, and cache the result for later calls with the same `create`.
 
         This lets several routers of a feature share one object.
         """
@@ -123,11 +123,11 @@ class Features:
 
     routes: Sequence[FeatureRoutes] = ()
     admin_routes: Sequence[Callable[[Callable[[], ManagerParts]], Router]] = ()
-    """Functions that each build a feature's router for URL paths under /admin.
+    """Factories for the routers that features add under the URL path /admin.
 
-    These routers are built while the manager is still locked, before the `ManagerParts` exist. Each
-    function therefore receives a getter for the parts. The getter raises an exception until the
-    manager is unlocked.
+    Each factory receives a function that returns the `ManagerParts`. The parts cannot be passed
+    directly, because they do not exist until the manager is unlocked. Before then, that function
+    raises an exception.
     """
     duties: Mapping[str, Duty] = field(default_factory=dict)
     findings: Sequence[FindingSource] = ()

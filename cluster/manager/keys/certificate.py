@@ -1,17 +1,15 @@
 """Renews the manager's own TLS certificate, at startup and while the manager runs.
 
-A manager has the control authority's private key, so it can issue its own certificate. This works
-even if the old certificate expired while the manager was off, or is not valid yet because the clock
-was ahead. The new serial number is committed to the store before the certificate is used. An
-expiring intermediate authority is renewed before the certificate.
+A manager signs its own certificate with the control authority's key. It can therefore renew even if
+the old certificate is invalid. If the intermediate authority is about to expire, that is renewed
+first. A new certificate is used only after its serial number is in the store.
 
-A manager whose system clock is wrong uses the time of the majority of managers (`clocks.py`), but
-OpenSSL and other local programs still use the system clock. Such a manager therefore gets a new
-certificate that is valid according to both clocks.
+A manager whose system clock is wrong adopts the other managers' time (`clocks.py`). OpenSSL still
+reads the system clock, so the new certificate is made valid according to both clocks.
 
-Agents, operators and other managers learn the manager's addresses from its record in the store. If
-the configured addresses differ from the recorded addresses, the record and the certificate are
-replaced together. This module also records where the manager gets its unlock key.
+This module also updates the manager's record in the store. The record gives the manager's
+addresses, and says where it gets its unlock key. When the addresses change, the record and the
+certificate are replaced together.
 """
 
 import asyncio
@@ -85,15 +83,16 @@ class ManagerCertificate:
     _in_force: tuple[bytes, tuple[bytes, ...]] = (b"", ())
     _woken: asyncio.Event = field(default_factory=asyncio.Event)
     on_distrust: Callable[[Collection[str]], object] = lambda _key_ids: None
-    """A callback that closes the connections whose certificate authority has lost trust.
+    """Called when the cluster stops trusting a certificate authority.
 
-    It is called when an authority is removed, with the key ids of the remaining authorities.
+    The callback receives the key ids of the authorities that are still trusted. It closes the
+    connections that rely on any other authority.
     """
     lacks_key_file: Callable[[], bool] = bool
     _skew_s: float = 0.0
-    """How many seconds the system clock was ahead when the certificate was last renewed.
+    """The error of the system clock at the last certificate renewal, in seconds.
 
-    The reference is the other managers' time. The number is negative if the clock was behind.
+    It is positive if the clock was ahead of the other managers' clocks.
     """
 
     @property
@@ -221,10 +220,11 @@ class ManagerCertificate:
         await renew_authorities(self.store, self.principal, self.clock, self.entropy)
 
     async def _record_addresses(self) -> None:
-        """If this manager's configured addresses have changed, save the new ones in the store.
+        """Save this manager's configured addresses in the store, if they have changed.
 
-        etcd is told first. If it rejects the new address, nothing is saved, and `strongroom status`
-        reports that the addresses differ. Raises ClusterError on failure.
+        The certificate is renewed with them. etcd must accept the change first, or nothing is
+        saved. Raises ClusterError on failure; `strongroom status` then reports the outdated
+        addresses.
         """
         stored = self.store.view.managers.get(self.contents.manager_id)
         config = self.config
@@ -241,10 +241,9 @@ class ManagerCertificate:
         log.info("manager.moved", before=stored.record.api_address, address=now.api)
 
     async def _move_member(self, membership: EngineMembership, recorded: str) -> None:
-        """Tell etcd that the other managers now reach this manager at `config.peer_address`.
+        """Change this manager's address in etcd's member list to `config.peer_address`.
 
-        `recorded` is the old address, according to the store. Raises Conflict if another etcd
-        member still uses the new address.
+        `recorded` is the old address. Raises Conflict if another member still uses the new address.
         """
         config = self.config
         # By name: after an interrupted move, another member may have the recorded address.
