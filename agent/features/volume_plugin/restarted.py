@@ -1,4 +1,4 @@
-"""Detects containers that crash soon after the agent restarted them because their files changed.
+"""Watches for containers that crash soon after being restarted with new files.
 
 The time limits are the same as for `strongroom-agent exec --restart-on-change`. The agent never
 starts a crashed container again, but leaves that to Docker's restart policy. Source:
@@ -84,9 +84,11 @@ class RestartedContainers:
     ) -> None:
         """Start watching a restarted container for crashes.
 
-        `is_sidecar` means that the container shares another container's pid namespace, and is
-        killed when that container stops. `is_down` means that the restart failed: Docker stopped
-        the container, but could not start it again.
+        `is_down` means that the restart failed: Docker stopped the container, but could not start
+        it again.
+
+        `is_sidecar` marks a container that has joined another container's pid namespace. A sidecar
+        is killed whenever that other container stops.
         """
         self._watched[volume.service, container_id] = _Probation(
             volume.name,
@@ -99,11 +101,10 @@ class RestartedContainers:
             self._task = self._group.create_task(self._poll(engine))
 
     def follow(self, files: Mapping[str, object]) -> None:
-        """Give failed containers another chance if their service's files have changed again.
+        """Stop reporting a container's failed restart once its service's files change again.
 
-        The new files may fix the problem, so these containers are no longer reported as failed.
-        `files` maps each service's name to its current list of files, which is compared with the
-        list from the previous call.
+        The new files may fix the problem. `files` has each service's current files, keyed by
+        service name.
         """
         for (service, container_id), probation in list(self._watched.items()):
             if service not in files:

@@ -1,7 +1,9 @@
-"""Restarts containers whose files changed (volume option `on-change-restart`), with retries.
+"""Restarts the containers of a volume when its files change, and retries failed restarts.
 
-A pending restart is dropped as soon as the container stops or is restarted by somebody else.
-Otherwise Docker's restart request would start a container that was deliberately stopped. Source:
+The volume option `on-change-restart` turns this on.
+
+A pending restart is dropped if the container stops, because Docker's restart request would start
+the container again. It is also dropped if somebody else restarts the container. Source:
 docs/design/internals.md#notifications.
 """
 
@@ -81,9 +83,9 @@ class Restarts:
                 self._tasks[name] = self._group.create_task(self._attempt(name))
 
     def note_running(self, name: str, runs: Collection[Run]) -> None:
-        """Drop the pending restarts of stopped containers that used volume `name`.
+        """Record that only the containers in `runs` are still running with volume `name`.
 
-        `runs` lists the volume's containers that are still running.
+        Pending restarts of the volume's other containers are dropped.
         """
         self._set_owed(name, self.get_owed(name).intersection(runs))
 
@@ -153,12 +155,12 @@ class Restarts:
         self._on_change()
 
     async def _reach_engine(self, run: Run) -> Engine:
-        """Check that Docker responds and that container `run` is running; return the client.
+        """Return the Docker client after Docker has confirmed that a container is running.
 
-        Raises ClusterError if either check fails.
+        `run` identifies the container. Raises ClusterError if there is no confirmation.
 
-        Call this before each restart. If a hung Docker daemon received the restart request, it
-        would act on it much later, even if a user had stopped the container by then.
+        Call this before each restart, so that no restart request goes to a hung Docker daemon. The
+        daemon would act on it much later, even if a user had stopped the container by then.
         """
         if self._engine is None:
             raise Unavailable(_NO_ENGINE_SOCKET)
@@ -168,10 +170,12 @@ class Restarts:
         return self._engine
 
     async def _restart(self, engine: Engine, name: str, run: Run, sidecars: list[str]) -> None:
-        """Restart the container `run`, which uses volume `name`, unless it has stopped.
+        """Restart a container of volume `name`, if the container is still running.
 
-        `sidecars` has the ids of the containers that share its pid namespace. The restart kills
-        them, so they are restarted afterwards. Raises ClusterError if the restart must be retried.
+        `run` identifies the container. `sidecars` has the ids of other containers that share its
+        pid namespace. The restart kills them, so they are restarted afterwards.
+
+        Raises ClusterError if the restart must be retried.
         """
         if run not in self._find_runs(name):
             return

@@ -37,9 +37,9 @@ Run = tuple[str, str]
 class Container(NamedTuple):
     """A running container that was found in /proc.
 
-    `pidfd` is a file descriptor for the container's main process. It stays open only until
-    `containers_with` moves on to the next container. `handled` is a bit mask of the signals that
-    the process handles.
+    `pidfd` is a file descriptor for the container's main process. It is closed when the generator
+    `containers_with` yields the next container. `handled` is a bit mask of the signals that the
+    process handles.
     """
 
     pidfd: int
@@ -113,9 +113,8 @@ def find_sidecars(container_id: str) -> list[str]:
 def _is_inherited(mount: linux.MountEntry, volume: Path) -> bool:
     """Return whether a container sees a volume only by accident, through a parent directory.
 
-    For example, a container with `-v /:/hostfs` inherits every mount of the host. `volume` is the
-    volume's path on the host, and `mount` is an entry in the container's mount table. An inherited
-    mount is recognised because both paths end in the same name.
+    For example, a container with `-v /:/hostfs` inherits every mount of the host. `mount` is an
+    entry in the container's mount table, and `volume` is the volume's path on the host.
     """
     place = mount.mount_point
     return place.endswith(f"/{volume.name}") or _ENGINE_PLACE.search(place) is not None

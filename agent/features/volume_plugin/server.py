@@ -1,10 +1,11 @@
 """The HTTP server of the Docker plugin, which is a volume driver and a Swarm secret driver.
 
-All requests except `VolumeDriver.Mount` are handled immediately, without a manager, because on
-startup Docker queries every volume before it runs any container. A mount request may wait for the
-service's files, and is refused if they do not arrive (see `admission.py`). Docker never retries
-starting a container after a refused mount, so the agent starts the container later. Source:
-Docker's volume plugin protocol; RFC 9112, implemented by h11.
+Only a mount request can wait for a manager. Other requests must not, because Docker queries every
+volume at startup, before it runs any container.
+
+A mount is refused if the service's files do not arrive in time (see `admission.py`). Docker does
+not try to start that container again, so the agent does that later. Source: Docker's volume plugin
+protocol; RFC 9112, implemented by h11.
 """
 
 import asyncio
@@ -334,9 +335,9 @@ def _shares_mounts(writer: asyncio.StreamWriter) -> bool:
 def _first_ids(writer: asyncio.StreamWriter) -> tuple[int, int]:
     """Return the uid and gid that a container's root user has on the host.
 
-    They are normally (0, 0). With `userns-remap`, Docker maps containers' users to a range of host
-    ids. The first ids of that range are then read from the name of Docker's data directory.
-    `writer` is the connection to the Docker daemon.
+    They are normally (0, 0). With Docker's `userns-remap` option, they are the first ids of the
+    remapped range. Docker names its data directory after them. `writer` is the connection to the
+    Docker daemon.
     """
     with suppress(OSError):
         for descriptor in (_find_engine(writer) / "fd").iterdir():

@@ -34,7 +34,7 @@ class VolumeApi(LocalApi):
     """The agent's API for reading secrets, as served on the socket inside a Docker volume."""
 
     def explain_refusal(self, service: str) -> str:
-        """Always return an empty string: there is no reason to refuse the service's requests.
+        """Return an empty string, which means that the service's requests are allowed.
 
         The base class refuses requests to enforce signing policies. Here that is unnecessary,
         because the container's image was already checked when the container mounted the volume.

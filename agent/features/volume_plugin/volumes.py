@@ -1,9 +1,8 @@
 """Manages the plugin's Docker volumes: their saved options, and a tmpfs for each volume in use.
 
 A volume contains a copy of one service's files. `Volumes.follow` updates the copy after every
-change, so wiping the service's files also wipes the copy. A volume cannot simply share the
-service's tmpfs: that tmpfs is replaced when the service is recreated, and a running container would
-keep the old tmpfs.
+change, including a wipe. A copy is needed because a service gets a new tmpfs when it is recreated.
+A container that mounted the service's tmpfs directly would be left with the old one.
 
 A mounted volume always has a `..data` directory, even without any files, because Docker would fill
 an empty volume with files from the container's image. All volumes are mounted under a directory
@@ -67,11 +66,11 @@ _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
 _BOOLEANS: Final = {"true": True, "false": False}
 _DEMANDS: Final = "?"
-"""Appended to the service's name when saving a volume that demands labels of its service.
+"""A suffix for a saved volume's service name, which stops older agents from serving it.
 
-With the option `label`, a volume gets files only if its service has certain labels. Older agents
-would ignore that option after a downgrade. So the service "web" is saved as "web?". An older agent
-finds no such service, and delivers no files.
+A volume with the option `label` gets files only if its service has certain labels. After a
+downgrade, an older agent would ignore that option. So such a volume is saved with the service
+"web?" instead of "web". The older agent finds no such service, and delivers no files.
 """
 
 
@@ -85,8 +84,8 @@ class Volume(msgspec.Struct, frozen=True, kw_only=True):
     mode: int = 0o444
     """The permission bits of the volume's files.
 
-    The default is world-readable, because standard images often run as a non-root user, or as root
-    without the capability to read other users' files.
+    The default is world-readable, because many images could not read the files otherwise. They run
+    as a non-root user, or drop root's capabilities.
     """
     wait_s: float = DEFAULT_WAIT_S
     signal: str = ""
@@ -141,9 +140,9 @@ def parse(name: str, options: Mapping[str, str]) -> Volume:
 
 
 def demanded_labels(option: str, text: object) -> tuple[str, ...]:
-    """Parse an option that demands certain labels of a service; return `KEY=VALUE` strings.
+    """Parse the labels that a service is required to have into `KEY=VALUE` strings.
 
-    `option` is the option's name, and `text` is its value, or None if the option is not set. Raises
+    `text` is the value of the option named `option`. None means that no labels are required. Raises
     InvalidRequest if `text` is malformed.
     """
     try:
@@ -249,7 +248,7 @@ class Volumes:
         Each value is (service, the service's tmpfs, name of the source directory in that tmpfs).
         """
         self._swapped: dict[str, frozenset[str]] = {}
-        """The ids of secrets that a service has just swapped for other secrets, by service id.
+        """For each service id, the ids of secrets that were just replaced by other secrets.
 
         The files of the old secrets may stay in the service's volumes for about a minute.
         """
@@ -391,10 +390,10 @@ class Volumes:
         return service_id if source is copied and source.published == published else None
 
     def explain_foreign(self, volume: Volume) -> str:
-        """Return an error message if the service that `volume` names is not the intended one.
+        """Return an error message if the volume's service lacks a required label, or else "".
 
-        A volume can require its service to have certain labels. A service with the right name but
-        without those labels is *foreign*. The result is empty if there is no such problem.
+        A volume refers to its service by name. It can also require labels, to rule out an unrelated
+        (*foreign*) service with the same name.
         """
         named = (
             mounted for mounted in self._table.mounted.values() if mounted.name == volume.service
@@ -437,8 +436,8 @@ class Volumes:
     def sweep(self, now_s: float) -> bool:
         """Delete the volumes' files that were replaced over a minute ago.
 
-        Returns True if the caller should now update the volumes by calling `follow`. `now_s` is a
-        monotonic time in seconds.
+        Returns True if the caller must now call `follow`, for example to retry a failed copy.
+        `now_s` is a monotonic time in seconds.
         """
         self._eraser.retry()
         for mount in self._mounts.values():
