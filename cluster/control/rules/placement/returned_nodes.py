@@ -1,19 +1,19 @@
 """Decides what happens when a node comes back after its task was moved to another node. Pure.
 
-Moving a task moves only its files, so the program may still be running on the returned node. The
-ended task is called a *former task* of that node. The returned node and the replacement node each
-report whether a program is using the files, with this result:
+Moving a task moves only its files, so the program may still be running on the old node. The ended
+task is called a *former task* of that node. The old and the new node each report whether a program
+is using the files. The first matching rule applies:
 
-    returned node       replacement     result
-    idle                any             the returned node loses the files
-    running, unknown    running         the returned node loses the files
-    running             idle            the task moves back
-    all other cases                     the returned node keeps its files until a report changes
+- If no program uses them on the old node, the old node loses the files.
+- If a program uses them on the new node, the old node loses the files.
+- If a program uses them on the old node and the new node is idle, the task moves back.
+- Otherwise, the old node keeps its files until a report changes.
 
-The two agents may be connected to different managers. So the returned node's manager stores that
-node's report in the service's task history (`FormerTaskState`), and the replacement node's manager
-makes the decision. The returned node also loses the former task's files, for good, once the service
-is no longer allowed on that node. Source: ADR 0030.
+The old node also loses the files, for good, once the service is no longer allowed there.
+
+The two nodes may be connected to different managers. So the old node's report is stored in the
+service's task history (`FormerTaskState`). The new node's manager reads it and decides. Source: ADR
+0030.
 """
 
 from collections.abc import Iterable, Iterator
@@ -79,10 +79,10 @@ def list_reported(view: View) -> list[FormerTask]:
 
 
 def list_retained_tasks(view: View) -> list[services.TaskRecord]:
-    """Return the result of `list_reported` in the form of ordinary task records.
+    """Return, as task records, the former tasks whose nodes are back and still have the files.
 
-    These tasks have moved, but their old nodes still retain the files. Reserving a node or
-    confining a secret can remove those files, so a preview of either change must include the tasks.
+    Reserving a node or confining a secret can remove those files. So a preview of either change
+    must include these tasks.
     """
     return [former.as_task() for former in list_reported(view)]
 
@@ -171,9 +171,11 @@ def decide_at_replacement(
 ) -> list[Step]:
     """Decide whether a task that moved during an outage should return to its old node.
 
-    `node_id` is the node that took over, and `use` says whether a program there uses the files. If
-    so, the move becomes final. If the program runs only on the old node, the task moves back.
-    Returns the write steps for the decision, or an empty list if none is possible yet.
+    `node_id` is the new node, and `use` says whether a program there uses the files. If the program
+    runs on the new node, the move normally becomes final. If it runs only on the old node, the task
+    moves back.
+
+    Returns the write steps for the decision, or an empty list if nothing can be decided yet.
     """
     replacements = {task.node_id: task for task in find_replacements(view, former)}
     if (

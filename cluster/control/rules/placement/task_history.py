@@ -31,9 +31,10 @@ still be running on that node.
 AVOID_S: Final = 3600.0
 """How long placement avoids a node where a service was unhealthy."""
 MAX_NODES_TRIED: Final = 5
-"""The maximum number of nodes on which to try an unhealthy service within `AVOID_S`.
+"""The maximum number of nodes on which an unhealthy service is tried.
 
-An unhealthy task can move to another node. After this many nodes, the moves stop.
+Once the service has been unhealthy on this many nodes within `AVOID_S` seconds, its unhealthy tasks
+stop moving.
 """
 
 
@@ -131,12 +132,12 @@ def ended_tasks_response(view: View, service_id: ServiceId) -> list[Task]:
 def _trim_history(
     ended: Sequence[services.EndedTask], former_tasks: Container[services.EndedTask], now_s: float
 ) -> tuple[services.EndedTask, ...]:
-    """Shorten a service's list of ended tasks to its size limit, `MAX_ENDED_TASKS`.
+    """Shorten a service's list of ended tasks to `MAX_ENDED_TASKS` entries.
 
-    Tasks that were recently unhealthy have priority, followed by the newest tasks.
+    Tasks that were recently unhealthy are retained first, and then the newest tasks.
 
-    The entries in `former_tasks` may exceed the limit, by up to `MAX_FORMER_TASKS`. Those tasks
-    were moved during an outage, and their old nodes may still need the files.
+    Up to `MAX_FORMER_TASKS` entries of `former_tasks` are retained in addition, because their old
+    nodes may still need the files.
     """
     by_worth = sorted(
         range(len(ended)), key=lambda place: not _is_recently_unhealthy(ended[place], now_s)

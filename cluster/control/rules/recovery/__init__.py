@@ -1,5 +1,6 @@
-"""Rules for a store that may have lost writes by a restore, quorum recovery or snapshot revert.
+"""Rules for a store whose latest writes may be missing.
 
+Writes go missing in a restore, in a quorum recovery, or when a manager is reverted to a snapshot.
 Such a store could bring back a node that was evicted, or take away a version that a program uses.
 So nodes keep their files and get nothing new until an operator has checked and admitted them.
 

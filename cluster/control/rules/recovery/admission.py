@@ -1,9 +1,11 @@
 """Computes the changes to the store when an operator admits a node again. Pure.
 
-A node is admitted either by `node admit`, which accepts the node's existing certificate, or by a
-trust token, which issues a new certificate. Afterwards no other certificate is accepted for the
-node. If the node has seen writes that the store lacks (`nodes_ahead`), admitting the node also
-starts a new incarnation of the store, as a restore does.
+There are two ways to admit a node. `node admit` accepts the node's existing certificate. A trust
+token gets the node a new certificate. Either way, no other certificate is accepted for the node
+afterwards.
+
+A node is *ahead* if it has seen writes that the store lacks (see `nodes_ahead`). Admitting the
+first such node also starts a new incarnation of the store, as a restore does.
 """
 
 from collections.abc import Callable, Collection
@@ -53,11 +55,11 @@ def admitted_node(node: NodeRecord, certificate: NodeCertificate) -> NodeRecord:
 def accept_report(
     view: View, node: NodeRecord, now_s: float, draw_id: Callable[[], str]
 ) -> list[Step]:
-    """Return write steps to accept a node's report that the store has lost writes.
+    """Return the extra write steps for admitting a node that is ahead of the store.
 
-    Use this when an admin admits the node. The steps mark the report as accepted, and start a new
-    incarnation of the store if necessary. `draw_id` generates the incarnation's random id. The list
-    is empty if the node has no pending report.
+    The steps mark the node's report (`nodes_ahead.Ahead`) as accepted. If necessary, they also
+    start a new incarnation, whose random id comes from `draw_id`. For any other node, the list is
+    empty.
     """
     report, replace = nodes_ahead.get_open_report(view, node), msgspec.structs.replace
     if report is None:
@@ -82,13 +84,13 @@ def accept_report(
 
 
 def check_not_replaced(node: NodeRecord, own_serials: Collection[str]) -> None:
-    """Raise SessionExpired if none of an agent session's certificates is valid any more.
+    """Raise SessionExpired if the node's certificate was replaced outside this session.
 
-    A trust token can replace a node's key while a session with the old key is still open. That
+    A trust token can give a node a new key while a session with the old key is still open. That
     session must get nothing more, not even a renewal.
 
-    `own_serials` identifies the certificates that the session has presented or received. If it is
-    empty, nothing is checked.
+    `own_serials` holds the serial numbers of the session's certificates, including renewals. If it
+    is empty, nothing is checked.
     """
     if own_serials and not any(serial in own_serials for serial in node.serials):
         raise SessionExpired("the node has another certificate now")

@@ -1,12 +1,12 @@
 """Keeps track of nodes that are *ahead*: they have seen writes that the store lacks. Pure.
 
-This happens when a manager is reverted to a snapshot. `control.went_back` detects it from what the
-node reports. The node must then wait until an admin admits it, which also starts a new incarnation
-of the store (see `admission`). Meanwhile the node is simply treated as down, so a lying node cannot
-stall the cluster.
+This happens when a manager is reverted to a snapshot. `control.went_back` detects such a node, and
+stores the evidence as a *report* (`Ahead`). The node must then wait until an admin admits it (see
+`admission`). Meanwhile the node is simply treated as down, so a lying node cannot stall the
+cluster.
 
-The snapshot may be in an older store format, because reverting is a way to undo an upgrade. So the
-reports are stored as `NameRecord`s, which exist in every format. Source: ADR 0034.
+Reports are stored as `NameRecord`s, because that record type exists in every store format. The
+format may be old, since reverting to a snapshot is a way to undo an upgrade. Source: ADR 0034.
 """
 
 from enum import StrEnum
@@ -38,31 +38,31 @@ class Evidence(StrEnum):
 
 
 class Ahead(msgspec.Struct, frozen=True):
-    """A node's latest report that it has seen writes which the store lacks."""
+    """The report about a node that is ahead: it has seen writes that the store lacks."""
 
     evidence: Evidence
     incarnation: str
     """The incarnation of the store that lost the writes."""
     shared_until_s: float
-    """A time shortly before the node's last recorded connection, and so before any lost write.
+    """The time up to which the node and the store are known to share the same history.
 
-    A secret version created up to this time has the same value on the node and in the store.
+    It is shortly before the node's last recorded connection. A secret version created by then has
+    the same value on the node and in the store.
     """
     first_version: int = 0
-    """A copy of the cluster's `first_version`, made when the node is admitted; 0 until then.
+    """The cluster's `first_version` when the node was admitted, or 0 while the node waits.
 
-    After writes were lost, new secret versions are numbered from `first_version`, which is above
-    all lost numbers. From that number on, the node and the store mean the same value by the same
-    number.
+    A lower version number may have been used twice: before the revert and after it. From this
+    number on, each version has the same value on the node and in the store.
     """
     admitted_at: float = 0.0
 
 
 class Revert(msgspec.Struct, frozen=True):
-    """A stored note that the store was reverted to a snapshot.
+    """A stored note which says that the store was reverted to a snapshot.
 
-    `incarnation` is the incarnation that was started in response. `former_first_version` is the
-    number at which the previous incarnation began numbering new secret versions.
+    `incarnation` is the new incarnation, which was started because of the revert.
+    `former_first_version` is the first secret version number of the incarnation before it.
     """
 
     incarnation: str
@@ -70,16 +70,16 @@ class Revert(msgspec.Struct, frozen=True):
 
 
 def get_report(view: View, node_id: str) -> Ahead | None:
-    """Return a node's latest report that the store has lost writes, or None.
+    """Return the stored evidence that a node was ahead of the store, or None if there is none.
 
-    The report is returned even if the node has been admitted since.
+    Only the latest report is stored. It remains after the node has been admitted.
     """
     stored = view.names.get_intact(_report_id(node_id))
     return None if stored is None else msgspec.json.decode(stored.record.owner, type=Ahead)
 
 
 def get_open_report(view: View, node: NodeRecord) -> Ahead | None:
-    """Return a node's report of lost writes if the node still awaits admission, or else None."""
+    """Return the report about `node` if the node is ahead and not yet admitted, or else None."""
     report = get_report(view, node.id) if node.waits else None
     return report if report is not None and not report.first_version else None
 
@@ -87,9 +87,9 @@ def get_open_report(view: View, node: NodeRecord) -> Ahead | None:
 def needs_incarnation(view: View, node: NodeRecord) -> bool:
     """Return whether admitting `node` must start a new incarnation of the store.
 
-    It must if the node has reported lost writes, and no new incarnation has been started for that
-    loss yet. A new incarnation makes version numbers skip ahead. Until then, the store can reuse a
-    lost version's number for a different value.
+    It must if the node has seen writes that are missing from the current incarnation. The new
+    incarnation skips the numbers of all lost versions, so that they are not reused for other
+    values.
     """
     report = get_open_report(view, node)
     return report is not None and report.incarnation == str(
@@ -103,9 +103,9 @@ def is_revert_reported(view: View) -> bool:
 
 
 def get_revert(view: View) -> Revert | None:
-    """Return the note about the store's last revert to a snapshot, or None.
+    """Return the note about the revert that led to the store's current incarnation.
 
-    The result is also None if a later event, such as a restore, has started another incarnation.
+    Returns None if the incarnation began in another way, such as a restore.
     """
     stored = view.names.get_intact(_REVERT_ID)
     revert = None if stored is None else msgspec.json.decode(stored.record.owner, type=Revert)
@@ -127,10 +127,10 @@ def may_differ(view: View, node_id: str, version: SecretVersion) -> bool:
 
 
 def predates_admission(view: View, node_id: str, version: SecretVersion) -> bool:
-    """Return whether `version` was created before a node that was ahead was admitted.
+    """Return whether `version` is older than the admission of a node that was ahead.
 
-    If so, whoever created `version` might not have known that the node has versions missing from
-    the store. Returns False for a node that has never been ahead of the store.
+    If so, whoever created `version` might not have known about the node's lost versions. The result
+    is True while the node still waits, and False if the node has never been ahead.
     """
     report = get_report(view, node_id)
     return report is not None and (
@@ -147,7 +147,7 @@ def explain_report(name: str) -> str:
 
 
 def write_report(view: View, node_id: str, report: Ahead) -> Step:
-    """Return the write step that stores a node's report that the store has lost writes."""
+    """Return the write step for saving `report`, the evidence that a node is ahead."""
     return _write(view, _report_id(node_id), report)
 
 
@@ -157,7 +157,7 @@ def write_revert(view: View, revert: Revert) -> Step:
 
 
 def drop_report(view: View, node_id: str) -> list[Step]:
-    """Return the write steps that delete an evicted node's report of lost writes, if any."""
+    """Return write steps to delete the report about a node, if any. Used when evicting it."""
     stored = view.names.get(_report_id(node_id))
     return [] if stored is None else [Remove(stored)]
 

@@ -1,13 +1,14 @@
-"""Decides which work must wait because a restore or quorum recovery may have lost writes. Pure.
+"""Decides which work must wait after a restore or quorum recovery. Pure.
 
-A node is *awaited* until it has been admitted, and has then either connected or missed the grace
-period for connecting. The files on an awaited node are unknown. So the node keeps its tasks, and
-the versions of its secrets are neither replaced nor revoked automatically.
+The store's latest writes may be missing, so it does not know which files the nodes have. Each node
+is therefore *awaited*: it must be admitted, and then reconnect. An admitted node is awaited only
+for a grace period. An awaited node keeps its tasks, and its secrets are neither rotated nor revoked
+automatically.
 
-A restore also *pauses* automatic work, such as scheduled rotations, and all hook calls. The
-restored cluster may be only a test copy (a *drill*), and its hooks would change passwords that the
-real cluster still uses. The pause ends when the nodes in the backup have connected to the restored
-cluster, or when an operator ends it. Source: docs/how-to/backup.md#restore.
+A restore also *pauses* all hook calls, and automatic work such as scheduled rotations. The restored
+cluster may be only a test copy (a *drill*). Its hooks would then change passwords that the real
+cluster still uses. The pause ends when the nodes in the backup have connected to the restored
+cluster. An operator can end it sooner. Source: docs/how-to/backup.md#restore.
 """
 
 from typing import Final
@@ -30,16 +31,15 @@ The record's `owner` field holds the time of the restore, in Unix seconds. A `Na
 because this record type exists in every store format.
 """
 DISCARDED: Final = ServiceId("a" * 26)
-"""The placeholder service id in the receipt for a discarded lost version.
+"""A dummy service id. In a receipt, it means that an operator discarded a lost version.
 
-A version on a node counts as lost while the store has no receipt for it. When an operator discards
-the version, a receipt with this id is written, and the node then deletes the file.
+A version on a node counts as lost only while the store has no receipt for it. So writing this
+receipt makes the node delete the file.
 """
 REPORTED: Final = ServiceId("b" + "a" * 25)
-"""The placeholder service id in a receipt that was reconstructed from a node's report.
+"""A dummy service id. It marks a receipt that is based only on what a node has reported.
 
-When a node is evicted, such a receipt is stored for each version that the node has but a restored
-backup lacks.
+When a node is evicted, such a receipt is stored for each of the node's lost versions.
 """
 
 _PAUSED: Final = "rotations are paused after a restore; see `strongroom backup lost`"
@@ -57,13 +57,13 @@ def is_copy(view: View) -> bool:
 
 
 def after_lost(view: View, now_s: float) -> int:
-    """Return a version number that is higher than those of all versions lost in a restore.
+    """Return a version number that is higher than that of any version, even a lost version.
 
     Numbers must not be reused: a node that has a lost version 3 would not fetch a new version 3.
 
-    The lost numbers are unknown, but a secret is assumed to get at most one version per second. So
-    the cluster's age in seconds is added to the next unused number. As a result, restoring the same
-    backup twice also gives two different numbers.
+    The lost numbers are unknown, so the result skips one number for each second of the cluster's
+    age. This assumes that no secret gets more than one version per second. Two restores of the same
+    backup get different results.
     """
     cluster = view.cluster.rows[CLUSTER_ID].record
     known = max((stored.record.next_number for stored in view.secrets.values()), default=1)
@@ -91,10 +91,10 @@ def is_new_version(view: View, version: secrets.SecretVersion) -> bool:
 
 
 def is_replaced(view: View, secret: secrets.SecretRecord, lost_number: int) -> bool:
-    """Return whether a rotation has superseded a version that was lost in a restore.
+    """Return whether `secret` has been rotated since version `lost_number` was lost.
 
-    `lost_number` is the lost version's number. A rotation after the restore always produces a
-    higher number, so it can be recognised even after a second restore.
+    This works even after a second restore, because new versions always get higher numbers than lost
+    versions.
     """
     return is_new_version(view, secret.primary) or secret.primary.number > lost_number
 
@@ -104,8 +104,8 @@ def is_awaited(view: View, node_id: str) -> bool:
 
     It waits for the node to be admitted, and then to reconnect.
 
-    The cluster does not wait for a node that was suspended because of its own claim that writes
-    were lost (see `nodes_ahead`). Otherwise any node could stall the cluster by lying.
+    A node that merely says it has newer data than the store is not awaited (see `nodes_ahead`).
+    Otherwise any node could stall the cluster by lying.
     """
     node = view.nodes.get_intact(node_id)
     if node is None or node.record.revoked_at is not None or get_open_report(view, node.record):
@@ -159,8 +159,8 @@ def may_be_drill(view: View) -> bool:
 def may_resume(view: View) -> bool:
     """Return whether rotations may resume after a restore has paused them.
 
-    They may resume once every node in the backup has reconnected or been removed, and at least one
-    of those nodes was admitted.
+    They may resume once no node is awaited any more. At least one node from the backup must also
+    have been admitted, which shows that the restore is not just a test.
     """
     return is_paused(view) and not may_be_drill(view) and not has_awaited_nodes(view)
 

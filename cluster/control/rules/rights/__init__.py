@@ -5,7 +5,7 @@ the admin who granted them, and restoring a backup can bring back revoked rights
 guard against all three problems.
 
     write_checks            the checks on every write of an operator; begin here
-    closed_projects         keeps other teams' objects out of a project
+    closed_projects         who may add objects to a closed project
     reserved_labels         who may set a label that nodes are reserved for
     remaining_reach         what a team can still access after it has lost a grant
     right_changes           the audit log's description of a change of rights

@@ -1,7 +1,8 @@
-"""Prevents other teams from adding objects to a project that is marked as closed. Pure.
+"""Stops deployers from adding objects to a closed project that they do not control. Pure.
 
-Only deployers need this check, because they may otherwise add any label to their own objects,
-including a project's label. Operators with the role `member` can set only labels that they control.
+An object joins a project by getting the project's label. A deployer can normally put any label on
+their own objects, and so could join any project. Operators with the role `member` need no such
+check, because they can set only labels that they control.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,10 +16,12 @@ from strongroom.cluster.store.view import View
 
 
 def check_projects_open(view: View, principal: Principal, steps: Sequence[Step]) -> list[Require]:
-    """Raise PermissionDenied if a deployer adds an object to another team's closed project.
+    """Raise PermissionDenied if a deployer adds an object to a closed project.
 
-    `steps` is the deployer's planned write. An object joins a project by getting its label. Returns
-    extra steps, which abort the write if an admin closes such a project meanwhile.
+    Projects whose label the deployer controls are exempt. `steps` is the deployer's planned write.
+
+    Returns conditions to add to the write. They make it fail if an admin closes an affected project
+    before the commit.
     """
     if principal.role is not Role.DEPLOYER:
         return []

@@ -55,8 +55,8 @@ class _Creation(NamedTuple):
     command: tuple[str, ...]
     """The arguments of the `strongroom` command that removes this object.
 
-    This is empty for an operator who is already removed or suspended. Such an entry exists only so
-    that the search reaches the objects created by that operator.
+    This is empty if the object is an operator who is already removed or suspended. That operator
+    needs no removal, but the objects that they created must still be found.
     """
 
 
@@ -77,11 +77,12 @@ def describe_origin(view: View, created_by: str, created_at: float = 0.0) -> str
 def choose_creator(view: View, created_by: str, through: str = "") -> str:
     """Return whom to record as the creator of a new object: `created_by`, or "" for nobody.
 
-    Suppose that Bob created a join token and was removed, and that an admin then accepted the
-    token. Nodes that join with it should not be listed as Bob's leftovers, so they get no creator.
-    For this check, `through` names the token or identity provider that was used.
+    `through` is the id of the token or identity provider that was used to create the object. If
+    that is an accepted leftover, the result is "". For example, Bob creates a join token and is
+    removed, and an admin accepts the token. Nodes that join with it later must not become Bob's
+    leftovers.
 
-    Store formats before 3 cannot record a creator, so with them the result is always "".
+    Before format 3, the store cannot record a creator, so the result is always "".
     """
     departure = view.departures.get_intact(get_operator_name(created_by))
     is_accepted = departure is not None and through in departure.record.accepted
@@ -110,10 +111,10 @@ def write_departure(view: View, departure: members.DepartureRecord) -> list[Step
 
 
 def retain_departure(view: View, name: str, now_s: float) -> list[Step]:
-    """Return write steps to preserve the fact that the operator `name` was removed.
+    """Return write steps to remember that the operator `name` was removed.
 
-    Use this before giving the name to a new operator, whose record overwrites the old record.
-    Otherwise the removal could be forgotten, and the old operator's leftovers would no longer be
+    Use this before the removed operator's record is overwritten, as when their name is reused. That
+    record may be the only trace of the removal. Without it, their leftovers would no longer be
     listed.
     """
     departure = get_departure(view, name)
@@ -151,11 +152,12 @@ def find_leftovers(
 ) -> list[Leftover]:
     """Return the leftovers of one removed operator, each with a command that removes it.
 
-    `departure` is the record of the removal. `caller` names the operator who will run the commands.
-    If the caller's own account is a leftover, its command accepts the account instead.
+    Damaged records are skipped, because they give no access.
 
-    `creators` maps an operator's name to whoever added that operator, for old records that lack
-    this information. Damaged records are skipped, because they give no access.
+    - `departure` is the record of the operator's removal.
+    - `caller` names the operator who will run the commands. Nobody is told to remove their own
+      account: if it is a leftover, the command accepts it instead.
+    - `creators` says who added each operator, for old records that lack this information.
     """
     by_operator = _group_by_operator(view, now_s, creators or {})
     return _order_for_removal(
@@ -168,9 +170,10 @@ def find_leftovers(
 
 
 def find_unknown_origins(view: View, removed: members.OperatorRecord) -> list[str]:
-    """Return the names of operators who may or may not have been added by a removed admin.
+    """Return the names of the operators whom the admin in `removed` might have added.
 
-    These operators are newer than the admin in `removed`, and their creator was not recorded.
+    These operators are newer than the admin, and the store did not record who added them. The list
+    is empty if `removed` was not an admin.
     """
     if removed.role is not members.OperatorRole.ADMIN:
         return []
@@ -187,8 +190,8 @@ def find_unknown_origins(view: View, removed: members.OperatorRecord) -> list[st
 def is_retained_token(view: View, token: members.JoinTokenRecord) -> bool:
     """Return whether a used token must stay in the store as evidence.
 
-    A token stays if it gave an existing operator a new certificate. Whoever created such a token
-    could have used it to take over that operator's account.
+    A token stays if it gave a new certificate to an operator who already existed. The token's
+    creator could have used it to take over that account.
     """
     return not token.uses_left and _enrols_again(view, token)
 
@@ -254,13 +257,14 @@ def _collect_leftovers(
 
 
 def _is_from_before(view: View, creation: _Creation, departure: members.DepartureRecord) -> bool:
-    """Return whether an object dates from before a removed operator's name was reused.
+    """Return whether an object was created by a removed operator, not by a later namesake.
 
-    Objects record their creator only by name, so later objects belong to the new operator.
+    Objects record their creator only by name, and a name can be reused. All objects from before the
+    reuse belong to the removed operator. That includes objects created after the removal, such as a
+    node that joined with the operator's token.
 
-    An object can appear after the removal and still count. For example, a node may join with a
-    token that the removed operator created. Unlock keys are the exception: they count only if they
-    predate the removal.
+    An unlock key cannot be created in that indirect way, so it counts only if it predates the
+    removal.
     """
     if creation.created_at <= departure.removed_at:
         return True
