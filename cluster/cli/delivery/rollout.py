@@ -234,9 +234,9 @@ After this time, a warning says that they may still use the old value.
 """
 _NAMED: Final = 10
 _WAITING: Final = frozenset({"pending", "gone"})
-"""The task states that are printed only if a task changes to them from another state.
+"""The task states that are not printed when a task is first seen.
 
-A task that is already in such a state at the first poll is not worth a line of output.
+Such a task has made no progress yet. A later change to one of these states is printed.
 """
 
 
@@ -265,9 +265,9 @@ def follow(
 ) -> ExitCode:
     """Wait for the rollout of a change, print the result, and return the exit code.
 
-    `what` names the change in messages, such as "version 3". `wanted` is the state in which the
-    rollout should end: "finished", or "rolled_back" for a rollback. If a service was changed, pass
-    its name as `service`. The user is then told if its tasks have no node to run on.
+    - `what` names the change in messages, such as "version 3".
+    - `wanted` is the final state that counts as success. A rollback passes "rolled_back".
+    - `service` names the changed service, if any. It is used to warn about tasks that have no node.
     """
     if args.detach or change.rollout is None:
         return _report(args, change, None, f"{what} is stored; not waiting for nodes")
@@ -378,10 +378,10 @@ class _Watch:
         return tasks.get("waiting") or ""
 
     def _limit_s(self, progress: api.RolloutProgress | None) -> float:
-        """Return the timeout for waiting for the rollout, in seconds.
+        """Return how many seconds to wait for the rollout.
 
-        A staged rollout always ends by itself, so its timeout is infinite unless `--timeout` is
-        given.
+        A rollout with an update policy always ends by itself. So there is no limit for it, unless
+        `--timeout` is given.
         """
         stepwise = progress is not None and bool(progress.get("policy"))
         return math.inf if stepwise and self._has_default_timeout else self._timeout_s
@@ -457,10 +457,10 @@ def _describe_success(progress: api.RolloutProgress, what: str) -> str:
 def _report_stop(
     args: Namespace, change: Change, progress: api.RolloutProgress, what: str, wanted: str
 ) -> ExitCode:
-    """Report a rollout that stopped without full success, and return the exit code.
+    """Print why a rollout did not fully succeed, and return the exit code.
 
-    The rollout may be paused or rolled back, or may have missed some nodes. `what` names the
-    change, such as "version 3". `wanted` is the state in which the rollout should have ended.
+    For example, the rollout was paused. `what` names the change, such as "version 3". `wanted` is
+    the final state that counts as success.
     """
     reason, rollout = progress.get("reason"), change.rollout
     if reason and is_for_people(args):

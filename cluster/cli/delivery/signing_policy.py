@@ -52,13 +52,13 @@ def policy_for_new(args: Namespace, kind: str, preview: ApiRequest[object]) -> I
 
 
 def agree_to_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> bool:
-    """Show the effects of changing a signing policy, and ask for confirmation if required.
+    """Show the effects of a signing policy change, and return whether to apply it.
 
-    `kind` is "service" or "secret". `has_other_changes` is true if the command also changes
-    something else, in which case `--dry-run` is refused.
+    `kind` is "service" or "secret". If containers would lose files, the operator must confirm.
+    Declining raises InvalidRequest.
 
-    Returns whether to apply the change, which is False for `--dry-run`. Raises InvalidRequest if
-    the operator declines.
+    With `--dry-run`, the result is False. A dry run covers only the policy, so it is refused if
+    `has_other_changes` is true.
     """
     if args.dry_run and has_other_changes:
         raise InvalidRequest("--dry-run goes only with --signed-by and --signed-by-rm")
@@ -101,10 +101,10 @@ def _fetch_impact(args: Namespace, kind: str) -> tuple[api.SigningPolicy, list[s
 
 
 def update_policy(args: Namespace, kind: str, *, has_other_changes: bool) -> ExitCode | None:
-    """Apply `--signed-by` and `--signed-by-rm` to the signing policy of a service or secret.
+    """Apply `--signed-by` and `--signed-by-rm` to a signing policy, and return the exit code.
 
-    `kind` is "service" or "secret". `has_other_changes` is true if the command also has other flags
-    to apply. The result is then None; otherwise it is the exit code.
+    `kind` is "service" or "secret". If `has_other_changes` is true, the command is not finished
+    yet, so the result is None.
     """
     change = api.SigningPolicyUpdate(add=args.signed_by, remove=args.signed_by_rm)
     policy = connect(args).send(api.update_signing_policy(kind, args.name, body=change))

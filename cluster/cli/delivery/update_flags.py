@@ -119,9 +119,9 @@ def _split_line(line: str, more: Sequence[str]) -> list[str]:
 
 
 class _Typed(tuple[str]):
-    """A single argument that the user typed as plain text, instead of as a JSON list.
+    """Marks an argument that the user typed as plain text, not as a JSON list.
 
-    `command_of` checks for this class, because it refuses a plain program name with spaces.
+    `command_of` needs to know this: it allows spaces in a program's name only in a JSON list.
     """
 
     __slots__ = ()
@@ -143,9 +143,9 @@ def command_word(text: str) -> tuple[str, ...]:
 
 
 def has_step_flags(args: Namespace) -> bool:
-    """Return whether a flag for a staged rollout was given, such as `--canary`.
+    """Return whether any update policy flag, such as `--canary`, was given.
 
-    `--on-failure` does not count.
+    `--on-failure` and the `--update-*` forms of the flags do not count.
     """
     return any(getattr(args, name) is not None for name in _POLICY)
 

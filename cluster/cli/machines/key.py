@@ -349,10 +349,8 @@ def _report(
 ) -> None:
     """Wait briefly for the managers to apply an unlock key change, and print the result.
 
-    `line` is the success message. Managers that have not applied the change yet are listed.
-
-    Pass `leaver=True` if a key was removed or replaced, as when its holder leaves the company. The
-    output then says what the old key can still decrypt.
+    `line` is the success message. `leaver` means that an old key was withdrawn, for example because
+    its holder left. The output then says what that key can still decrypt.
     """
     output.show_progress("waiting for the managers")
     found: api.UnlockKeyList | None
@@ -384,11 +382,10 @@ def _report(
 
 
 def _warn_of_self_unlocking(keys: api.UnlockKeyList | None, *, was_removed: bool) -> None:
-    """Warn about managers that unlock themselves with a key that may no longer be valid.
+    """Warn about managers that unlock themselves with a key that is no longer valid.
 
-    Such a manager would stay locked after its next start. For some managers, it is not known which
-    key they use. They cause a warning only if `was_removed` is true, which means that this command
-    has just removed a key.
+    Such a manager would stay locked after its next start. If this command has removed a key
+    (`was_removed`), also warn about managers whose key is unknown.
     """
     for manager in keys.get("self_unlocking", ()) if keys else ():
         name, then = manager.get("manager"), "its next start stays locked; give it a valid key"

@@ -13,10 +13,9 @@ from strongroom.cluster.protocol.api import tokens
 from strongroom.cluster.protocol.api.nodes import inspect_node
 
 CALL_WAIT_S: Final = 15.0
-"""The timeout for each of the two waits of `node admit`.
+"""How long `node admit` waits for all the agents to contact a manager.
 
-The command waits first for the agents to contact a manager, and then for them to open sessions.
-Each timeout covers all the nodes together.
+The same timeout then applies again, while the agents open their sessions.
 """
 _POLL_S: Final = 0.2
 

@@ -138,8 +138,7 @@ def _print(status: api.ClusterSummary) -> None:
 def _print_unlocking(managers: Sequence[tuple[str | None, Unlocking | None]]) -> None:
     """Print a table of how each manager is unlocked, and how safe that method is.
 
-    The table has a column for each of three threats: a stolen disk, a stolen machine, and root.
-    Each item of `managers` is a pair of a manager's name and its unlock method.
+    `managers` holds (name, unlock method) pairs.
     """
     rows = [
         [

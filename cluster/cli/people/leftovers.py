@@ -43,10 +43,10 @@ def add_leftover_verbs(verbs: Verbs) -> None:
 
 
 def print_leftovers(args: Namespace, name: str, leftovers: "Sequence[Leftover]", more: int) -> None:
-    """Print the things that a removed operator created and that still give access.
+    """Print a removed operator's leftovers, each with the command that deletes it.
 
-    Each such "leftover" is shown with the command that deletes it. `name` is the operator's name.
-    `more` is the number of further leftovers that did not fit in `leftovers`.
+    `name` is the operator's name. If the list was cut short, `more` is the number of omitted
+    entries.
     """
     from strongroom.cluster.cli.backups.backup_rights import print_rights
 

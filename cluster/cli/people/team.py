@@ -164,11 +164,11 @@ def _get_levels(team: api.Team) -> _Levels:
 def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, list[str]]:
     """Return the access levels that the flags of `team update` ask for, and any warnings.
 
-    `present` holds the team's current levels. An entry that should be removed gets the level
-    "none". If the team has no such entry, a warning is returned.
+    `present` holds the team's current levels. A removal is returned as the level "none". Removing
+    something that the team does not have causes a warning.
 
-    `--no-group a:b` is ambiguous, because names may contain colons. If a group is named `a:b`, that
-    group is removed. Otherwise `a` is taken as the name, and `b` as the level.
+    Names may contain colons. So `--no-group a:b` is read as NAME:LEVEL only if no group is named
+    `a:b`.
     """
     wanted: _Wanted = {}
     unmatched = []
@@ -192,10 +192,9 @@ def _read_changes(args: Namespace, present: _Levels | None) -> tuple[_Wanted, li
 
 
 def _named_levels(wanted: _Wanted, team: _Levels) -> _Levels:
-    """Return the access levels of only the members, groups and grants that the user named.
+    """Return the entries of `team` that the user named on the command line (`wanted`).
 
-    `team` holds all of the team's levels, and `wanted` holds the entries from the command line. The
-    command does not report other entries, because someone else may have changed them.
+    The command reports only these entries, because someone else may have changed the rest.
     """
     return {
         kind: {name: level for name, level in levels.items() if name in wanted[kind]}

@@ -151,10 +151,8 @@ def schedule_new(
 ) -> output.ExitCode:
     """Set the rotation schedule of a secret that was just created.
 
-    `created` is the manager's response to the creation.
-
-    If the first value was generated, the third party (such as a database) does not know it. So if
-    the secret has a hook, it is rotated at once, and the hook sets a new password there.
+    A secret with a hook and a generated value is also rotated at once. The third party does not
+    know the first value, and only a rotation runs the hook.
     """
     line = f"secret {args.name} created, version 1"
     try:
@@ -228,9 +226,8 @@ def warn_if_exposed(response: api.PrimarySet) -> None:
 def warn_of_hook(response: api.SecretRotated) -> None:
     """Warn if a new value that the operator supplied by hand might not take effect.
 
-    One warning says that the secret's hook was not run, so the third party still expects the old
-    password. Another says that the application reads the value only once, and will not notice the
-    change.
+    No hook runs for such a value, so the third party may still expect the old password. Also, an
+    application that reads the secret only once will miss the change.
     """
     for line in (*cautions.of_skipped_hook(response), *cautions.of_read_once(response)):
         output.warn(line)

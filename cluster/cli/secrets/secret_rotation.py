@@ -1,9 +1,8 @@
 """Rotates a secret to a generated value, waits for the rotation, and reports the result.
 
 Implements `strongroom secret rotate --generate`, `secret rotate --give-up` and `secret rotation`. A
-rotation is stored before the wait starts, so the rotation continues after a timeout. If the
-requested rotation is queued behind an earlier rotation, the command reports only the result of the
-requested rotation.
+rotation continues even if the command times out. It may be queued behind an earlier rotation, whose
+result the command does not report.
 """
 
 import time
@@ -43,8 +42,7 @@ def start(
 ) -> ExitCode:
     """Start rotating a secret, and wait until the new version is delivered.
 
-    If the same command has just created the secret, `created` is the manager's response to that
-    request, and is included in the JSON output.
+    `secret create` passes its own result as `created`, to have it included in the JSON output.
     """
     started = connection.send(api.start_rotation(args.name, body=body))
     for caution in (*cautions.of_read_once(started), *cautions.of_lockouts(started)):
@@ -103,11 +101,10 @@ def show(args: Namespace) -> int:
 def warn_of_owed(
     args: Namespace, owed: Sequence[int] | None, former_hooks: Sequence[str] | None = None
 ) -> None:
-    """Warn about passwords that still work because their revocation is outstanding.
+    """Warn about passwords that still work because they have not been revoked yet.
 
-    `owed` holds the numbers of the versions that have yet to be revoked. `former_hooks` names hooks
-    that the secret no longer uses. The system behind such a hook gets no new password, and still
-    accepts the last password that it got.
+    `owed` holds their version numbers. `former_hooks` names hooks that were removed from the
+    secret. The third party of such a hook still accepts its last password.
     """
     if owed:
         warn(f"version {cell(owed)} must still be revoked; {_advise_inspect(args)}")
@@ -162,8 +159,8 @@ def _is_waiting_for_tasks(
 ) -> bool:
     """Return whether a secret's rotation is waiting for tasks to switch to the new version.
 
-    This happens while programs restart, or while a rollout proceeds in groups. The command can then
-    extend its timeout without risk of waiting forever, because the managers limit both waits.
+    For example, programs are restarting. The managers limit this wait, so the command can safely
+    extend its own timeout.
     """
     own = rotation = rotation_report.own_rotation(progress, started)
     if own is None and started.get("step") != "retire":
@@ -195,13 +192,13 @@ def _revocation_fields(progress: api.RotationStatus | None) -> api.RotationBackl
 
 
 def _waits_for_rollout(args: Namespace, connection: Connection, rotation: api.Rotation) -> bool:
-    """Return whether the command should switch from watching a rotation to its rollout.
+    """Return whether to report on a rotation's rollout instead of on the rotation itself.
 
-    This applies only if the rotation has not succeeded yet, and the rollout has an update policy.
-    The result is then True in two cases:
+    A rollout with an update policy can hold up a rotation, and then explains the delay best. So the
+    result is True if such a rollout has stopped early, for example because it was paused.
 
-    - The rollout has stopped early, for example because it was paused.
-    - The rollout is still running, the secret has no hook, and `--timeout` was not given.
+    It is also True while such a rollout is running, unless the command has waited enough already.
+    That is the case with `--timeout`, and for a secret with a hook (see `_is_waiting_for_tasks`).
     """
     has_succeeded = rotation.get("settled") is True and rotation.get("step") != "failed"
     if has_succeeded or (found := _fetch_rollout(connection, rotation)) is None:

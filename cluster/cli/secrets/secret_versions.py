@@ -1,9 +1,8 @@
 """`strongroom secret versions`, `rollback`, `update` and `prune`: manage existing versions.
 
-`secret update` may need several requests, because the API changes a secret's settings, rotation
-schedule and restrictions separately. If a later request were refused, the update would be only
-partly applied. So the command first has the manager validate the whole update in a *preview*
-request. Settings for which no flag is given stay unchanged.
+`secret update` may need several API requests, so it could fail halfway. To avoid that, it first has
+the manager validate the update in a *preview* request. Settings for which no flag is given stay
+unchanged.
 """
 
 import argparse
@@ -162,13 +161,10 @@ def _roll_back(args: Namespace) -> int:
 
 
 def _validate_settings(args: Namespace) -> bool:
-    """Validate the settings given to `secret update`, and return whether any were given.
+    """Return whether `secret update` changes anything besides confinement and signing policy.
 
-    Settings are flags such as `--overlap` and `--rotate-every`, but not `--confine` or
-    `--signed-by`.
-
-    An update that needs several requests could fail halfway. So for such an update, the manager is
-    asked to check the settings first, and its error is raised if they are invalid.
+    If the update takes several requests, the manager also validates these changes now, so that the
+    update does not fail halfway. Raises the manager's error if they are invalid.
     """
     from strongroom.cluster.protocol.api.previews import SecretPlan, preview_secret
 
