@@ -7,8 +7,8 @@ missed a Delta, it sends Resync and gets a Snapshot.
 
 The order of fields is part of the wire format. `FORMAT` is the format's version, and Hello lists
 the versions that the agent supports. A *capability* is the name of a feature that older releases
-lack. Each side lists its capabilities in Hello or Welcome, and gets a newer type of message only if
-it has the capability. Reference: docs/reference/formats.md#session.
+lack. The agent lists its capabilities in Hello, and the manager in Welcome. A newer type of message
+is sent only to a peer that listed it. Reference: docs/reference/formats.md#session.
 """
 
 from enum import StrEnum
@@ -32,42 +32,39 @@ KEY_TARGET: Final = "tls.key"
 CERTIFICATE_TARGETS: Final = ("tls.crt", KEY_TARGET, "ca.crt")
 """The file names of a service's certificate chain, private key and trusted CA certificates."""
 CLOCK_DIFFERS: Final = "clock_differs"
-"""The error code in ServiceCertificateRefused if the node's and manager's clocks differ.
+"""The code in ServiceCertificateRefused if the node's clock differs from the manager's.
 
-The certificate's dates would not meet the conditions in `ServiceSigningRequest.fit`.
+To the node, a new certificate would seem not yet valid, or too old.
 """
 NOT_ASKED: Final = "not asked: "
 """The prefix of `HealthReport.detail` when the node is not allowed to run the health check."""
 REQUEST_IDS: Final = 128
-"""The maximum number of API request ids that a Snapshot or Delta carries for the agent's log."""
+"""The maximum number of API request ids in a Snapshot or Delta. The agent logs these ids."""
 PARTS: Final = "parts"
 """The capability to receive a large message in several parts.
 
-An agent with this capability accepts ManifestPart messages. A manager accepts Held messages.
+Parts sent to an agent are ManifestPart messages. Parts sent to a manager are Held messages.
 """
 SIGNED_IMAGES: Final = "signed-images"
 """The capability that an agent announces if it enforces image signing policies."""
 ENGINE_REPORTS: Final = "engine-reports"
 """The capability that a manager announces if it accepts EngineReport messages."""
 INVENTORY: Final = "inventory"
-"""The capability that an agent announces if it can protect its files after a restore.
+"""The capability of an agent to preserve the versions that a restored backup lacks.
 
-Such an agent lists its files when it gets an InventoryRequest. It also keeps the versions that the
-backup lacks, as `ServiceAssignment.retained` instructs.
+Such an agent responds to InventoryRequest, and obeys `ServiceAssignment.retained`.
 """
 USE: Final = "use"
-"""The capability to report whether programs still use a service's files.
+"""The capability to exchange UseRequest and UseReport, about which files are still in use.
 
-An agent with this capability responds to UseRequest, and a manager accepts UseReport. Such an agent
-can also keep the files of a task that moved to another node (`ServiceAssignment.kept`).
+An agent with this capability also obeys `ServiceAssignment.kept`.
 """
 MAJORITY: Final = "majority"
 """The capability for MajorityState messages, which tell an agent if its manager has a quorum."""
 NOTICES: Final = "notices"
-"""The capability of a manager to tell progress notices from failures.
+"""The capability of a manager to recognise progress texts in `OnChangeResult.error`.
 
-An agent sends both in `OnChangeResult.error`. An older manager would treat even a notice about a
-restart in progress as a failure.
+An older manager treats any text there as a failure, even if a restart is merely under way.
 """
 MAX_INVENTORY_PARTS: Final = 128
 """The maximum number of Inventory messages in response to one InventoryRequest."""
@@ -81,10 +78,10 @@ DEFERRED: Final = -1
 The service's real files and settings follow in a later Delta.
 """
 RETAINED: Final = -2
-"""A special `spec_number`, which tells the agent to retain a service's files after a restore.
+"""A special `spec_number`, which tells the agent to keep a service's files after a restore.
 
-In the restored backup, the service does not run on this node, so its files would normally be
-removed. But some of the files have versions that the backup lacks.
+The restored store does not assign the service to this node. But the files contain versions that the
+backup lacks, so deleting them could lose the last copy.
 """
 FORMER_TASK: Final = -3
 """A special `spec_number`: the service's task moved elsewhere while this node was down."""
@@ -114,9 +111,9 @@ class Inserted(msgspec.Struct, frozen=True, array_like=True):
     version: int
     wipe_on_lease_loss: bool
     lease_s: float | None
-    """The lease duration of the inserted secret or config; see `FileSpec.lease_s`.
+    """The lease duration of this value; see `FileSpec.lease_s`.
 
-    The rendered file expires as soon as the lease of any inserted value expires.
+    If a template has several values, the shortest lease applies to the whole rendered file.
     """
     config: bool = False
     """True if `name` refers to a config, false if it refers to a secret."""
@@ -174,11 +171,11 @@ class TeamSignatures(msgspec.Struct, frozen=True, array_like=True):
     withdrawn: tuple[str, ...] = ()
     """The digests of the images for which all of the team's signatures were withdrawn."""
     is_complete: bool = False
-    """Whether the manager is sure that none of the team's signatures have been lost.
+    """Whether the manager is sure that it knows all of the team's signatures.
 
-    The field is false if a restore or a damaged record may have lost signatures since the team was
-    added to the policy. An image in neither `signed` nor `withdrawn` might then have been signed.
-    So the agent lets running containers with that image keep their files.
+    A restore or a damaged record can lose signatures. The field is false if that may have happened
+    since the team entered the policy. A missing signature then proves nothing, so it does not cost
+    a running container its files.
     """
 
 
@@ -195,17 +192,17 @@ class SigningPolicy(msgspec.Struct, frozen=True, array_like=True):
     If this is set, no new container gets files, but running containers keep their files.
     """
     incarnation: str = ""
-    """The random id of the store incarnation from which the manager read this policy.
+    """The random id of the store incarnation that this policy came from.
 
-    The agent reports the id back after a restore, which may have lost the policy.
+    A restore can lose the policy. The agent then reports its copy to a manager, with this id.
     """
 
 
 class FormerTaskVersion(msgspec.Struct, frozen=True, array_like=True):
-    """A secret version that a node may keep after the task that used it moved to another node.
+    """A secret version that a node may keep although its task has moved to another node.
 
-    The file can still expire if the node loses contact with the managers. `wipe_on_lease_loss` and
-    `lease_s` control this, and come from the service's current settings.
+    Leases still apply. The two lease fields work as in `FileSpec`, and come from the service's
+    current settings.
     """
 
     secret_id: str
@@ -234,22 +231,22 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     account: str = ""
     """The account on the node that the service runs as, instead of `uid` and `gid`."""
     own_ids: bool = False
-    """Whether `uid` and `gid` are the service's own, from the range set aside for services.
+    """Whether the cluster assigned `uid` and `gid` to this service alone.
 
-    No account on the node should have such ids. If an account does, the agent refuses to create the
-    service's mount. Other ids, such as those from older releases, may be shared with an account.
+    If so, the agent refuses to create the mount when a local account has the same ids. That account
+    could read the files. Ids from older releases are exempt: the field is false for them.
     """
     fault: str = ""
     """Why the service's files cannot be updated on the node; normally empty.
 
-    If there is a fault, the node keeps the service's existing files. Either side can set this
-    field. A manager then sends no files. The agent sets it on its own copy if it finds a problem.
+    A manager sets this field instead of sending files. The agent also sets it, on its own copy. A
+    fault alone does not remove the existing files.
     """
     templates: tuple[TemplateText, ...] = ()
-    """The source text of the service's templates.
+    """The source text of the service's templates. Managers leave this empty.
 
-    The agent sets this field only when it saves the assignment in the mount's `..manifest` file.
-    The source cannot be recovered from the mounted files, which are already rendered.
+    The agent saves the text here, in the mount's `..manifest` file, because it cannot recover the
+    source from a rendered file.
     """
     signing: SigningPolicy | None = None
     """Which container images may get the service's files. None allows any image.
@@ -266,15 +263,13 @@ class ServiceAssignment(msgspec.Struct, frozen=True, array_like=True):
     kept: tuple[FormerTaskVersion, ...] = ()
     """The secret versions that the node may keep although the service's task has moved away.
 
-    Used only if `spec_number` is `FORMER_TASK`, which means that the task moved while the node was
-    down. The agent removes the service's files of all other versions.
+    The agent removes the service's other files. Used only if `spec_number` is `FORMER_TASK`.
     """
     withheld: tuple[FileSpec, ...] | None = None
-    """The service's files, if the manager withholds them because the node has no room.
+    """The files that the manager could not send, because the node has no room for them.
 
-    The node may still have files from an earlier assignment. With this list, the agent can erase
-    the secrets that the service no longer uses. The entries have no `template`. Agents up to 0.6.0
-    ignore this field.
+    The agent needs the list to erase old secrets that the service no longer uses. The entries omit
+    `template`. Agents up to 0.6.0 ignore this field.
     """
 
 
@@ -307,9 +302,9 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     envelope_keys: tuple[EnvelopeKey, ...] = ()
     """The agent's public keys for encrypting secret values. At least one key is required."""
     knows_ids: bool = False
-    """Whether the agent honours the fields `own_ids` and `account` of a ServiceAssignment.
+    """Whether the agent can look up its machine's accounts, by id and by name.
 
-    Both fields require the agent to look up the uids and gids of its machine's accounts.
+    The fields `own_ids` and `account` of a ServiceAssignment depend on that.
     """
     renders: bool = False
     """Whether the agent renders templates; an older agent would write them unrendered."""
@@ -331,7 +326,7 @@ class Hello(msgspec.Struct, frozen=True, tag="hello"):
     The agent sends them only if the manager has the capability `PARTS`.
     """
     size_bytes: int = 0
-    """The size of each service's tmpfs, or 0 if the sizes vary, as when Docker mounts them."""
+    """The size of each service's tmpfs. It is 0 if the sizes vary, as with given volumes."""
     assignments_bytes: int = 0
     """How much memory the agent allows for all of its ServiceAssignments, or 0 if unknown.
 
@@ -386,9 +381,9 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     spec_number: int = 0
     """The `spec_number` of the ServiceAssignment that this result is about."""
     warning: str = ""
-    """A warning that this update succeeded, but that the next update of the files will fail.
+    """Why the next update of the files will fail, although this update succeeded.
 
-    The text gives the reason. Managers of release 0.1.0 ignore this field.
+    Normally empty. Managers of release 0.1.0 ignore this field.
     """
     notice: str | None = None
     """Why the service's programs do not use the new files yet, such as a pending restart.
@@ -396,11 +391,11 @@ class ServiceResult(msgspec.Struct, frozen=True, array_like=True):
     Agents up to release 0.3.0 do not send this field, so it is None.
     """
     fixed_programs: dict[str, tuple[str, ...]] = {}
-    """The programs whose secrets are fixed: they never see a rotated value.
+    """The programs that will not see a rotated value, keyed by program name.
 
-    Such a program got its secrets as environment variables, and nothing restarts it. Each key is a
-    program's name. The value names any files of the service that the program did not get as
-    variables. Agents up to 0.4.0 omit this field.
+    They have their secrets in environment variables, and nothing restarts them. Each value lists
+    the exceptions: the service's files that are not in the program's environment. Agents up to
+    0.4.0 omit this field.
     """
 
 
@@ -445,7 +440,7 @@ class HealthReport(msgspec.Struct, frozen=True, tag="health"):
 class OnChangeResult(msgspec.Struct, frozen=True, tag="on-change"):
     """An agent's report on whether a service's programs were notified of new files.
 
-    Sent only if `Welcome.on_change_results` is true. An older manager would end the session.
+    Sent only if `Welcome.on_change_results` is true, since an unknown message ends the session.
     """
 
     service_id: str
@@ -496,8 +491,8 @@ class VolumeUse(msgspec.Struct, frozen=True, array_like=True):
 class VolumeReport(msgspec.Struct, frozen=True, tag="volumes"):
     """An agent's list of the container volumes that have a service's files.
 
-    It is sent when the volumes or their containers change, but only if `Welcome.on_change_results`
-    is true. An older manager would end the session.
+    It is sent whenever the volumes or their containers change. `Welcome.on_change_results` must be
+    true, because older managers do not know this message and would end the session.
     """
 
     service_id: str
@@ -525,9 +520,9 @@ class EngineReport(msgspec.Struct, frozen=True, tag="engine"):
 
     held: tuple[BlockedContainer, ...] = ()
     cannot_start: str = ""
-    """Why the agent is unable to start blocked containers once their files arrive.
+    """Why the agent will be unable to start the blocked containers when their files arrive.
 
-    Empty if the agent is able to start them, or if it provides no container volumes.
+    Normally empty. Always empty if the agent provides no container volumes.
     """
 
 
@@ -549,10 +544,10 @@ class ProgramWithoutFiles(msgspec.Struct, frozen=True, array_like=True, order=Tr
 
 
 class UseReport(msgspec.Struct, frozen=True, tag="use"):
-    """An agent's report on whether programs use the files of the services in a UseRequest.
+    """An agent's response to a UseRequest: which services' files are still in use.
 
-    `number` is copied from the latest UseRequest, and is 0 before the first request. The agent
-    sends the report again whenever it changes, but only to a manager with the capability `USE`.
+    `number` repeats the latest request's number (0 if there was none). The agent resends the report
+    whenever it changes. The manager must have the capability `USE`.
     """
 
     number: int
@@ -567,11 +562,10 @@ class ServiceSigningRequest(msgspec.Struct, frozen=True, omit_defaults=True, tag
     service_id: str
     csr: bytes
     fit: tuple[float, float] | None = None
-    """How well the certificate's dates must fit the node's clock; None accepts any dates.
+    """The node's conditions on the certificate's dates; None accepts any dates.
 
-    The manager sets the dates by its own clock, which may differ. The first number is the current
-    Unix time on the node. The certificate must be valid at that time. The second number is the
-    largest share of the certificate's lifetime that may have passed by then, such as 0.5.
+    The manager's clock may differ from the node's. So the node sends (its Unix time, a fraction).
+    For example, `(t, 0.5)` asks for a certificate that is in the first half of its lifetime at `t`.
     """
 
 
@@ -609,10 +603,10 @@ class LeaseRequest(msgspec.Struct, frozen=True, tag="lease?"):
 
 
 class InventoryRequest(msgspec.Struct, frozen=True, tag="inventory?"):
-    """A manager's request for the list of a node's mounted files, made after a restore.
+    """Asks an agent to list its mounted files, after a restore.
 
-    It is sent before the manager accepts or refuses the session, and only to an agent with the
-    capability `INVENTORY`.
+    The manager sends this before its Welcome or Refusal. The agent must have the capability
+    `INVENTORY`.
     """
 
 
@@ -774,10 +768,10 @@ class Lease(msgspec.Struct, frozen=True, tag="lease"):
 
 
 class MajorityState(msgspec.Struct, frozen=True, tag="majority"):
-    """Tells an agent that its manager has lost or regained contact with a majority of managers.
+    """Tells an agent whether its manager is cut off from the majority of managers.
 
-    After a loss (`is_lost` is true), the agent tries the other managers, but keeps this session
-    open. When the majority is back, the agent renews its lease with a LeaseRequest.
+    If `is_lost` is true, the agent tries the other managers, but keeps this session open. If it is
+    false, the agent responds with a LeaseRequest.
     """
 
     is_lost: bool

@@ -156,19 +156,18 @@ def open_salted(key: SecretBytes, info: bytes, sealed: bytes, associated: bytes)
 def is_counted(sealed: bytes) -> bool:
     """Return whether the nonce in the message `sealed` seems to start with a counter.
 
-    A counter shows that a `Sealer` encrypted the message. Other messages then probably have the
-    same derived key, so the key is worth caching. Release 0.1.0 used a random nonce and a new key
-    for each record, so caching those keys would gain nothing.
+    If so, the message's derived key is worth caching: a `Sealer` used it, probably for many
+    messages. Release 0.1.0 instead used a random nonce and a new key for every record.
     """
     return int.from_bytes(sealed[SALT_SIZE : SALT_SIZE + _COUNT_SIZE]) < SEALS_PER_SALT
 
 
 class Sealer:
-    """Encrypts up to `SEALS_PER_SALT` messages with one AES-GCM key derived from a random salt.
+    """Encrypts up to `SEALS_PER_SALT` messages with one AES-GCM key.
 
-    Each nonce starts with a counter, so a `Sealer` never repeats a nonce. Two `Sealer` objects have
-    the same key only if their 32-byte salts collide. The rest of each nonce is random, in case a
-    running machine is cloned together with the counter.
+    The key is derived from `key` and a random 32-byte salt, so each `Sealer` has its own. Each
+    nonce starts with a counter, so no nonce repeats. Cloning a running machine would duplicate the
+    counter, so the rest of the nonce is random.
     """
 
     __slots__ = ("_cipher", "_count", "_salt")
