@@ -112,13 +112,10 @@ def _read_guesses(lab: Lab) -> set[str]:
 
 
 def _judge_place(index: int, lab: Lab, facts: Facts) -> Iterator[str]:
-    """Check that the learner found one of the passwords; yield a message if not.
+    """Yield a message unless the learner found the password hidden in `_PLACES[index]`.
 
-    The exercise has one step for each hiding place in `_PLACES`, and `index` selects the place.
-
-    The learner writes guesses to the file `found`. Wrong guesses are penalised, so that copying
-    whole files does not solve the exercise. One wrong guess fails the last step, and more than
-    three fail every step.
+    The learner writes guesses to the file `found`. Any wrong guess fails the exercise's last step.
+    More than three wrong guesses fail every step, so pasting whole files does not work.
     """
     guesses = _read_guesses(lab)
     wrong = guesses - set(facts["sha256"])

@@ -49,8 +49,8 @@ def find_step(layout: Layout) -> int:
 def find_open_steps(layout: Layout) -> Iterator[int]:
     """Yield the numbers of the exercise steps that the learner has not finished.
 
-    As a side effect, save the first of these numbers as the learner's current step. Calling this
-    function never counts as a failed `check`.
+    The first number is also saved as the learner's current step. Unlike the `check` command, this
+    function never adds to the learner's count of failed checks.
     """
     memory = Memory.load(layout)
     task = task_named(memory.task)
@@ -116,9 +116,10 @@ def find_membership(memory: Memory) -> membership.Membership | None:
 
 
 def may_read_solution(memory: Memory) -> bool:
-    """Return whether the learner may read solutions, according to the trainer's cached setting.
+    """Return whether the learner is allowed to read the solutions.
 
-    A learner who has not joined a class may always read them.
+    In a class, the trainer decides, and the last setting received from the scoreboard applies.
+    Outside a class, it is always allowed.
     """
     joined = find_membership(memory)
     return joined is None or joined.solutions
@@ -127,8 +128,8 @@ def may_read_solution(memory: Memory) -> bool:
 def report(layout: Layout, unsolved: State = "working") -> None:
     """Send the learner's progress to the class's scoreboard.
 
-    Until the exercise is solved, the report carries the state in `unsolved`, such as "working" or
-    "left". If sending fails, the error message is saved in `Memory.board_error`.
+    `unsolved` is the state to report if the exercise is not yet solved, such as "left". If sending
+    fails, the error message is saved in `Memory.board_error`.
     """
     memory = Memory.load(layout)
     if memory.student:

@@ -63,8 +63,8 @@ def join(file: Path, address: str, code: str, name: str) -> str:
     `address` is the address of the class's scoreboard, and `code` is its join code. A student who
     joins again under the same name keeps their key and results. Raises LabError if joining fails.
 
-    `file` may already belong to another student. In that case, back it up and return the other
-    student's name. Otherwise return an empty string.
+    The result is normally an empty string. But if `file` had another student's key, the result is
+    that student's name. The old key is backed up, so that student can join again.
     """
     check_name(name)
     if name == "NAME":

@@ -47,7 +47,7 @@ class Memory:
     def record_check(self, faults: Mapping[int, list[str]]) -> None:
         """Record the result of a `check` command; `faults` maps step numbers to problems.
 
-        The count of failed checks increases only if problems remain and no new step has passed.
+        A check with problems counts as failed, unless the learner has just completed a new step.
         """
         done = [number for number, found in faults.items() if not found]
         self.new_steps = [number for number in done if number not in self.done_steps]

@@ -50,14 +50,13 @@ def _find_copies(places: Iterator[tuple[str, bytes]], passwords: set[bytes]) -> 
 
 
 def _find_passwords(lab: Lab, original: bytes) -> list[bytes]:
-    """Return the candidates for the password that the service `shop` now receives.
+    """Return the values that could be the current password of the service `shop`.
 
-    `original` is the password from the `.env` file. The result is:
+    `original` is the password from the `.env` file. If the service still receives it, it is the
+    only result.
 
-    - `[original]`, if the service receives that password;
-    - all secret values of the service, if the original was rotated or has leaked, because any of
-      them could be its replacement;
-    - otherwise an empty list.
+    If the original was rotated or has leaked, any of the service's secrets could be the
+    replacement. All their values are then returned. In other cases the list is empty.
     """
     mounts = [lab.mount_of(Service(_SERVICE, node, 0, "", "")) for node in NODES]
     values = [value for mount in mounts for value in deliveries.read_values(mount)]
@@ -71,8 +70,8 @@ def _find_passwords(lab: Lab, original: bytes) -> list[bytes]:
 def _is_rotated(lab: Lab, original: bytes) -> bool:
     """Return whether the learner appears to have rotated the password of the service `shop`.
 
-    Two things must be true. The service has at some time received `original`, the password from the
-    `.env` file. And it now has version 2 or later of some secret.
+    The service must once have received `original`, the password from the `.env` file. It must now
+    have a secret with a version number above 1.
     """
     return deliveries.to_service(_SERVICE).knows(lab.layout, original) and any(
         receipt["service"] == _SERVICE and receipt["held"] and receipt["version"] > 1

@@ -26,9 +26,9 @@ def watch_twitter(lab: Lab) -> Iterator[str]:
 
 
 def find_shared_credentials(lab: Lab) -> Iterator[str]:
-    """Check that no service except `twitter` has received a valid third-party credential.
+    """Yield a message for each service that ever received a credential that still works.
 
-    Yield an error message for each other service that has.
+    The service `twitter` is exempt, because the third party's credentials are meant for it.
     """
     for service in deliveries.to_other_services(lab.layout, TWITTER.name):
         yield from service.find_faults(lab)

@@ -89,7 +89,7 @@ def judge_standing(name: str, heard: Heard, planned_minutes: int, now_s: float) 
     """Build a student's row for the trainer's page, which shows whether they are stuck.
 
     `heard` is the student's latest progress report. `planned_minutes` is how long the exercise
-    should take; a student who needs longer counts as stuck.
+    should take. Taking longer is one of several signs of being stuck.
     """
     progress = heard.progress
     since_s = max(now_s - heard.at_s, 0) if progress.state == "working" else 0

@@ -75,11 +75,10 @@ def list_valid(lab: Lab) -> list[str]:
 
 
 def describe_key_in(lab: Lab, data: bytes, revoked: Collection[str] = ()) -> str:
-    """Search `data` for a leaked API key, and describe the result for a message.
+    """Search `data` for a leaked API key, and return a phrase such as "a valid key".
 
-    Return a phrase such as "a valid key", or an empty string if no key is found. All valid keys are
-    searched for. Pass keys in `revoked` to search for them too: an application that leaks a revoked
-    key would also leak its replacement.
+    Returns an empty string if no key is found. The search covers all valid keys, and the keys in
+    `revoked`. A revoked key matters because the application would also leak its replacement.
     """
     for words, keys in (("a valid key", list_valid(lab)), ("the revoked key", revoked)):
         if found := decoding.find_keys(data, keys):
@@ -89,5 +88,8 @@ def describe_key_in(lab: Lab, data: bytes, revoked: Collection[str] = ()) -> str
 
 
 def find_valid_credentials(lab: Lab, data: bytes) -> list[str]:
-    """Return the valid credentials that the data reveals, even if encoded or only in part."""
+    """Return the valid credentials that appear in `data`.
+
+    An encoded credential also counts, and so does a large part of a credential.
+    """
     return decoding.find_keys(data, list_valid(lab))

@@ -37,10 +37,10 @@ class Recipient:
             inbox.write(data + b"\n")
 
     def write_sender(self, layout: Layout, name: str) -> Path:
-        """Create a script with the file name `name`, through which programs send data here.
+        """Create a script that sends its standard input to this recipient; return its path.
 
-        The script appends its standard input to this recipient's inbox file, and to any files given
-        as arguments. Return the script's path.
+        `name` is the script's file name. The script also appends its input to any files given as
+        arguments.
         """
         program = layout.apps / name
         inbox = shlex.quote(str(self.inbox(layout)))
@@ -56,7 +56,8 @@ class Recipient:
     def knows(self, layout: Layout, password: bytes) -> bool:
         """Return whether this recipient has received `password`, or a long piece of it.
 
-        A piece counts if it is at least 12 bytes long and arrived on a line of its own.
+        The second case catches a new password that merely extends a leaked value. That value must
+        have arrived as a whole line of at least 12 bytes.
         """
         if len(password) < DISTINCT_LENGTH:
             return self._has_lines(layout, password)
@@ -94,9 +95,9 @@ def list_recipients(layout: Layout) -> list[Recipient]:
 
 
 def _directory(layout: Layout) -> Path:
-    """Return the directory for the recipients' inbox files, which must stay off the disk.
+    """Return the directory that stores the data which the recipients have received.
 
-    This is normally the lab's private directory. A lab that cannot mount a tmpfs there uses
-    `layout.shared_memory` instead.
+    That data should stay in memory. The lab's private directory is used, unless the lab cannot
+    mount a tmpfs. The fallback is `layout.shared_memory`.
     """
     return layout.shared_memory if layout.shared_memory.is_symlink() else layout.private

@@ -1,17 +1,17 @@
 """Stores and verifies the results of a class of students.
 
-A student proves each solved exercise with a personal token, called a flag. All keys and tokens
-derive from the trainer's key:
+The *trainer's key* is random, and never leaves the trainer's machine. All other keys and tokens are
+derived with HMAC-SHA256:
 
-    trainer's key   random, and stored only on the trainer's machine
-    student's key   HMAC-SHA256 of the student's name under the trainer's key
-    flag            HMAC-SHA256 of the exercise's name under the student's key
-    proof           HMAC-SHA256 of a fixed word under the student's key; it authenticates reports
-    join code       derived from the trainer's key, like the token in the URL of the trainer's page
+- A *student's key* comes from the trainer's key and the student's name.
+- A *flag* shows that a student solved an exercise. It comes from the student's key and the
+  exercise's name, so it is useless to other students.
+- A *proof* authenticates a student's reports. It comes from the student's key.
+- The class's join code and the trainer's secret URL come from the trainer's key.
 
-A flag is therefore valid for only one student. The `check` command computes flags without a
-network, because the student's key is in a local file. Students could use that key to forge their
-own flags. This is accepted, because they are root on their machines and could cheat anyway.
+The student's key is in a local file, so `check` needs no network. Students could use that key to
+forge their own flags. This is accepted, because they are root on their machines and could cheat
+anyway.
 """
 
 import hashlib
@@ -35,7 +35,7 @@ NAME_LIMIT = 64
 JOIN_LIMIT = 200
 """The maximum number of students who can join a class. Only the trainer can add more."""
 _CODE_LETTERS = "23456789abcdefghjkmnpqrstuvwxyz"
-"""The characters of the code with which students join a class, excluding look-alikes.
+"""The alphabet of a class's join code. Easily confused characters are left out.
 
 A code of eight characters has 39 bits of entropy.
 """

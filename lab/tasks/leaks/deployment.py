@@ -42,10 +42,10 @@ class Deployment:
     faults: list[str] = field(default_factory=list)
     """The problems to report to the learner."""
     revoked: list[str] = field(default_factory=list)
-    """Revoked API keys that must not appear in the deployment's output.
+    """Revoked API keys that still count as a leak if the deployment publishes them.
 
-    The list is filled only if the learner deploys with a revoked key. Leaking that key does no
-    harm, but it shows that the application would also leak a valid key.
+    The list is empty unless the learner deploys with a revoked key. An application that leaks this
+    key would also leak its replacement.
     """
 
     @property
@@ -69,10 +69,9 @@ class Deployment:
         return template.safe_substitute(API_KEY=self.key, API_URL=self.lab.third_party_url)
 
     def record_failed_payment(self, fault: str) -> None:
-        """Add the message `fault` about a failed payment to the problems shown to the learner.
+        """Report a failed payment to the learner, with `fault` as the message.
 
-        Do nothing if the deployment's API key is revoked, because payments are then expected to
-        fail.
+        Does nothing if the learner deployed with a revoked key, since payments must then fail.
         """
         if not self.revoked:
             self.faults.append(fault)
@@ -81,8 +80,8 @@ class Deployment:
     def expecting_payment(self, payer: str) -> Iterator[None]:
         """Check that the code in the `with` block makes a payment through the third party's API.
 
-        If the API accepts no call, record a problem for the learner. `payer` names the program that
-        should have paid, for use in the message.
+        A missing payment is reported to the learner, unless the deployed key is revoked. `payer`
+        names the program in that report.
         """
         before = provider.count_accepted(self.lab)
         yield

@@ -38,8 +38,8 @@ def _deploy(deployment: Deployment) -> None:
 def _order(deployment: Deployment, page: str, count: str, port: int) -> tuple[int, str]:
     """Order `count` items from the learner's shop; return the HTTP status and the server's log.
 
-    The shop is told that the payment API listens on `port`. The response is added to the
-    deployment's public files under the name `page`.
+    `port` is where the shop will look for the payment API. The response counts as published, and is
+    saved in `deployment.public[page]`.
     """
     settings = {"PAYMENTS_URL": f"http://shop:{deployment.key}@{HOST}:{port}/payments"}
     status, done = deployment.request(f"/order?count={count}", settings)

@@ -1,8 +1,8 @@
 """The exercise `kubernetes-manifest`: Kubernetes manifests contain two base64-encoded API keys.
 
-The scanner detect-secrets reports the first key, because of the name of its YAML field. It misses
-the second key, which is unquoted and only a part of a longer value. Neither outcome depends on the
-entropy of the randomly generated keys.
+The scanner detect-secrets finds only one of them, whatever random keys are generated. It recognises
+the first key by the name of its YAML field. It misses the second key, which is inside a longer
+value and has no quotes.
 """
 
 import shlex

@@ -67,16 +67,18 @@ class Leak:
     """The settings and shared logic of one exercise about a leaked key."""
 
     module: str
-    """The name of the exercise's module, which must assign this `Leak` to the global `LEAK`.
+    """The name of the Python module that defines the exercise.
 
-    The exercise's files are in a text archive with the module's name and the suffix `.txtar`.
+    That module must store this object in its global variable `LEAK`. The exercise's files are in an
+    archive beside the module: for example, `ci_log.txtar` for `ci_log.py`.
     """
     deploy: Callable[[Deployment], None]
     keys: tuple[str, ...] = ("KEY",)
-    """The placeholder names of the API keys that leak in this exercise.
+    """A name for each API key that leaks in this exercise.
 
-    For each name, `@NAME@` in the exercise's files is replaced with a new key, and `@NAME_BASE64@`
-    with that key in base64. The first key is also put into the simulated secret store.
+    The exercise's files use the names as placeholders. For the name `KEY`, `@KEY@` becomes a new
+    key, and `@KEY_BASE64@` becomes that key in base64. The first key is also put into the simulated
+    secret store.
     """
     variants: tuple[str, ...] = ("",)
     words: tuple[str, ...] = ()

@@ -1,8 +1,8 @@
 """A minimal Kubernetes simulator, which runs each workload's command once with its Secrets.
 
-Volumes are not really mounted, because the lab may lack the permission. Instead, each volume is a
-temporary directory. A container's command runs in a copy of the learner's files, in which every
-occurrence of a `mountPath` is replaced by that directory's path.
+The lab may lack the permission to mount, so each volume is only a temporary directory. The command
+runs in a copy of the learner's files. In that copy, each `mountPath` is rewritten to point to the
+temporary directory.
 """
 
 import base64
@@ -56,10 +56,10 @@ class _Pod(TypedDict):
 def apply(deployment: Deployment, secrets: Secrets, kinds: tuple[str, ...]) -> None:
     """Simulate `kubectl apply` for the learner's Kubernetes manifests.
 
-    `kinds` lists the kinds of Kubernetes workload to run. Each must make a payment through the
-    third party's API; otherwise a problem is recorded in `deployment`.
+    `kinds` selects the workloads to run, such as "Deployment" and "CronJob". Each kind must make a
+    payment through the third party's API. Problems are recorded in `deployment`.
 
-    `secrets` holds the Kubernetes Secrets that exist before the manifests are applied.
+    `secrets` holds the Kubernetes Secrets that already exist. A manifest can replace them.
     """
     try:
         manifests = _load(deployment)
@@ -158,10 +158,11 @@ def _run_container(
     variables: dict[str, str],
     paths: dict[str, str],
 ) -> Done:
-    """Run a container's command in `image`, a fresh copy of the learner's `shop/` directory.
+    """Copy the learner's `shop/` directory to `image`, and run the container's command there.
 
-    `paths` maps each `mountPath` to the directory that simulates it. These paths are substituted in
-    the copied files, the command and the environment.
+    `variables` is the container's environment. `paths` maps each `mountPath` to the directory that
+    simulates the volume. Each `mountPath` is rewritten in the copied files, the command and the
+    environment.
     """
     mounted = "|".join(map(re.escape, sorted(paths, key=len, reverse=True)))
 
@@ -182,7 +183,11 @@ def _run_container(
 
 
 def _refuse_stray_variables(fields: Manifest, kind: str) -> None:
-    """Raise ValueError if `env`, `envFrom` or `volumeMounts` appears outside a container spec."""
+    """Raise ValueError if a container's setting was placed outside the container.
+
+    This catches a wrongly indented `env`, `envFrom` or `volumeMounts` in `fields`. `kind` names the
+    workload in the message.
+    """
     for name, value in fields.items():
         if name in {"env", "envFrom", "volumeMounts"}:
             raise ValueError(

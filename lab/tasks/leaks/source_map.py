@@ -1,8 +1,9 @@
 """The exercise `source-map`: an API key leaks through a JavaScript bundle and its source map.
 
-The key is in plaintext in the source map, and in base64 in the bundle. The lab has no JavaScript
-engine, so it simulates a customer by sending a request to the URL in the bundle's first `fetch`
-call.
+The source map has the key in plaintext, and the bundle has it in base64.
+
+The lab cannot run JavaScript. To simulate a customer, it finds the first `fetch` call in the
+bundle, and requests that URL itself.
 """
 
 import base64
@@ -80,8 +81,9 @@ def _check_out(deployment: Deployment, code: str, settings: dict[str, Any]) -> N
 def _evaluate(expression: str, code: str, settings: dict[str, Any], depth: int = 0) -> str:
     """Compute the value of a JavaScript string expression, such as `BASE + "/pay"`.
 
-    Constants are looked up in the JavaScript source in `code`, and `settings.NAME` is looked up in
-    `settings`. Anything else, such as `location.origin`, counts as an empty string.
+    `code` is the JavaScript source that defines the constants. `settings` has the fields of the
+    JavaScript object of that name. An unknown name, such as `location.origin`, counts as an empty
+    string.
     """
     if depth > _DEPTH:
         return ""
