@@ -41,7 +41,7 @@ class Row(NamedTuple):
 
     service: str
     name: str
-    """The variable, `secrets:` entry or field (such as `command`) that has the credential."""
+    """The name of the setting that has the credential, such as `DB_PASSWORD` or `command`."""
     secrets: tuple[str, ...]
     way: str
     """How the credential is delivered: `file`, `wrapper`, `secrets` or `healthcheck`."""
@@ -130,9 +130,9 @@ def list_notes(
 def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterator[str]:
     """Yield a note for each command argument that may have been mistaken for a password.
 
-    Suppose that a password is `postgres`, and a command contains `-a postgres`. That argument is
-    treated as the password, but it could be an ordinary name. `new` lists the credentials that this
-    run moves.
+    Suppose that a password is `postgres`, and a command contains `-a postgres`. `compose adopt`
+    treats that argument as the password, although it could be a user name. Only the credentials in
+    `new`, which this run moves, are checked.
     """
 
     def names_in(credential: Credential) -> list[str]:
@@ -156,10 +156,11 @@ def list_guessed_words(resolved: Resolved, new: Sequence[Credential]) -> Iterato
 
 
 def list_leaks(before: Sequence[Move], leaked: Sequence[Credential], file: str) -> Iterator[str]:
-    """Yield notes about passwords that an earlier run accidentally copied as plain text.
+    """Yield notes about passwords that an earlier run copied into the override file by mistake.
 
-    `leaked` lists these passwords, and `file` is the name of the override file that contains them.
-    `before` has the earlier run's plans, which show whether a config contains a password too.
+    `leaked` lists these passwords, and `file` is the override file's name. A password that was also
+    copied into a config gets a second note. The configs are taken from `before`, the earlier run's
+    plans.
     """
     moves = {move.service: move for move in before}
     for credential in leaked:

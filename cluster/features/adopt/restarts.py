@@ -19,12 +19,11 @@ from strongroom.cluster.protocol.errors import InvalidRequest
 
 
 def with_restarts(adoption: Adoption, own_volumes: Container[str]) -> Adoption:
-    """Return `adoption`, changed so that a rotation restarts each service that has a wrapper.
+    """Return `adoption` with restarts after a rotation turned on.
 
-    This also applies to services that are adopted later.
-
-    The change renames the services' secrets volumes. Raises InvalidRequest if a new name collides
-    with one of the user's volumes, which are listed in `own_volumes`.
+    The setting affects every service with a wrapper script, including services adopted later. It
+    gives their secrets volumes new names. Raises InvalidRequest if a new name is already in
+    `own_volumes`, the user's own volumes.
     """
     moves = tuple(replace(move, restarts=move.entrypoint is not None) for move in adoption.moves)
     for move in moves:

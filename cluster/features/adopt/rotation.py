@@ -1,7 +1,8 @@
-"""Advises how to rotate each adopted secret, based on the variables and flags that use it. Pure.
+"""Advises how to rotate each adopted secret. Pure.
 
-The rules match variable names instead of image names, because derived images and clients use the
-same variables as the official images.
+The advice depends on the names of the variables and flags that use the secret. Image names would be
+less reliable: derived images have other names than the official images, but the same variables.
+Clients use those variables too.
 
 A needless warning does less harm than a lockout. So a secret with several uses gets the most
 cautious advice. A secret that is not recognised as a password or token is treated as an encryption

@@ -25,7 +25,8 @@ _INTERPRETER: Final = re.compile(
 )
 """Matches commands such as `eval` and `ssh`, in which secrets cannot be quoted safely.
 
-These commands run their arguments as code, or run them where the secrets volume is not mounted.
+Some of them, like `eval`, run their arguments as code. Others, like `ssh`, run a command in a place
+without the secrets volume.
 """
 _UNFOLLOWED: Final = re.compile(r"`|<<|\(\(|\$'|\$\{(?!\w+\})|[\\$]\0|\bcase\b")
 _LEXEMES: Final = {

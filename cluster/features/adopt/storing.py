@@ -1,11 +1,11 @@
 """Creates the secrets, configs and services for an adopted compose project.
 
-Objects that belong to anybody else are never changed, even if they have the expected names. A label
-marks the project's own objects. The label's value is derived from the private key of the operator
-who first adopted the project.
+A label marks the objects that belong to the project. Its value is derived from the private key of
+the operator who first adopted the project. An object without that mark is never changed, even if it
+has the expected name.
 
-An existing secret is given to another service only if the secret is known to equal the password
-that this service already uses.
+Adoption must not change a service's password. So an existing secret is reused only if its value is
+known to equal that password.
 """
 
 import socket
@@ -41,8 +41,9 @@ Response = TypeVar("Response")
 def choose_node(connection: Connection, named: str | None) -> str:
     """Return the name of the node that runs on this machine.
 
-    `named` is the value of `--node`, if given. The default is the host name or, failing that, the
-    cluster's only node. Raises NodeNotFound if no node matches.
+    The name is `named` (the value of `--node`), and defaults to the host name. Without `--node`, a
+    cluster's only node is accepted under any name. Raises NodeNotFound if no node matches.
+    Deployers cannot list nodes, so for them the name is not checked.
     """
     wanted = named or socket.gethostname()
     try:
@@ -126,10 +127,10 @@ class Objects:
         """The labels of existing objects, by object type and then by lower-case name."""
 
     def find_unlabelled(self) -> list[str]:
-        """Return the existing secrets that still need a label which warns against rotation.
+        """Return the existing secrets that should have the read-once label, but lack it.
 
-        The label is for secrets that a program reads only once, such as a database's initial
-        password.
+        The label marks a value that a program reads only once, such as a database's initial
+        password. It makes a rotation of the secret print a warning.
         """
         return [
             name
@@ -179,7 +180,10 @@ class Objects:
         return source != move.config_name(script) and is_owned(labels, self._adoption.owner)
 
     def check(self) -> None:
-        """Raise ClusterError if a needed name is taken, or an adopted object is missing."""
+        """Raise ClusterError if the cluster's existing objects conflict with the plan.
+
+        For example, a needed name may be taken, or an earlier run's secret may have been removed.
+        """
         for move in self._adoption.moves:
             self._require_own("service", move.name, is_new=move.service in self._changed)
             if found := self._services.get(move.name.lower()):
@@ -220,10 +224,10 @@ class Objects:
         return {EXEC_FILE: move.templates()[EXEC_FILE]} if is_lacking else {}
 
     def _updated_references(self, move: Move, service: services.Service) -> list[ReferenceDraft]:
-        """Return the new list of secrets and configs (the references) for an existing service.
+        """Return the references that the existing `service` needs in order to match `move`.
 
-        The list includes the new templates in `move`, and each merged secret is replaced. The other
-        references stay as they are, including any changes that operators have made.
+        New templates are added. A reference to a merged secret is redirected to that secret's
+        replacement. Everything else is preserved, including operators' changes.
         """
         templates = self._new_templates(move)
         by_target = {
@@ -280,9 +284,9 @@ class Objects:
     def _config_labels(self, move: Move, labels: Mapping[str, str]) -> dict[str, str]:
         """Return the labels for a new config of the service that `move` describes.
 
-        If this run moves credentials of the service or repairs it, the result is `labels`.
-        Otherwise the config gets the service's current labels, so that the team that owns the
-        service can use the config.
+        The result is normally `labels`. But a run may only add the helper script to an otherwise
+        unchanged service. That config gets the service's own labels, so that the service's team can
+        use it.
         """
         is_new = move.service in self._changed
         return dict(labels if is_new else self._labels["service"][move.name.lower()])

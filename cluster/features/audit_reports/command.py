@@ -1,7 +1,8 @@
 """`strongroom audit`: shows, verifies and exports the audit log, and writes checkpoints.
 
-Managers filter, order and verify the entries, and compare the store with a checkpoint. Entries that
-were exported from the store are on the disk of one manager, and are read over its admin socket.
+The managers do the filtering, ordering and verifying. Old entries are moved from the store to
+export files on one manager's disk. The command reads those files through that manager's admin
+socket.
 """
 
 import argparse
@@ -448,11 +449,11 @@ def _add_checkpoint_flags(verify: arguments.Parser) -> None:
 def _compare_checkpoint(args: Namespace, file: bytes) -> api.AuditVerdict:
     """Ask a manager to compare the audit log with a signed checkpoint.
 
-    `file` is the content of the checkpoint file. Its signature is first verified locally, which can
+    `file` is the checkpoint file's content. Its signature is verified locally first, which can
     raise the errors of `verify_statement`.
 
-    There is one exception. If a restore has replaced the cluster's CA, an older signature cannot be
-    verified locally. It is accepted if the manager confirms that it was made under the old CA.
+    A restore may have replaced the CA since the checkpoint was signed. Only the manager still has
+    the old CA. So the signature is also accepted if the manager verifies it with that CA.
     """
     connection, request = connect(args), api.verify_against_checkpoint(body=file)
     try:
@@ -501,7 +502,10 @@ def _describe_comparison(verdict: api.AuditVerdict) -> str:
 
 
 def _write_checkpoint(connection: Connection, name: str) -> None:
-    """Fetch a signed checkpoint and write it to the new file `name`, or to stdout for `-`."""
+    """Fetch a signed checkpoint, and write it to a new file called `name`.
+
+    The name `-` means standard output.
+    """
     with waiting_for(_VERIFYING):
         response = connection.send(api.sign_checkpoint(), timeout_s=TIMEOUT_S)
     content = json.dumps(response) + "\n"

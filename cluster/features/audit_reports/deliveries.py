@@ -1,10 +1,10 @@
-"""Finds the names for audit entries that record a delivery of secrets or configs to a node.
+"""Resolves the ids in the audit entries of deliveries to names.
 
-Such an entry identifies the node and the delivered objects by id. Since store format 3, it also
-contains their names. For an older entry, each name is looked up in the object's record or, if the
-object was removed, in the receipts.
+A delivery's entry has the ids of the node and of the secrets and configs that were sent. Since
+store format 3, it has their names too. For an older entry, the names are looked up in the store. A
+removed object's name is taken from the receipts.
 
-No name needs to be hidden, because only operators who may see every object can read the audit log.
+The names need no access check: anyone who may read the audit log may also see every object.
 """
 
 from collections.abc import Callable

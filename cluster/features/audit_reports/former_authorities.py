@@ -1,8 +1,8 @@
-"""Verifies audit files made with keys that `backup restore --new-authorities` replaced.
+"""Verifies audit files that were made with the cluster's former keys.
 
-Signed checkpoints and audit exports from before the restore must remain verifiable. But a thief who
-has the old keys can forge such files. So a file made with an old key is accepted only if it covers
-nothing newer than the restored backup.
+After a theft, `backup restore --new-authorities` replaces the keys. Earlier signed checkpoints and
+audit exports must remain verifiable. But the thief can forge such files with the old keys. So a
+file made with an old key is accepted only if it covers nothing newer than the restored backup.
 Source: docs/design/recovery.md#the-audit-log-after-a-theft.
 """
 
@@ -21,11 +21,11 @@ from strongroom.cluster.store.records.cluster import ClusterRecord, FormerAuthor
 
 
 def verify_former_statement(file: bytes, cluster: ClusterRecord) -> AuditStatement | None:
-    """Verify a checkpoint file against the old CAs that a restore has replaced.
+    """Verify a checkpoint file that may have been signed before a restore replaced the CA.
 
-    Returns the checkpoint's content (the *statement*), or None if no old CA verifies the signature.
-    Raises PermissionDenied if the checkpoint is newer than the restored backup, because a thief
-    with the old keys may have signed it.
+    Returns the checkpoint's content (the *statement*), or None if no former CA verifies the
+    signature. A thief may have the former CA's key. So a checkpoint that is newer than the restored
+    backup raises PermissionDenied.
     """
     for former in cluster.former_authorities:
         try:
@@ -63,11 +63,11 @@ def find_forged_export(
 ) -> str:
     """Return why the audit export at `path` may be forged, or "" if nothing suggests that.
 
-    `formers` describes each restore that replaced the cluster's keys, and `root_keys` has the old
-    root keys by id. A thief may have those keys. So a file encrypted with an old key is trusted
-    only if it was exported before the restored backup was made.
+    After a theft, a restore can replace the root key, but the thief still has the old key. So a
+    file encrypted with an old key must date from before the restored backup.
 
-    This function reads the file with blocking I/O.
+    `formers` has an entry for each such restore. `root_keys` has the old root keys by id. The file
+    is read with blocking I/O.
     """
     for former in formers:
         keys = [root_keys[key_id] for key_id in former.root_key_ids if key_id in root_keys]

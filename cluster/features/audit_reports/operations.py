@@ -72,9 +72,10 @@ VERIFIERS: Final = 6
 They run one at a time, and each reads the whole store.
 """
 RESERVED: Final = 2
-"""How many of the `READERS` slots, and of the `VERIFIERS` slots, are reserved for admins.
+"""The number of slots for concurrent audit requests that only admins may use.
 
-Other operators therefore cannot shut admins out by sending many audit requests at once.
+It applies to `READERS` and to `VERIFIERS` separately. Without it, any reader of the audit log could
+shut admins out by sending many requests.
 """
 _TERM: Final = re.compile(r"[A-Za-z0-9._:/@\[\]-]{1,200}")
 _END: Final = 2**62
@@ -179,12 +180,12 @@ class AuditQuery:
     ) -> api.AuditPage:
         """Return a page of the audit entries that match the filter in `wanted`.
 
-        The oldest entries come first, unless `newest` is true. To continue, pass the response's
-        `next` as `cursor`, until `next` is null. Even an empty page may have a next page. If older
-        entries were moved to an export file, the response's `checkpoint` names that file.
+        The oldest entries come first, unless `newest` is true. For the next page, pass the
+        response's `next` as `cursor`. Only a null `next` marks the end; an empty page does not. The
+        response's `checkpoint` says where trimmed entries were exported to.
 
         Raises PermissionDenied if the operator is not allowed to read the log. The read is itself
-        recorded in the log, so it also fails if the store cannot be written.
+        audited, and is refused if that fails.
         """
         busy = "too many requests read the audit on this manager; try again later"
         with self._readers.occupy(principal, busy):
@@ -195,9 +196,10 @@ class AuditQuery:
     async def _search(
         self, wanted: AuditFilter, *, newest: bool, cursor: int | None, limit: int
     ) -> api.AuditPosition:
-        """Return the matching entries of the next `SCAN_RECORDS` audit records, up to `limit`.
+        """Return one page of the audit entries that match `wanted`, starting after `cursor`.
 
-        A page never splits an audit record, so it can have a few more entries than `limit`.
+        At most `SCAN_RECORDS` audit records are searched. A page never splits an audit record, so
+        it can have a few more entries than `limit`.
         """
         up_to = await self._index.refresh()
         entries: list[api.AuditLogEntry] = []
@@ -405,9 +407,10 @@ class AuditArchives:
     async def entries(self, name: str) -> AsyncIterator[api.AuditLogEntry]:
         """Yield every entry in the audit export file `name`, one audit chain after another.
 
-        The request is audited as coming from local root. Raises InvalidRequest if there is no such
-        file. Raises AuditChainBroken at the first damaged audit record. Only verified entries are
-        yielded.
+        Each entry is verified before it is yielded. The audit log names local root as the reader.
+
+        Raises InvalidRequest if there is no such file. Raises AuditChainBroken if the file may be
+        forged, or on reaching a damaged audit record.
         """
         path = audit_export.archive_path(self.directory, name)
         await self._audit_read(f"export {name}")
@@ -476,8 +479,9 @@ class AuditStatements:
     async def make(self, principal: Principal) -> bytes:
         """Return a signed audit checkpoint that covers every write acknowledged so far.
 
-        All audit chains are verified first. Raises AuditChainBroken if that fails,
-        PermissionDenied, and Unavailable if the storage engine cannot be read.
+        All audit chains are verified first, and a broken chain raises AuditChainBroken. Raises
+        PermissionDenied if `principal` lacks the right. Raises Unavailable if the storage engine
+        cannot be read.
         """
         chains = await self.audit.chain_summary(principal, "checkpoint")
         if chains.wrong:
@@ -490,9 +494,11 @@ class AuditStatements:
     async def compare(self, principal: Principal, file: bytes) -> api.AuditVerdict:
         """Verify the audit log, and compare it with the signed checkpoint in `file`.
 
-        The store must still have every audit record that the checkpoint covers, except records that
-        were moved to export files. Raises the errors of `make` and `verify_statement`, and
-        InvalidRequest for another cluster's checkpoint.
+        Every audit record that the checkpoint covers must still be in the store, unless it was
+        trimmed. The result lists any differences.
+
+        Raises InvalidRequest for another cluster's checkpoint. Also raises the errors of
+        `AuditQuery.chain_summary` and `verify_statement`.
         """
         chains = await self.audit.chain_summary(principal, "verify against a checkpoint")
         cluster = self.store.cluster
@@ -562,10 +568,11 @@ class AuditStatements:
         return signs
 
     async def _explain_lost_records(self, head: StatedHead, chains: ChainSummary) -> str | None:
-        """Return a message if a chain's records were lost or changed since a checkpoint was signed.
+        """Check that an audit chain still has the record that a signed checkpoint vouches for.
 
-        `head` identifies the chain's last record at the time of signing, and `chains` summarizes
-        the store now. Returns None if nothing is wrong.
+        `head` identifies that record, and `chains` summarizes the store now. Returns a message if
+        the record is missing or altered, and otherwise None. A trimmed record does not count as
+        missing.
         """
         heads = () if chains.checkpoint is None else chains.checkpoint.heads
         trimmed_head = next((trimmed for trimmed in heads if trimmed.stream == head.chain), None)
@@ -603,11 +610,10 @@ class AuditStatements:
 
 
 def _is_forgotten(head: StatedHead, statement: AuditStatement, chains: ChainSummary) -> bool:
-    """Return whether an audit chain is missing from the store for a harmless reason.
+    """Return whether a trim can explain why an audit chain is gone from the store.
 
-    A trim can remove a whole chain. So a missing chain is accepted if a trim took place after
-    `statement` was signed. `head` is that statement's entry for the chain, and `chains` summarizes
-    the store now.
+    `head` names a chain in the signed checkpoint `statement`. `chains` summarizes the store now.
+    Only a trim after the signing can have deleted the chain legitimately.
     """
     if chains.checkpoint is None or head.chain in chains.heads:
         return False
