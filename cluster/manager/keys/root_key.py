@@ -1,19 +1,18 @@
 """Rotates the root key while the managers continue to serve requests.
 
-The root key encrypts the keyring, whose keys encrypt the records. A *key epoch* is one generation
-of the keyring's keys. The manager that runs the duties leads the rotation through three steps:
+Records are encrypted with the keys in the keyring, and the keyring is encrypted with the root key.
+A rotation replaces both layers. The manager that runs the duties leads it through three steps:
 
-- share: It generates the new root key. Every manager saves a copy and confirms that in its record.
-  The keyring then gets a new epoch, and is encrypted with the new root key.
-- reseal: It re-encrypts all records. Every manager deletes the old root key from its seal file.
-- drop: It waits until the old key epochs are destroyed.
+- share: A new root key is generated, and every manager saves a copy. Then a new record key (a *key
+  epoch*) is added to the keyring, and the keyring is encrypted with the new root key.
+- reseal: All records are re-encrypted. Every manager deletes the old root key from its seal file.
+- drop: The old record keys are destroyed.
 
-The next action depends only on the store and the seal file, so each step can be repeated after a
-crash.
+All progress is saved in the store and the seal files, so a step can be repeated after a crash.
 
-The new root key travels through the store, which a thief with the old root key could read. Each
-manager therefore announces a public key, and its copy is encrypted with that key. The private key
-exists only in that manager's memory. Source: ADR 0021.
+The new root key is passed through the store, which a thief with the old root key could read. Each
+copy is therefore encrypted with the receiving manager's public key. The private key exists only in
+that manager's memory. Source: ADR 0021.
 """
 
 import asyncio
@@ -86,10 +85,10 @@ class RootKeyShares:
     async def exchange_keys(self) -> None:
         """Do whatever a root key rotation currently needs from this manager.
 
-        - If the store has switched to the new root key, switch the seal file too.
-        - If another manager has sent the new key, save it.
-        - Report that this manager has the key, or else request it.
-        - Send the key to the managers that have requested it.
+        - If the store already uses the new root key, make it the current key in the seal file.
+        - If another manager has sent the new key, save it and confirm that it arrived.
+        - If this manager lacks the new key, request it.
+        - If this manager has the new key, send it to the managers that have requested it.
         """
         async with self._changing:
             root_key = self.store.root_key
@@ -101,10 +100,10 @@ class RootKeyShares:
         await self.store.update(self._decide_sharing)
 
     async def make(self, commit: Callable[[str], Write]) -> None:
-        """Generate the new root key for a rotation, and save it in this manager's seal file.
+        """Generate the new root key for a rotation, save it in the seal file, and announce it.
 
-        Then announce the key in the store, by committing the write that `commit(key_id)` returns.
-        Does nothing if no rotation is in progress, or if this manager already has the new key.
+        `commit` builds the store write for the announcement from the key's id. The method does
+        nothing unless a rotation is in progress and this manager lacks its key.
         """
         async with self._changing:
             # The seal file's next key may already open the store, or others may count on it.
@@ -147,10 +146,10 @@ class RootKeyShares:
         await self._save(root_key)
 
     def _report(self, view: View) -> Write | None:
-        """Return the write that tells the other managers whether this one has the new root key.
+        """Return a store write in which this manager requests the new root key.
 
-        If the key is missing, the write requests it. Returns None if this manager's record needs no
-        change.
+        Once the key has arrived, the write confirms that instead. When sharing is over, the write
+        clears the confirmation. Returns None if the store is already up to date.
         """
         rotation, stored = keys.rotation_of(view), self._own(view)
         if stored is None:
@@ -204,15 +203,15 @@ class RootKeyDuty:
     ) -> None:
         """Create the duty that rotates the root key.
 
-        A rotation ends when the old record encryption keys (key epochs) are destroyed. That is done
-        by the duty that trims the audit log. `drop_epochs` is a callback that wakes that duty.
+        A rotation's last step destroys the old record keys (key epochs). That step is left to the
+        audit log's duty. Calling `drop_epochs` asks that duty to begin.
         """
         self._holder = holder
         self._store, self._clock = holder.store, holder.clock
         self._shares = shares
         self._drop_epochs = drop_epochs
         self._dropping = ""
-        """The key id of the last rotation for which `drop_epochs` was called.
+        """The id of the root key whose rotation has already called `drop_epochs`.
 
         It prevents a second call during the same rotation.
         """
@@ -283,10 +282,10 @@ class RootKeyDuty:
         )
 
     def _ask_to_drop(self, rotation: cluster.RootKeyRotation) -> None:
-        """Wake the duty that trims the audit log, so that it destroys the old key epochs.
+        """Ask the audit log's duty to destroy the old record keys (key epochs).
 
-        This is done only once per rotation. That duty pauses after a failure, and waking it again
-        and again would make it retry too fast.
+        The request is made only once per rotation. Repeating it would cut short that duty's backoff
+        after a failure.
         """
         if self._dropping != rotation.key_id:
             self._dropping = rotation.key_id

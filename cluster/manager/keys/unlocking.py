@@ -3,11 +3,11 @@
 For automatic unlocking, the unlock key comes from a command, a file or a systemd credential.
 Source: systemd.exec(5), "Credentials"; docs/how-to/managers.md#unlock-without-a-person.
 
-The class `SealFile` serializes all changes to the seal file. A manager that was down while the
-unlock keys changed must be unlocked with a key that still opens its own seal file. The manager then
-re-encrypts the file for the cluster's current unlock keys. An interrupted update is safe to repeat,
-because the whole file is replaced first and the manager's record in the store is updated
-afterwards. Source: ADR 0019.
+A manager that is down misses changes to the cluster's unlock keys. It must be unlocked with a key
+from before the change. It then re-encrypts its seal file for the current keys.
+
+`SealFile` applies one update at a time. An update replaces the whole file, and only then is
+recorded in the store. An interrupted update is therefore safe to repeat. Source: ADR 0019.
 """
 
 import asyncio
@@ -50,10 +50,10 @@ RETRY_S: Final = 5.0
 CREDENTIAL: Final = "unlock-key"
 """The name of the systemd credential with the unlock key."""
 SEALED_CREDENTIAL: Final = "unlock-key.cred"
-"""The name of a second systemd credential, with the unlock key still in encrypted form.
+"""The name of the systemd credential that holds an encrypted copy of the unlock key.
 
-The manager uses it only to report how well the key is protected. Its first bytes show whether
-systemd encrypted it with the TPM, or with a key on the disk.
+The manager does not unlock with this copy. It only reads the header, to report whether a TPM
+protects the key.
 """
 COMMAND_TIMEOUT_S: Final = 30.0
 FIRST_WAIT_S: Final = 1.0
@@ -117,9 +117,9 @@ class UnlockKeyFollower:
         self._config = config
         self._source_key_id = ""
         self._source_read_for: dict[str, str] | None = None
-        """The cluster's unlock keys (id to name) at the time when `_read_source` last read a key.
+        """The cluster's unlock keys (id to name) when this manager last read its own key.
 
-        It reads again only if the cluster's keys differ from these. None forces a new read.
+        A change to the cluster's keys triggers a new read. Setting this to None does too.
         """
         self._file = file
         self._store = store
@@ -158,9 +158,8 @@ class UnlockKeyFollower:
     async def _wait(self, changed: asyncio.Event) -> None:
         """Wait until the event `changed` is set.
 
-        If this manager's unlock command or key file supplied a key that the cluster does not
-        accept, the wait has a timeout. The key is then read again, in case an operator has
-        corrected it.
+        If this manager is configured with an invalid unlock key, the wait ends early. The key is
+        then read again, in case an operator has corrected it.
         """
         is_invalid = self._source_key_id and self._source_key_id not in (
             self._source_read_for or ()
@@ -176,9 +175,8 @@ class UnlockKeyFollower:
     async def _read_source(self, names: dict[str, str]) -> None:
         """Find out which unlock key this manager would use if it restarted now.
 
-        The key is read from the configured command, file or credential, where an operator may have
-        replaced it. `names` maps the ids of the cluster's unlock keys to their names. The read is
-        skipped if `names` is the same as last time.
+        An operator may have replaced the key since startup, so it is read from its source again.
+        This happens when the cluster's unlock keys change. `names` gives their current names by id.
         """
         config = self._config
         if config is None or key_source(config) is KeySource.OPERATOR:
@@ -220,11 +218,11 @@ class UnlockKeyFollower:
         await self._store.update(report)
 
     def _record_first(self, view: View) -> Write | None:
-        """Return a write that records the first unlock key of a cluster from release 0.1.0.
+        """Return a write that creates the list of unlock keys in a cluster from release 0.1.0.
 
-        That release had a single unlock key, and stored no list of keys. The write creates the
-        list, with the key that unlocked this manager. Returns None if the list exists, or if that
-        key is not the cluster's.
+        That release had a single unlock key and no list. The new list contains the key that
+        unlocked this manager. Returns None if the list exists, or if the cluster does not recognise
+        the key.
         """
         stored = view.cluster[CLUSTER_ID]
         cluster, half = stored.record, self._file.seal_key.opener
@@ -280,9 +278,9 @@ _IDENTIFIER_LETTERS: Final = 24
 def key_source(config: Config, *, lacks_file: bool = False) -> KeySource:
     """Return where this manager gets its unlock key.
 
-    A command or key file in `config` takes precedence over a systemd credential. `lacks_file` means
-    that the configured key file has been missing since startup, so an operator unlocked the
-    manager.
+    A source in `config` takes precedence over a systemd credential. Pass `lacks_file=True` if the
+    configured key file has been missing since startup. The source is then the operator, who
+    unlocked the manager by hand.
     """
     if config.unlock_command:
         return KeySource.COMMAND

@@ -1,19 +1,18 @@
 """Adds managers to the cluster and removes them. This code runs on the existing managers.
 
-A joining manager is first admitted, then added to etcd as a non-voting member (a learner), and
-finally promoted to a voter. Every step is safe to repeat, so a joining manager can resend a request
-whose response was lost. etcd allows only one learner at a time, so membership changes are
-serialized by a lock in etcd (the membership campaign).
+A join has three steps, and each is safe to repeat:
 
-A joining manager receives the root key and the private key of etcd's CA, but only while its join is
-pending. Both keys are encrypted (HPKE) with a key pair that the joining manager stored before
-sending its request.
+1. The new manager is admitted, and receives the root key and the private key of etcd's CA.
+2. It is added to etcd as a non-voting member (a learner).
+3. It is promoted to a voter.
 
-For `strongroom manager rm`, `ManagerRemoval` (`control.operations.managers`) marks the manager as
-leaving in the store. Whichever remaining manager acquires the lock then removes the etcd member.
-The removal therefore continues even if the manager that received the request dies or is itself
-being removed. etcd refuses to remove a running member until the other members are connected. Until
-then the leaving member still votes, so a removal never causes a loss of quorum.
+The two keys are sent only while the join is pending. They are encrypted with the new manager's
+public key (HPKE). etcd allows only one learner at a time, so membership changes take a lock in
+etcd.
+
+A removal begins when `control.operations.managers` marks a manager as leaving. Any remaining
+manager can then remove it from etcd, so no single crash stops the removal. The quorum is safe: etcd
+refuses to remove a running member until the other members are connected.
 """
 
 import asyncio
@@ -104,9 +103,9 @@ class ManagerAdmission:
 
         While the join is pending, a repeated request gets the same keys.
 
-        Two arguments describe the new manager's software. `reads` is the newest store format that
-        it can read, and `etcd` is its etcd version, or "" if unknown. Raises Conflict if either is
-        incompatible with the cluster.
+        `reads` is the newest store format that the new manager can read. `etcd` is its etcd
+        version, if known. Raises Conflict if they are incompatible with the cluster, and also while
+        a new root key is being shared. Raises PermissionDenied for a wrong unlock key.
         """
         if reads < self.store.view.format:
             raise errors.Conflict(
@@ -152,8 +151,8 @@ class ManagerAdmission:
     async def _require_etcd(self, version: str) -> None:
         """Raise Conflict unless a manager with etcd `version` can join this cluster.
 
-        The version must not be older than this manager's etcd. It can be at most one minor version
-        ahead of the cluster: a cluster on 3.4 accepts 3.5, but not 3.6. Patch numbers are ignored.
+        The new manager's etcd must not be older than this manager's, and must not skip a minor
+        version. For example, a cluster on 3.4 accepts 3.4.x and 3.5.x.
         """
         own = (await self.engine.status()).version
         if parse_version(version)[:2] < parse_version(own)[:2]:
@@ -175,10 +174,10 @@ class ManagerAdmission:
     ) -> api.EngineMembers:
         """Add the joining manager to etcd as a non-voting member, and return all members.
 
-        etcd calls such a member a learner. The manager may already have run as a member in an
-        earlier attempt. If it now has no etcd data (`body.fresh`), it has lost writes that it
-        acknowledged, and must not simply continue. If it is still a learner, it is removed and
-        added again. If it is already a voter, Conflict is raised.
+        etcd calls such a member a learner. `body.fresh` means that the manager has no etcd data on
+        disk. That is a problem if it ran in an earlier attempt, because the leader assumes that it
+        still has the data. A learner in that state is removed and added again. A voter is refused
+        with Conflict.
         """
         joiner = self._get_joining_manager(principal)
         leadership = await self.engine.campaign(
@@ -357,11 +356,10 @@ class MemberRemoval:
         return leaving
 
     def _has_successor(self, record: ManagerRecord) -> bool:
-        """Return whether a newer manager has taken over the address of a manager that is leaving.
+        """Return whether another manager now uses the address of the leaving manager (`record`).
 
-        `record` describes the leaving manager. This happens when a join is abandoned, and then
-        repeated from the same address. The etcd member at that address then belongs to the newer
-        manager, and must not be removed.
+        This happens when an abandoned join is repeated from the same address. The etcd member at
+        that address then belongs to the new manager, and must not be removed.
         """
         records = (stored.record for stored in self.store.view.managers.values())
         return any(

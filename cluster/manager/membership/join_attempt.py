@@ -1,12 +1,12 @@
 """Prevents a failed `strongroom join` from leaving the cluster without a majority.
 
-A non-voting etcd member (a learner) cannot read the store, so a joining manager must become a voter
-before it knows whether it can serve requests. From then on, a cluster that had one manager cannot
-write without the new manager's vote.
+Only a voting etcd member can read the store. A joining manager is therefore promoted to a voter
+before it knows whether it can serve. That is risky: in a cluster of two managers, every write needs
+the newcomer's vote.
 
-The promotion is therefore not interrupted by a client disconnect or a signal. If the join fails
-after the promotion, the new manager removes itself from etcd while it can still vote. A manager
-that is killed cannot remove itself, but votes again once it is restarted and unlocked.
+The promotion therefore continues even if the client disconnects or a signal arrives. If the join
+fails afterwards, the new manager removes itself from etcd. If it is killed before it can do so,
+restarting and unlocking it brings its vote back.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ Undoing a join takes time, because etcd refuses to remove a member in the first 
 """
 EXIT_TIMEOUT_S: Final = 15.0
 PROMOTION_DELAY_S: Final = 0.5
-"""How long to wait after a failed join before asking the local etcd if it is a voter.
+"""The delay after a failed join before this manager checks whether it became an etcd voter.
 
 The news of a promotion takes a moment to reach the local etcd.
 """

@@ -1,8 +1,8 @@
 """The last step of `strongroom join`: waiting until the new manager is listed as ready.
 
-A manager counts as ready while it has a liveness record, which it writes after it starts serving.
-Liveness records are read with quorum reads, so once the new manager sees its own record, all other
-managers see the record too.
+A manager writes a liveness record once it is serving, and that record makes it count as ready. It
+is enough for the new manager to read its own record back. The read goes through a quorum, so all
+other managers then see the record too.
 """
 
 import asyncio

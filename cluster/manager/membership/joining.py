@@ -1,15 +1,15 @@
 """Implements `strongroom join` on the manager that is joining.
 
 The manager requests admission, joins etcd as a non-voting member (a learner), and is then promoted
-to a voter. Every step may be repeated after a crash.
+to a voter. It recognises the right cluster by a digest of the root certificate in the join token.
 
-The joining manager stores its keys in a new seal file before it sends its request, so a repeated
-request has the same keys and gets the same reply. The join token contains a digest of the root
-certificate, which proves that the reply comes from the right cluster.
+Every step can be repeated after a crash:
 
-Between two attempts, the cluster may have removed the learner. Its local etcd data are then useless
-and are wiped. Conversely, the learner may have lost its data. It is then removed and added again,
-so that the leader does not assume that it still has the writes it acknowledged.
+- The manager saves its keys before it sends its request, so a retry gets the same reply.
+- If the cluster has removed the learner in the meantime, the local etcd data are wiped.
+- If the local etcd data were lost, the learner is removed and added again. Otherwise the leader
+  would assume that the learner still had them.
+
 Source: etcd's learner design.
 """
 
@@ -59,9 +59,9 @@ R = TypeVar("R")
 
 
 class _Pending(msgspec.Struct, frozen=True):
-    """A temporary key pair that exists while this manager's join is pending.
+    """A temporary key pair (HPKE) for this manager's unfinished join.
 
-    The cluster encrypts its own keys with this public key (HPKE) before it sends them.
+    It protects the cluster's keys while they are sent to this manager.
     """
 
     hpke_private: bytes
@@ -285,8 +285,7 @@ async def start_learner(
 async def _require_peer(peer_addresses: list[str]) -> None:
     """Raise Unavailable unless this machine can reach another manager's etcd.
 
-    `peer_addresses` are the addresses that the etcd members advertise. The local etcd will try no
-    others, so the join needs at least one of them to work.
+    At least one of the advertised `peer_addresses` must work, because etcd uses only those.
     """
     for _ in range(PEER_PROBES):
         if await engine_start.find_reachable(peer_addresses):
@@ -365,13 +364,13 @@ def require_joined(config: Config, contents: unlock.SealFileContents) -> None:
 async def finish_interrupted_join(
     config: Config, contents: unlock.SealFileContents, started: engine_start.StartedEngine
 ) -> unlock.SealFileContents:
-    """Return the seal file's `contents` with this manager's join marked as complete.
+    """Complete a join that crashed after this manager became an etcd voter.
 
-    A joining manager can crash after becoming an etcd voter, but before updating its seal file.
-    This function repairs that. It does not ask the other managers, because they may have no quorum
-    until this manager runs.
+    Returns the seal file's `contents`, with the join marked as complete. The other managers are not
+    asked, because they may have no quorum until this manager runs.
 
-    Raises Conflict if this manager is not a voter. The join must then be repeated.
+    If this manager is not a voter yet, etcd is stopped and Conflict is raised. The join must then
+    be repeated.
     """
     if not await _is_voter(config, started):
         await started.stop()
