@@ -1,8 +1,7 @@
 """Lists a service's settings under their flag names, so that two specs can be compared.
 
-A spec that has not been sent yet lacks the defaults, and has values as the user typed them. This
-module normalises such a spec as a manager would, but without any I/O, so that `--dry-run` works
-with managers of every release.
+A new spec must first be normalised, for example by filling in defaults. This module does that
+without asking a manager, so `--dry-run` works with every release.
 """
 
 from collections.abc import Iterator, Mapping
@@ -42,11 +41,11 @@ def list_settings(spec: service_specs.ServiceSpec | service_specs.ServiceDraft) 
 def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> service_specs.ServiceSpec:
     """Predict the spec that a service would have after `service rollback`.
 
-    `former` is the previous spec, and `present` lists the current settings. Normally the result is
-    `former`. There are two exceptions, both only if `former` runs as a user account (`--account`):
+    The result is normally `former`, the previous spec. `present` lists the current settings.
 
-    - If the account has since been removed from the service or changed, the result has no account.
-    - If the account is the same but constraints were added, the current constraints stay.
+    Only an admin may let a service use a Unix account. So a rollback never brings an account back,
+    and never removes constraints from a service that has an account. The managers apply the same
+    rule in their own `restored_spec`.
     """
     if not former.get("account"):
         return former
@@ -60,8 +59,8 @@ def restored_spec(present: Entries, former: service_specs.ServiceSpec) -> servic
 def _list_sources(references: list[service_specs.ReferenceDraft]) -> dict[str, str]:
     """Map the name of each secret or config in `references` to its options, as text.
 
-    The options are the non-default parts of a `--secret` value, such as the file's name or mode. If
-    one secret or config is mounted as several files, their options are joined with "and".
+    An option is, for example, the file's mode. Default options are omitted. A name that is mounted
+    twice gets both sets of options, joined with "and".
     """
     options: dict[str, list[str]] = {}
     for reference in references:

@@ -127,7 +127,7 @@ _REMOVED: Final[Mapping[str, Sequence[str]]] = {
     "account-rm": ("account",),
     "health-none": ("health-interval", "health-timeout", "health-retries", "health-replace"),
 }
-"""Maps each flag that removes a setting to the flags that would set that setting.
+"""Maps each flag that removes a setting to the flags that conflict with it.
 
 For example, `--account-rm` cannot be combined with `--account`. Conflicts that argparse already
 detects are not listed.
@@ -184,10 +184,9 @@ def spec_changes(args: Namespace, spec: service_specs.ServiceSpec) -> service_sp
 
 
 def _without(present: Sequence[str], removed: Sequence[str], service: str, noun: str) -> list[str]:
-    """Return the entries of `present` that are not in `removed`.
+    """Return the entries of `present` that are not in `removed`, ignoring spaces in `removed`.
 
-    Spaces in the entries of `removed` are ignored. An entry that is not found causes a warning such
-    as "service web has no constraint X", where "web" is `service` and "constraint" is `noun`.
+    Removing an unknown entry prints the warning "service {service} has no {noun} ...".
     """
     wanted = {"".join(text.split()): text for text in removed}
     for bare, text in wanted.items():
@@ -392,8 +391,8 @@ def _given_references(
 ) -> list[service_specs.ReferenceDraft]:
     """Return the secrets and configs that a service has after `--secret` and `--config`.
 
-    Each flag replaces a whole list. Without `--secret`, the secrets are taken from `present`, the
-    service's current spec. The same goes for `--config` and the configs.
+    Each flag replaces a whole list. If a flag is absent, its list is copied from `present`, the
+    service's current spec.
     """
     existing = references_of(present) if present is not None else []
     secrets = _of_kind(existing, config=False) if args.secret is None else args.secret

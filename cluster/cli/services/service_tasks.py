@@ -99,8 +99,8 @@ def _describe_node(row: _Row) -> str | None:
 def _all_tasks(response: api.TaskList) -> list[api.Task]:
     """Return the current and ended tasks that `service ps` shows.
 
-    A container may be waiting for the service's files on a node that has no task. A placeholder
-    task is added for such a node, so that the container appears in the table.
+    A container may be waiting on a node where the service has no task. That node gets a placeholder
+    task, so that the container appears in the table.
     """
     by_node: dict[str, list[api.HeldContainer]] = {}
     for container in response.get("held") or ():

@@ -131,9 +131,8 @@ def _validate(connection: Connection, service: api.Service, draft: ServiceDraft)
 def _is_restorable(connection: Connection, old: api.Service, present: changes.Entries) -> bool:
     """Return whether `service rollback` would completely undo an update.
 
-    `old` is the service before the update, and `present` lists the settings after the update. The
-    result is False if, for example, the operator removed a label and is not allowed to set it
-    again.
+    For example, it cannot bring back a label that the operator is not allowed to set. `old` is the
+    service before the update. `present` lists the settings after the update.
     """
     if restored_spec(present, old["spec"]) != old["spec"]:
         return False

@@ -63,7 +63,7 @@ class Parser(argparse.ArgumentParser):
         self._again = False
         self._words: Sequence[str] = ()
         self.asked: str | None = None
-        """The subcommand that the user typed, if known; other subcommands are not built."""
+        """The subcommand that the user typed, if known. For speed, only its parser is built."""
         self.verbs: dict[str, Parser] = {}
         self._verb_dest = ""
 
@@ -113,9 +113,7 @@ class Parser(argparse.ArgumentParser):
     ) -> tuple[argparse.Namespace, list[str]]:
         """Parse a command line in which positional arguments and flags may be mixed.
 
-        Argparse does not recognise an optional positional argument if a flag comes before it. So if
-        any positional argument is left over, the command line is parsed again with
-        `parse_known_intermixed_args`.
+        By default, argparse would overlook an optional positional argument that follows a flag.
         """
         self._words = args or ()
         before = None if namespace is None else argparse.Namespace(**vars(namespace))
@@ -418,7 +416,7 @@ def add_waiting(parser: Parser) -> None:
 def add_consent(parser: Parser, change: str) -> None:
     """Add `--dry-run` and `--yes` to a command that asks for confirmation.
 
-    `change` is a noun phrase for the help texts, as in "confirm CHANGE without a prompt".
+    `change` names the command's action in the help texts of both flags.
     """
     consent = parser.add_mutually_exclusive_group()
     consent.add_argument(
@@ -561,10 +559,10 @@ def output_format(text: str) -> str:
 
 
 def describe_absent(owner: str, noun: str, entry: str, present: Iterable[str]) -> str:
-    """Return a message such as "service web has no label env; it has team".
+    """Return the message that an entry cannot be removed, because it does not exist.
 
-    In this example, `owner` is "service web", `noun` is "label", `entry` is "env", and `present` is
-    ["team"]. Entries that resemble the missing entry are listed first.
+    The form is "{owner} has no {noun} {entry}; it has {present}". An example is "service web has no
+    label env; it has team". Similar entries are listed first.
     """
     from strongroom.cluster.protocol.name_lists import join_first
 

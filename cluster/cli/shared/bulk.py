@@ -19,7 +19,10 @@ from strongroom.cluster.protocol.api.usage import Usage
 from strongroom.cluster.protocol.labels import carries
 
 Filter = tuple[str, str]
-"""A parsed `--filter`: ("name", substring), or ("label", "KEY=VALUE" or "KEY")."""
+"""A parsed `--filter` flag, such as ("name", "web") or ("label", "env=prod").
+
+A name filter matches substrings. A label filter may omit the value.
+"""
 
 
 class _Named(TypedDict):
@@ -51,8 +54,7 @@ def label_filters(filters: Sequence[Filter]) -> list[str]:
 def matches(filters: Sequence[Filter], name: str | None, labels: Mapping[str, str] | None) -> bool:
     """Return whether an object passes the `--filter` flags.
 
-    The object must match every label filter and, if there are name filters, at least one name
-    filter.
+    All label filters must match. Among the name filters, one match is enough.
     """
     if not filters:
         return True
@@ -180,11 +182,10 @@ def list_users(usage: Usage) -> list[str]:
 
 
 def with_others(names: Sequence[str], others: int | None) -> list[str]:
-    """Return `names`, preceded by a count of the objects that belong to other teams.
+    """Return `names`, with an extra entry such as "3 of others" if any names are hidden.
 
-    `others` is the number of objects that the operator is not allowed to see. Unless it is 0 or
-    None, it becomes an entry such as "3 of others". That entry comes first, so that it remains
-    visible if the list is truncated.
+    `others` counts the objects that the operator is not allowed to see. The extra entry comes
+    first, so that it stays visible if the list is truncated.
     """
     return [f"{others} of others", *names] if others else list(names)
 

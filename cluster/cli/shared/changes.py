@@ -63,8 +63,8 @@ def _compare_kind(
 def _format_entry(kind: str, name: str, *values: Value) -> str:
     """Format a setting for display, such as `env=prod` or `env=dev -> prod`.
 
-    `kind` is the setting's category, such as "label". `values` holds either a single value, or the
-    old value and the new value.
+    `kind` is the setting's category, such as "label". For a changed setting, pass the old value and
+    then the new value.
     """
     texts = [value for value in values if isinstance(value, str)]
     if not any(texts):
@@ -77,10 +77,8 @@ def _format_entry(kind: str, name: str, *values: Value) -> str:
 def describe(differences: Sequence[Difference], replaced: Collection[str] = ()) -> list[str]:
     """Return a line of text for each difference.
 
-    A flag such as `--label` replaces a whole list, so it may remove entries by surprise. `replaced`
-    holds the categories, such as "label", for which the user gave such a flag. A line about
-    removals in these categories also suggests the flag that extends the list, such as
-    `--label-add`.
+    `replaced` names the flags, such as "label", with which the user replaced a whole list. That can
+    remove entries by surprise, so the line about them suggests `--label-add`.
     """
     lines = []
     for difference in differences:
@@ -93,7 +91,7 @@ def describe(differences: Sequence[Difference], replaced: Collection[str] = ()) 
 
 
 def is_wanted(args: Namespace) -> bool:
-    """Return whether changes should be printed, which is not the case with `-q` or JSON."""
+    """Return whether to print the summary of changes. `-q` and JSON output suppress it."""
     return args.format == "table" and not args.quiet
 
 

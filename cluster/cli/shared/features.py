@@ -1,8 +1,7 @@
-"""The registry of the commands and subcommands that optional features add to the command line.
+"""Lists the commands that optional features add to the command line.
 
-No other command-line module refers to the features. Their modules are listed as strings, relative
-to `cluster.features`, and are imported only when needed. Each entry takes one line, which is
-deleted when the feature is removed.
+No other command-line module refers to the features. To remove a feature's command, delete its line
+here. Module names are relative to `cluster.features`, and each module is imported only when needed.
 """
 
 from importlib import import_module

@@ -102,11 +102,10 @@ HABITS: Final = {typed: advice for advice, habits in _ADVICE.items() for typed i
 
 
 def advise_on_habit(command: str, word: str, following: str = "") -> str:
-    """Return a hint for a user who typed a Docker or Vault command out of habit, or else "".
+    """Return a hint for a user who typed a Docker or Vault command out of habit.
 
-    `word` is the unknown subcommand or flag. `command` is the command before that word, and
-    `following` is the next argument. The hint begins with "; ", so it can be appended to an error
-    message.
+    The user typed `command`, then the unknown `word`, then `following`. The hint begins with "; ",
+    so it can be appended to an error message. Returns "" if there is no hint.
     """
     typed = " ".join([*command.split()[1:], word])
     advice = HABITS.get(f"{typed} {following}") or HABITS.get(typed)

@@ -1,7 +1,7 @@
 """Lays out the help: an introduction for newcomers, and long pages that begin with examples.
 
-Programs may parse the help through a pipe. So two things happen only on a terminal: the
-introduction is shown, and hand-formatted text is rewrapped.
+The introduction is shown only on a terminal, and text is rewrapped only there. Piped help must stay
+stable, because programs may parse it.
 """
 
 # ruff: noqa: SLF001  # argparse has no public way to reorder the flags of a parser
