@@ -157,8 +157,9 @@ class Objects:
 
         The script gives the secrets to commands that are run with `docker compose exec`.
 
-        By default, returns the services that can be updated. If `refused` is true, returns the
-        services that cannot be updated because they have a health or on-change command.
+        A service with a health or on-change command is not given new files, because that command
+        could leak them. Such services are omitted by default. With `refused`, only they are
+        returned.
         """
         lacking = []
         for move in self._adoption.moves:

@@ -1,16 +1,16 @@
 """Lets operators read and verify the audit log, its export files and signed checkpoints.
 
 Changes to the audit log must be detectable, even if the attacker can write to the store. So audit
-entries are stored in *audit records* that form hash *chains*. The audit records also say which
-data records the store should contain. Each class here deals with one question:
+entries are stored in *audit records*, which form hash *chains*. The audit records also say which
+data the store should contain.
 
-    AuditQuery        What happened, and does the store's data still agree with the chains?
-    AuditArchives     What happened earlier? A *trim* moves old audit records to export files.
-    AuditStatements   Has the history been changed since an operator last looked?
+- `AuditQuery` searches the log, and checks the store's data against the chains.
+- `AuditArchives` reads the export files, to which a *trim* moves old audit records.
+- `AuditStatements` checks whether the history has changed since an operator last looked.
 
-The chains alone cannot decide the last question: they still look intact if the whole store is
-rolled back. So an operator saves a *signed checkpoint* outside the cluster. The code calls that a
-*statement*, and uses plain *checkpoint* for the stored record of where the last trim ended.
+If the whole store is rolled back, the chains still look intact. To detect that, an operator saves a
+*signed checkpoint* outside the cluster. The code calls it a *statement*. A plain *checkpoint* is
+something else: the stored record of where the last trim ended.
 
 Reading the audit log is itself audited first. A verification here only reports contradictions.
 Acting on them is left to the manager's startup check and its background audit duty. No audit entry
