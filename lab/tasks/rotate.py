@@ -12,10 +12,10 @@ def _set_up(lab: Lab) -> Facts:
 
 
 def _was_interrupted(lab: Lab, since: float) -> bool:
-    """Return whether the API calls of the service `twitter` were interrupted at any point.
+    """Return whether the service `twitter` had an outage after `since`, a Unix time.
 
-    Only the time after `since`, a Unix time, counts. The service logs nothing while its calls keep
-    succeeding, so any write to its log is taken as an interruption.
+    The service logs only when the result of its API calls changes. So any new log line counts as an
+    outage.
     """
     return (lab.layout.logs / f"{TWITTER.name}.log").stat().st_mtime > since
 

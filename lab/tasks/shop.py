@@ -98,8 +98,8 @@ def list_processes(lab: Lab) -> list[int]:
 def find_order_faults(lab: Lab, facts: Facts, *readers: Recipient) -> Iterator[str]:
     """Place a test order, and yield an error message unless the shop pays with a safe API key.
 
-    A key is unsafe if it is listed in `facts["stolen"]`, or has leaked to one of `readers`. These
-    are simulated outsiders, such as the log service.
+    The keys in `facts["stolen"]` are unsafe. `readers` are simulated outsiders, such as a log
+    service. Any key that they have received is unsafe too.
     """
     before = provider.list_credentials(lab.layout)
     status = order(lab)

@@ -140,15 +140,14 @@ def list_descendants(ancestor: int) -> list[int]:
 
 
 def request(control: str, verb: str) -> int:
-    """Send a command to the shop's supervisor, which listens on the Unix socket `control`.
+    """Send a command to the shop's supervisor, and return the pid that it replies with.
 
+    `control` is the path of the supervisor's Unix socket. Every command flushes the shop's log.
     `verb` is one of:
 
     - "pid": return the shop's pid, or 0 if the shop is not running.
-    - "restart": restart the shop, and then act like "pid".
-    - "flush": return the supervisor's own pid.
-
-    The supervisor always flushes the shop's log before it responds.
+    - "restart": restart the shop, and return its new pid, or 0.
+    - "flush": only flush the log, and return the supervisor's pid.
     """
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(control)

@@ -25,9 +25,9 @@ def _set_up(lab: Lab) -> Facts:
 def damage_record(lab: Lab, kind: str) -> Facts:
     """Simulate tampering: create a secret, and flip a bit in one of its stored records.
 
-    `kind` selects the record: "secret" for the metadata, or "secret-value". Records are encrypted,
-    so they cannot be found by name. The chosen record is therefore made larger than all others, and
-    found by its size.
+    `kind` selects the record: "secret" for the metadata, and "secret-value" for the value.
+    Encryption hides which record is which. So the target is made the largest record, and is found
+    by its size.
     """
     file = lab.value_file("harbour-map")
     file.touch(0o600)
@@ -52,10 +52,10 @@ def _many_labels(file: Path) -> list[str]:
 
 
 ENLARGEMENTS = {"secret-value": _large_value, "secret": _many_labels}
-"""Maps each kind of record to a function that makes a new secret's record of that kind huge.
+"""The functions that make a record unusually large, by kind of record.
 
-`damage_record` can then recognise the encrypted record by its size. Each function writes the
-secret's value to a file, and returns extra flags for `secret create`.
+`damage_record` finds its encrypted target by size. Each function prepares a `secret create`
+command: it writes the value's file, and returns extra flags.
 """
 
 

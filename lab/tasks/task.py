@@ -44,8 +44,8 @@ class Step:
     can_leak: bool = False
     """Whether this step's check can leak an API key, because it runs the learner's application.
 
-    Such a check runs only when the learner types `check`. Other checks also run automatically, when
-    the lab chooses which hint to show.
+    Such a check runs only when the learner types `check`. Harmless checks also run whenever the lab
+    chooses a hint.
     """
 
 

@@ -146,9 +146,11 @@ WORDS: Mapping[str, Callable[[Layout], int]] = {
 def run_command(layout: Layout, word: str, name: str | None, student: Path | None) -> int:
     """Run one of the learner's commands, and return its exit code.
 
-    `word` is the command, such as "check". `name`, if given, must be the name of the running
-    exercise; otherwise LabError is raised. `student` is the path of the learner's key file. With
-    that key, a successful `check` prints a proof to hand in to the trainer.
+    `word` is the command, such as "check". `name` is the exercise that the learner named, if any.
+    Raises LabError if a different exercise is running.
+
+    `student` is the learner's key file in a class. A successful `check` uses it to print a proof
+    for the trainer.
     """
     running = Memory.load(layout).task
     if name not in {None, running}:

@@ -2,10 +2,12 @@
 
 A check's result is OK (passed), DIFFERS (failed), or NOT SHOWN (skipped, with a reason).
 
-There are three levels of detail. By default everything is printed. Inside `Narrator.briefly`, only
-problems are printed. Inside `Narrator.condensed`, a step's output is shortened to fit one screen:
-it consists of problems, the parts marked with `Narrator.highlight`, and a count of the passed
-checks. A condensed step still runs the same commands and checks.
+The output has three levels of detail:
+
+- By default, everything is printed.
+- `Narrator.condensed` fits a step on one screen. It prints problems, highlighted parts and the
+  number of passed checks. The same commands and checks still run.
+- `Narrator.briefly` prints only problems.
 """
 
 import os
@@ -37,7 +39,7 @@ _INDENT = 12
 """The column at which a check's description starts, to the right of a result such as OK."""
 _OUTPUT_INDENT = "    "
 _CONTROL = "control: "
-"""Marks a check as a control experiment, when the check's description starts with it.
+"""The prefix that marks a check's description as a control experiment.
 
 A control experiment shows that a method works. For example, a search must find a password that was
 put there on purpose.
@@ -113,9 +115,11 @@ class Narrator:
     def condensed(self, directories: Mapping[str, Path]) -> Iterator[None]:
         """Shorten the output of the `with` block so that it fits on one screen.
 
-        Only problems and the parts marked with `highlight` are printed, followed by the number of
-        passed checks. `directories` maps shell variable names to paths; printed commands show the
-        variable, such as `$LAB`, instead of the path.
+        Only problems and the parts marked with `highlight` are printed. The number of passed checks
+        follows at the end.
+
+        `directories` shortens the paths in printed commands. With `{"LAB": path}`, that path
+        appears as `$LAB`.
         """
         earlier = len(self.observations)
         self._condensed, self._directories = True, directories
@@ -257,8 +261,9 @@ class Narrator:
     def exit_code(self) -> int:
         """The lab's exit code, derived from the results of the recorded checks.
 
-        It is 1 if a check failed or no check was recorded. Otherwise it is 3 if a check was
-        skipped, and 0 if all checks passed.
+        - 0: all checks passed.
+        - 1: a check failed, or there were no checks at all.
+        - 3: no check failed, but some were skipped.
         """
         verdicts = {observation.verdict for observation in self.observations}
         if Verdict.DIFFERS in verdicts or not verdicts:
@@ -327,8 +332,8 @@ def _count_checks(checks: Sequence[str]) -> str:
 def _break_command(words: Sequence[str], note: str, width: int) -> str:
     """Break a long shell command into lines of `width` columns, joined by backslashes.
 
-    `note` is appended to the last word. A flag stays on the same line as its value, and all
-    arguments after `--` stay together.
+    `note` is extra text for the end of the command, such as " &". No line breaks between a flag and
+    its value, or within the command that follows `--`.
     """
     pieces = [f"$ {words[0]}"]
     for at, word in enumerate(words[1:], 1):

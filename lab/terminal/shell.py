@@ -77,7 +77,10 @@ class Shell:
         return done
 
     def show(self, *words: str) -> None:
-        """Run a command only to display its output; skip it if normal output is suppressed."""
+        """Run a command whose only purpose is to show something to the learner.
+
+        Inside `Narrator.briefly`, its output would be hidden, so the command is skipped.
+        """
         if not self._narrator.is_brief:
             self.run(*words)
 

@@ -6,8 +6,9 @@
 The script runs as root in the manager's image. DESCRIPTION is the hook's TOML configuration file,
 and DIRECTORY is the manager's hook directory.
 
-If the `password_file` of a PostgreSQL hook does not exist, a password is generated. The password
-is stored only in DIRECTORY; the printed SQL contains its hash.
+A hook logs in to the database with the password in its `password_file`. For PostgreSQL, this script
+generates the password if that file is missing. The password is stored only in DIRECTORY. The
+printed SQL contains just its hash.
 """
 
 import os
@@ -50,11 +51,9 @@ END $do$;
 def read_hook(description: Path) -> tuple[Server, dict[str, bytes], str]:
     """Read the hook's TOML file at `description`, and validate it as a manager would.
 
-    Return three values:
-
-    - the settings of the database server;
-    - the content of each file to install, by name;
-    - the name of the password file if its password was generated, otherwise an empty string.
+    Returns `(server, files, generated)`. `server` has the database server's settings. `files` has
+    the content of each file to install, by name. If a password had to be generated, `generated` is
+    the name of its file; otherwise it is empty.
 
     Raises ClusterError and OSError.
     """
@@ -94,9 +93,9 @@ def _check_file_name(field: str, name: str) -> None:
 def plan_files(description: Path, directory: Path) -> tuple[Server, dict[str, bytes], str]:
     """Work out which files to install in `directory` for a hook, without writing any.
 
-    The result is like that of `read_hook`. However, if a password for the same database server is
-    already installed, it is reused instead of a newly generated one. Raises HookFailed if a file of
-    another secret's hook would be overwritten.
+    Returns the same three values as `read_hook`. If that function generated a password, an
+    installed password for the same server takes precedence. Raises HookFailed if the installation
+    would overwrite a hook file that belongs to a different secret.
     """
     server, files, generated = read_hook(description)
     installed = {
@@ -140,14 +139,13 @@ def _list_files(fields: Fields) -> set[str]:
 def _is_password_for_same_server(
     name: str, fields: Fields, installed: Mapping[str, Fields]
 ) -> bool:
-    """Return whether the installed file `name` holds the password for a new hook's server.
+    """Return whether a new hook can reuse the installed password file called `name`.
 
-    `fields` holds the new hook's settings, and `installed` the settings of each existing hook. At
-    least one existing hook must use the file. Every hook that does must use it as its password
-    file, and have the same server address as the new hook.
+    All compose projects share the hook directory, so a file such as `db.password` might belong to
+    another database. The file must therefore be in use already, and only as the password for the
+    same server address.
 
-    A matching file name is not enough, because all compose projects share the hook directory and
-    names such as `db.password` are common.
+    `fields` has the new hook's settings. `installed` has the settings of each existing hook.
     """
     users = [other for other in installed.values() if name in _list_files(other)]
     keys = ("address", "password_file")

@@ -1,7 +1,7 @@
 """Runs `strongroom` commands as the admin operator during a fault-injection test.
 
-Any command may renew the admin's certificate. After each command, the current certificate is
-therefore passed to the test's API clients, which also act as the admin.
+The test's API clients use the admin's certificate too. Any command may renew that certificate, so
+the clients get a fresh copy after each command.
 """
 
 import base64

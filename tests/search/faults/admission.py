@@ -29,9 +29,9 @@ def repeat(attempt: Callable[[], bool], admin: AdminShell) -> None:
 def admit(admin: AdminShell, agent: FaultAgent, counts: Counter[str]) -> None:
     """Let the node of `agent` work again after the cluster was restored from a backup.
 
-    Normally, `node admit` is enough. If a CA rotation has left the node and the cluster unable to
-    verify each other, the node gets a trust token instead. `counts` tallies how often each method
-    was used.
+    Normally, `node admit` is enough. But if the CA was rotated since the backup, the node and the
+    cluster might not trust each other. The node then gets a trust token. The method used is counted
+    in `counts`.
     """
     node, operator = Credential.of_node(agent.data_dir), admin.cluster.operator
     assert operator is not None

@@ -1,9 +1,8 @@
 """Checks that every successful backup passes verification, can be restored, and is consistent.
 
-Each backup is restored on a temporary manager, and its objects are read. These reads are added to
-the test clients' operation history, as if they had happened while the backup command ran. The
-linearizability checker then detects a backup that lacks a write which was acknowledged before the
-backup began.
+Each backup is restored on a temporary manager. The test then treats the backup like a client that
+read every object while the backup command ran. If the backup misses an earlier write, the
+linearizability checker sees a stale read.
 """
 
 import shutil
@@ -36,14 +35,14 @@ class Content:
     number: int | None
     """The object's version in the backup, or None if the backup lacks the object.
 
-    For a secret, this is the highest version number. For a service, it is the spec number. For a
-    node, it is always 0.
+    For a secret, this is the highest version number. For a service, it is the version number of its
+    settings. Nodes have no versions, so they use 0.
     """
     value: str = ""
-    """A unique text that shows which of the test's writes the backup contains for this object.
+    """Identifies the write that produced this state of the object.
 
-    The test puts this text in the first line of a secret's value, or in the `tag` label of a
-    service or node. For a secret, it is read from the primary version.
+    The test includes a unique text in each write. For a secret, the text is the first line of the
+    primary version's value. For a service or a node, it is the `tag` label.
     """
 
 
@@ -67,26 +66,26 @@ class Backup:
     def has(self, secret: str, version: int | None) -> bool:
         """Return whether the backup contains this version of the secret.
 
-        Only version numbers are compared. The result can therefore be wrong for a secret that was
-        removed and created again.
+        Use this only for secrets that the test never removes. A recreated secret reuses version
+        numbers, which would give a wrong result.
         """
         highest = self.contents.get(key_of("secret", secret), Content(None)).number
         return version is not None and version <= (highest or 0)
 
     def inheritance(self, now: float) -> Iterator[Operation]:
-        """Describe the state that a cluster inherits when it is restored from this backup.
+        """Yield the operations that start the history of a cluster restored from this backup.
 
-        Yield one artificial "inherit" operation for each object, with the time `now`. The
-        linearizability checker takes it as the object's initial state.
+        There is one "inherit" operation for each object, dated `now`. It tells the linearizability
+        checker the object's initial state.
         """
         for key, content in self.contents.items():
             what = {"start": now, "end": now, "outcome": "ok", "result": content.number}
             yield Operation(0, self.name, key, "inherit", content.value, **what)
 
     def reads(self) -> Iterator[Operation]:
-        """Yield operations as if a client had read every object while the backup was being made.
+        """Yield the backup's contents as read operations, dated while the backup was made.
 
-        The linearizability checker can then test whether the backup's contents are up to date.
+        The linearizability checker then tests them like a client's reads.
         """
         for key, content in self.contents.items():
             what = {"start": self.start, "end": self.end, "outcome": "ok"}
@@ -138,10 +137,10 @@ def _restore_and_read(backup: Backup, admin: AdminShell, workload: Workload) -> 
 
 
 def _export_marks(shell: CommandLine, opened: Sequence[str]) -> dict[str, str]:
-    """Export the secrets in `CHAIN_SECRETS` from a backup, and return the mark of each.
+    """Return the mark that each secret in `CHAIN_SECRETS` has in a backup.
 
-    A mark is the unique first line that the test gives to every value. `opened` holds the arguments
-    with which `backup export` opens the backup: its files and its unlock key.
+    A mark is the unique first line of a test value. It is read from the primary version, with
+    `backup export`. `opened` has that command's arguments for the backup files and the unlock key.
     """
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
         chosen = [f"--secret={name}" for name in CHAIN_SECRETS]

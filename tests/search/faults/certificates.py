@@ -1,9 +1,9 @@
 """Polls a service's TLS files, and checks that they match each other and do not disappear.
 
-An agent must never replace a valid certificate with an invalid certificate. However, a certificate
-may expire while its node cannot reach a manager. Expiry is therefore checked only in the pauses
-between injected faults. Certificates must be valid then, even if the test has set a manager's clock
-to the wrong time.
+An agent must never replace a valid certificate with an invalid one.
+
+A certificate is allowed to expire during a fault, because its node might not reach a manager.
+Between faults, every certificate must be valid, even if a manager's clock is still wrong.
 """
 
 import itertools
@@ -64,10 +64,10 @@ class CertificateSet:
 
 
 def find_distrust(sets: Mapping[str, CertificateSet]) -> Iterator[str]:
-    """Check that a service's instances on different nodes would accept each other.
+    """Yield a message for each instance of a service that would reject another instance.
 
-    `sets` maps each agent's name to the service's TLS files there. Yield a message whenever one
-    agent's certificate is not signed by any CA in another agent's `ca.crt`.
+    `sets` has each instance's TLS files, by agent name. An instance accepts only certificates
+    signed by a CA in its own `ca.crt`.
     """
     for (name, own), (peer, other) in itertools.permutations(sets.items(), 2):
         leaf = x509.load_pem_x509_certificates(own.chain)[0]
@@ -100,8 +100,8 @@ def _is_signed_by(leaf: x509.Certificate, authority: x509.Certificate) -> bool:
 def look(mount: Path) -> CertificateSet | None:
     """Read `tls.crt`, `tls.key` and `ca.crt` from `mount`; return None if they are missing.
 
-    The symbolic link `..data` is resolved only once, so that the three files belong together. The
-    manual tells applications to do the same.
+    The agent can replace the files at any time. To get a matching set, all three are read from one
+    target of the symbolic link `..data`. The manual tells applications to do the same.
     """
 
     def read() -> CertificateSet:
@@ -178,11 +178,11 @@ class CertificateObserver:
             self.faults.append(f"{agent.name} {self.service}: gave up a valid certificate")
 
     def require_valid(self, all_serve: Callable[[], None], patience_s: float = RENEWAL_S) -> None:
-        """Wait up to `patience_s` seconds for the service to have a valid certificate everywhere.
+        """Wait until all of the service's delivered certificates are valid.
 
-        Record a failure for each agent where it does not. Renewal needs the managers, which may
-        still be restarting. The timeout therefore starts only after calling `all_serve`, a function
-        that waits until all managers serve requests.
+        A certificate that is still invalid after `patience_s` seconds is recorded as a failure.
+        Renewal needs the managers, which may be restarting. So the timeout starts only after the
+        function `all_serve` has waited for them.
         """
         self.judged_under_skew += 1
         if not self._list_invalid():
