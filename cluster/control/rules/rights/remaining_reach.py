@@ -1,9 +1,10 @@
 """Finds the objects that a team can still access after it has lost a grant. Pure.
 
-An operator who controls an object through label A can add a label B that they also control, and
-even remove label A. Withdrawing the grant for label A then does not end their access. So the store
-records the labels that team members remove from each object. When a grant is withdrawn, the
-response lists the objects that have or had the label and are still accessible.
+Suppose that a team has grants for the labels A and B. A member can relabel an object from A to B.
+Withdrawing the grant for A then does not end the team's access to that object.
+
+So the store records the labels that members remove from each object. When a grant is withdrawn, the
+response lists the objects that are still accessible, including the relabelled objects.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -35,8 +36,8 @@ _Label = tuple[str, str]
 def record_former_labels(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step]:
     """Return extra write steps to remember the labels that an operator is removing.
 
-    `steps` is the operator's planned write. A removed label is added to the object's
-    `former_labels` only if one of the operator's teams has a grant for that label.
+    `steps` is the operator's planned write. Only labels that give the operator access through a
+    team are remembered. Before format 3, the store cannot record them.
     """
     if not principal.grants or view.format < FORMAT_3:
         return []
@@ -56,9 +57,9 @@ def record_former_labels(view: View, principal: Principal, steps: Sequence[Step]
 def find_remaining_reach(view: View, before: TeamRecord, after: TeamRecord) -> RemainingReach:
     """Return the objects that a team or its members can still access despite a lost grant.
 
-    `before` and `after` are the team's old and new records. For example, if the team loses
-    `env=prod`, a secret with that label may still be accessible through `team=shop`. A secret from
-    which a member has removed `env=prod` is returned too.
+    `before` and `after` are the team's old and new records. For example, a team loses its grant for
+    `env=prod`, but can still use a production secret through `team=shop`. That secret is returned,
+    even if a member has already removed its label `env=prod`.
     """
     found: dict[tuple[str, str], ReachedObject] = {}
     for rights, lost, operators in _list_losses(view, before, after):
@@ -95,9 +96,9 @@ def _list_losses(
 ) -> Iterator[tuple[Principal, frozenset[_Label], list[str]]]:
     """Yield who loses access when a team's record changes from `before` to `after`.
 
-    Each item describes a group of members who are affected in the same way. It holds their rights
-    after the change, the labels on which they lose access, and their names. If the team itself
-    loses a grant, the first item describes the team, and has no names.
+    Each item is (remaining rights, labels with reduced access, names of members). Members who are
+    affected in the same way share an item. If the team itself loses a grant, an item for the team
+    comes first, without names.
     """
     was, now = ({label_of(k): v for k, v in team.grants.items()} for team in (before, after))
     if lost := _find_lowered_labels(was, now):
@@ -135,11 +136,12 @@ def _in_reach(view: View, rights: Principal) -> Iterator[_Labelled]:
 def _find_granting_labels(
     rights: Principal, labels: Mapping[str, str], level: Level
 ) -> dict[str, str]:
-    """Return the labels that explain why an operator has `level` access to an object.
+    """Return the labels through which an operator has access to an object.
 
-    `rights` describes the operator, and `labels` are the object's labels. The result holds the
-    labels for which a team grants that level. If there are none, the operator must have access as a
-    deployer, so the deployer's own labels are returned.
+    `rights` describes the operator, `labels` holds the object's labels, and `level` is the level of
+    access. Normally the result is the labels for which a team grants that level. If there are none,
+    the access comes from the operator's role as deployer, so the deployer's own labels are
+    returned.
     """
     grants = {k: v for k, v in labels.items() if rights.grants.get((k, v)) is level}
     return grants or dict(rights.labels)

@@ -1,8 +1,10 @@
-"""Restricts the use of labels that nodes are reserved for, and warns if teams share nodes. Pure.
+"""Restricts who may use a *reserved label*: a label that nodes are reserved for. Pure.
 
-Anyone who can put such a label on a service can run commands on the reserved nodes. If a join token
-reserves its future nodes for a label, the label is restricted as soon as the token exists. So
-nobody can grab the label before the first node joins.
+Anyone who can put such a label on a service can run commands on the reserved nodes. A join token
+can reserve nodes in advance. Its label is restricted at once, so nobody can grab it before the
+first node joins.
+
+The module also warns if teams share unreserved nodes.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,7 +20,7 @@ from strongroom.cluster.store.view import View
 
 
 def may_give(principal: Principal, label: tuple[str, str]) -> bool:
-    """Return whether an operator may put `label` on a service if nodes are reserved for it.
+    """Return whether an operator is allowed to put the reserved label `label` on a service.
 
     The operator needs `control` access to the label. A deployer may also use their own labels.
     """
@@ -60,10 +62,11 @@ def _reserved_labels(view: View, now_s: float) -> set[str]:
 
 
 def tagged_services(view: View, labels: Iterable[str]) -> list[str]:
-    """Return the names of other teams' services that carry one of `labels` as a mere tag.
+    """Return the names of the services that use one of `labels` without a right to it.
 
-    Until a node is reserved for a label, operators with no rights to the label can still put it on
-    their services. Those services could then run on the reserved node.
+    Such a service is controlled by a team or deployer for whom `may_give` is False. This can happen
+    because anyone may use a label as a tag until a node is reserved for it. The service could then
+    run on the reserved node.
     """
     found: set[str] = set()
     for label in map(label_of, labels):
@@ -112,10 +115,11 @@ def advise_on_shared_nodes(view: View, principal: Principal) -> list[str]:
 
 
 def _have_different_owners(owners: Iterable[frozenset[int]]) -> bool:
-    """Return whether there are two services that each have an owner whom the other lacks.
+    """Return whether any two services belong to different owners.
 
-    `owners` holds one set per service, with a number for each team or deployer that controls it.
-    For example, the result is True for {1, 2} and {1, 3}, but False for {1, 2} and {1}.
+    `owners` holds one set of owners per service. Each number stands for a team or deployer. Two
+    sets count as different only if neither contains the other. So {1, 2} differs from {1, 3}, but
+    not from {1}.
     """
     seen: set[frozenset[int]] = set()
     for current in owners:

@@ -1,21 +1,20 @@
 """Suspends access rights after a restore or recovery, and lists them for admission. Pure.
 
-After a restore or quorum recovery, the store may contain rights that had since been revoked. So
-every right is *suspended*: it has no effect until an admin approves (*admits*) it. The table lists
-the rights, and shows how each is stored meanwhile. *Parked* means moved to a separate record.
+After a restore or quorum recovery, the store may contain rights that had since been revoked. So the
+rights are *suspended*: they have no effect until an admin approves (*admits*) them.
 
-    right                    while suspended                 before format 3
-    node                     `NodeRecord.waits`              the same
-    operator                 `OperatorRecord.waits`          the same
-    identity provider        has another record id           the same
-    team member or group     in `waiting_members`, `_groups` parked (`waiting_rights_format2`)
-    recovery or unlock key   nothing is sealed to it         parked
-    signing key, signature   `waiting`                       do not exist
+- A node or operator gets the flag `waits`. A quorum recovery sets it only with `--await-admission`.
+- The identity provider is stored under another record id.
+- A team's members and groups move to `waiting_members` and `waiting_groups`.
+- A recovery key or unlock key is no longer used to encrypt anything.
+- A signing key or signature gets the flag `waiting`.
 
-A quorum recovery suspends nodes and operators only if `--await-admission` is given.
+Store format 2 has no fields for suspended memberships and keys, so they are *parked* in separate
+records (see `waiting_rights_format2`).
+
 A team's grants are not suspended, because they give no access while the team has no members. The
-admin sees the grants when admitting each member.
-Source: docs/how-to/backup.md#2-admit-operators-and-keys.
+admin sees the grants when admitting each member. Source:
+docs/how-to/backup.md#2-admit-operators-and-keys.
 """
 
 from collections import Counter
@@ -75,7 +74,7 @@ def suspend_members(view: View, *, retains_serials: bool) -> Iterator[Step]:
 
 
 def suspend_rights(view: View, now_s: float, unlock_key: UnlockKeyEntry | None) -> list[Step]:
-    """Return the write steps that suspend all access rights except certificates and tokens.
+    """Return write steps to suspend the identity provider, memberships, keys and signatures.
 
     The steps may be committed in separate transactions. `unlock_key` is the only unlock key that
     stays valid. If it is None, no unlock key is suspended.

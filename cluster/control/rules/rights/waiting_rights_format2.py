@@ -1,15 +1,15 @@
 """Stores suspended access rights in store format 2, which has no fields for them. Pure.
 
-A restore *suspends* team memberships and keys: they have no effect until an admin admits them. In
-format 2, managers older than 0.4.0 may share the store. They would drop an unknown field on their
-next write, and lose an unknown record type in a key rotation.
+After a restore, team memberships and keys are *suspended* until an admin admits them. In format 2,
+this cannot be recorded in a new field or record type. Managers older than 0.4.0 may share the
+store, and would lose any data that they do not know.
 
-So the rights are *parked*: stored as JSON in the `owner` field of `NameRecord`s whose ids no real
-object can have. Old managers never read these records, but do preserve them.
+So the rights are *parked*: stored as JSON in the `owner` field of special `NameRecord`s. No real
+object can have the id of such a record. Old managers preserve these records, but never read them.
 
-A right stays parked until an admin admits or discards it, even after the upgrade to format 3. So
-the functions here read both the parked rights and the fields of format 3. They ignore a parked
-right that an old manager has made obsolete by changing the team or key. Source:
+A right stays parked until an admin admits or discards it, even after an upgrade to format 3. So the
+functions here read both the parked rights and the fields of format 3. An old manager can make a
+parked right obsolete by changing the team or key. That right is then ignored. Source:
 docs/reference/formats.md.
 """
 
@@ -55,7 +55,7 @@ _Parked = TypeVar("_Parked", ParkedKeys, _ParkedTeam)
 
 
 def with_parked_memberships(view: View, team: TeamRecord) -> TeamRecord:
-    """Return a copy of `team` whose waiting members and groups include the parked ones.
+    """Return a copy of `team` that lists all suspended memberships, parked or not.
 
     The copy is only for reading. Do not write it to the store.
     """

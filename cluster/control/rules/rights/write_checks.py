@@ -51,8 +51,8 @@ def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step
     Raises QuotaReached if the write would exceed a quota. A write that does not increase usage
     always passes, even if the project is already over its quota.
 
-    Two concurrent writes might each fit a quota, but exceed it together. To prevent that, the
-    returned steps rewrite each affected project's record unchanged, so that such writes conflict.
+    Two concurrent writes might each fit a quota, but exceed it together. So the returned steps
+    write each affected project's record again, unchanged. The two writes then conflict.
     """
     if not (view.projects.rows or view.projects.has_damage):
         return []
@@ -68,9 +68,11 @@ def charge(view: View, principal: Principal, steps: Sequence[Step]) -> list[Step
 def charge_labels(
     view: View, principal: Principal, added: Mapping[tuple[str, str], Use]
 ) -> list[Step]:
-    """Raise QuotaReached if `added`, the extra usage per label, would exceed a project's quota.
+    """Check new usage against project quotas, and return steps to add to the write.
 
-    Returns no-op writes of the checked projects, so that concurrent additions conflict.
+    `added` maps each label to its additional usage. Raises QuotaReached if a quota would be
+    exceeded. The returned steps change no data. They only stop two concurrent writes from exceeding
+    a quota together.
     """
     if any(amount > 0 for more in added.values() for amount in more):
         view.projects.check()  # a damaged project may have any label
@@ -138,12 +140,14 @@ def _check_limit(
 
 
 def check_labels_of_others(view: View, principal: Principal, steps: Sequence[Step]) -> None:
-    """Raise PermissionDenied if a team member adds or removes a label that others own.
+    """Raise PermissionDenied if a team member changes a label that belongs to someone else.
 
-    Adding another team's label would put the object in that team's lists, and use up that team's
-    quota. Removing a project's label would take the object out of the project. Deployers are exempt
-    from this check; only closed projects restrict them. Deleting an object does not count as
-    removing its labels, and needs only `control` access to the object.
+    Such a label belongs to a team, deployer or project, and the member lacks `control` of it.
+    Adding it would put the object in that owner's lists, and use up their quota. Removing it could
+    take the object out of a project.
+
+    Only operators with the role `member` are checked. Deleting an object does not count as removing
+    its labels.
     """
     if principal.role is not Role.MEMBER:
         return

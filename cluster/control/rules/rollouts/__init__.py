@@ -8,5 +8,5 @@ group of tasks, waits for their reports, and then continues, pauses or rolls bac
     rollbacks   the writes that restore the previous version or spec
     windows     advances a large rollout without re-evaluating all of its tasks
     waits       says what an unfinished rollout waits for
-    visibility  hides the errors of other teams' services
+    visibility  hides the errors of services that an operator cannot see
 """

@@ -24,15 +24,15 @@ The second is for the whole rollout, and is driven by the targets' states (begin
             --a task fails--> paused | rolling_back | running (by its policy)
             --all tasks are complete--> finished | failed
     paused  --all tasks succeed after all--> finished
-    rolling_back --all tasks are back or given up--> rolled_back | failed
+    rolling_back --all tasks are rolled back or abandoned--> rolled_back | failed
 
 All state is in the rollout's record, so any manager can continue. There are three special cases:
 
-- A file in place does not show that a program uses it. A routine rotation therefore also waits for
+- A program might not use a delivered file yet. So a rotation that is not urgent also waits for
   the program's restart or notification (`version_uptake`). A rollout without a policy is paused
   for as long as a restarted program fails.
-- A secret's owner can prevent other teams' services from blocking a rollout (`ownership`). Those
-  services are called *followers*. They get the change last and all at once, their health is
+- A secret's owner can decide that only their own services may block its rollout (`ownership`). All
+  other services are then *followers*. They get the change last and all at once. Their health is
   ignored, and their failure does not stop the rollout.
 - After a restore, a node that has not returned yet is *awaited* (`recovery.restored`). The rollout
   waits for such a node without a timeout, whereas it skips a node that is merely down.
@@ -79,10 +79,10 @@ Shortly after a restart, the agent reports the program as *unproven*, because it
 suspended process would stay unproven for ever, so the wait needs a limit.
 """
 PATIENCE_CHECK_S: Final = 1.0
-"""How often a rollout checks whether a program's restart has timed out (`patience_s`).
+"""How often a rollout checks whether it has waited too long for a program's restart.
 
-Only rollouts without an update policy poll like this. They have no common deadline, because each
-service has its own timeout.
+Only rollouts without an update policy poll like this. They have no single deadline, because each
+service has its own timeout (`patience_s`).
 """
 
 
@@ -199,13 +199,13 @@ def _judge_programs(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Return `target` with a state that reflects whether its programs use the new files.
+    """Return `target` with its state updated by whether its programs use the new files.
 
-    Call this once the files are in place, and only for a rollout without an update policy. The
-    target is done when its programs have been restarted or notified, or when the wait for that
-    times out. It fails if a restart fails.
+    Call this once the files are in place, and only for a rollout without an update policy.
 
-    The start of the wait is stored in `target.healthy_since`, despite that field's name.
+    The rollout waits for the programs to be restarted or notified. A failed restart makes the
+    target fail. Otherwise the target is done when the wait ends, even by a timeout.
+    `target.healthy_since` is reused to store the start of the wait.
     """
     uptake = _find_routine_uptake(rollout, facts.status[task.id], facts)
     if uptake is version_uptake.Uptake.COMPLETE or (spec := facts.spec_of(task)) is None:
@@ -235,10 +235,10 @@ def _judge_programs(
 def _find_routine_uptake(
     rollout: deliveries.RolloutRecord, status: TaskStatusRecord, facts: rollouts.Facts
 ) -> version_uptake.Uptake:
-    """Return how far a task's programs are in switching to a new version (their *uptake*).
+    """Return the progress of a task's programs in switching to a new secret version.
 
-    A rollout waits for this only in a routine rotation, which means one that is not urgent. For an
-    urgent rotation, a rollback or a service update, the result is always `COMPLETE`.
+    Only a routine rotation waits for the programs. So the result is always `COMPLETE` for an urgent
+    rotation, a rollback or a service update.
     """
     secret = facts.secret.get(rollout.secret_id or "") if status.on_change_error else None
     if not isinstance(secret, SecretRecord) or not version_uptake.is_routine(
@@ -255,9 +255,10 @@ def _judge_follower(
     facts: rollouts.Facts,
     now_s: float,
 ) -> deliveries.RolloutTarget:
-    """Return `target` with its state updated from its files, ignoring its health check.
+    """Return `target` with its state updated, for the task of a follower.
 
-    This is for tasks of other teams' services, which must not block the secret owner's rollout.
+    A follower is a service that is not allowed to block the rollout. Its task is done as soon as it
+    has the new files, whatever its health.
     """
     status = facts.status.get(TaskId(task.id))
     if status is not None and _has_change(rollout, task, status, facts):
@@ -311,8 +312,8 @@ def _judge_with_policy(
 def _proof_time_s(task: TaskRecord, status: TaskStatusRecord, facts: rollouts.Facts) -> float:
     """Return how long a restarted program must keep running to prove that it works.
 
-    This is `LONGEST_PROOF_S` while the agent reports the program as unproven, and 0 otherwise. It
-    is also 0 if the service has a health check, which then decides instead.
+    This is `LONGEST_PROOF_S` if the agent reports the restart as too recent to judge (`UNPROVEN`).
+    Otherwise it is 0. A service with a health check always gets 0, because the check is the proof.
     """
     spec = facts.spec_of(task)
     is_checked = spec is not None and spec.health is not None
@@ -551,9 +552,10 @@ def can_go_back(rollout: deliveries.RolloutRecord) -> bool:
 
 
 def newest_s(rollout: deliveries.RolloutRecord) -> float | None:
-    """Return the newest timestamp from which the rollout measures a wait, or None.
+    """Return the Unix time at which the rollout last started a timer, or None if it never did.
 
-    A wait begins when a task is sent the change, when it becomes healthy, or when a group finishes.
+    A timer starts when a task is sent the change, when a task becomes healthy, and when a group
+    finishes.
     """
     moments = [rollout.rested_since]
     for target in rollout.targets:
@@ -596,9 +598,9 @@ def _release_next_group(
 ) -> deliveries.RolloutRecord:
     """Return `rollout` with the change released to the next group of tasks, if that is due.
 
-    Call this only when the previous group has finished. The canaries go first, then the rest of
-    `own` in groups, and finally the followers. `own` holds all targets that are not followers; see
-    the module's docstring.
+    Call this only when the previous group has finished. `own` holds the targets whose services can
+    block the rollout. The canaries go first, then the rest of `own` in groups. All other targets
+    (the followers) go last.
     """
     started = [
         target
@@ -646,7 +648,7 @@ def _release_followers(
 ) -> deliveries.RolloutRecord:
     """Run the last stage of a rollout, in which all followers get the change at once.
 
-    Followers are other teams' services that are not allowed to block the rollout. Once each of
+    Followers are the services that are not allowed to block the rollout. Once each of
     their tasks has succeeded or failed, the rollout can end. Returns the updated rollout.
     """
     if waiting := [
@@ -674,10 +676,11 @@ def _finish(
 ) -> deliveries.RolloutRecord:
     """Mark a rollout as finished or failed after its last group, and return it.
 
-    Tasks on nodes that are down are normally left behind. The rollout stays open in these cases:
+    A rollout normally does not wait for nodes that are down. But it is returned unchanged in these
+    cases:
 
-    - All its tasks are on such nodes, so the change is untested.
-    - One of those nodes has yet to reconnect after a restore.
+    - All of its nodes are down, so no task has tested the change.
+    - One of its nodes has yet to reconnect after a restore.
     - Some tasks of the updated service have yet to be placed.
     """
     left_behind = [
@@ -702,10 +705,10 @@ def _finish(
 def _explain_stop(
     rollout: deliveries.RolloutRecord, failed: list[deliveries.RolloutTarget], facts: rollouts.Facts
 ) -> str:
-    """Return a message that explains which `failed` tasks stopped a rollout.
+    """Return a message that names the tasks in `failed` as the reason why a rollout stopped.
 
-    If all of them belong to other teams, the message tells the secret's owner how to proceed
-    anyway.
+    If none of these tasks belongs to the secret's owner, the message also tells the owner how to
+    proceed anyway.
     """
     reason = _describe_failures(failed, facts)
     secret = facts.secret.get(rollout.secret_id or "")
@@ -767,10 +770,12 @@ def _finish_if_complete(
     followers: Collection[ServiceId],
     now_s: float,
 ) -> deliveries.RolloutRecord:
-    """Return `rollout` as finished if all its tasks have succeeded or no longer exist.
+    """End `rollout` if it has nothing left to wait for, and return it.
 
-    `followers` holds the services that are not allowed to block the rollout. If only failed tasks
-    of those services remain, the rollout ends too, but in the state `failed`.
+    It ends as `finished` once all tasks are placed and have succeeded. Removed tasks do not count.
+
+    The services in `followers` are not allowed to block the rollout. If only their tasks have
+    failed, the rollout still ends, but as `failed`.
     """
     remaining = [target for target in rollout.targets if target.state not in _OVER]
     if not all(

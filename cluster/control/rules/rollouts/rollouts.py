@@ -13,12 +13,9 @@ The hard case is a new change during an unfinished rollout. Say version 1 works,
 failed on the canary, and an operator now stores version 3. In the code, `left` is the version
 being replaced (2), and `good` is the last version that was rolled out successfully (1).
 
-    task         keeps until its turn   then gets   after a rollback
-    the canary   2                      3           1
-    the others   1                      3           1
-
-So the new rollout starts from what each task has now, and its rollback never restores the change of
-the unfinished rollout. Source: docs/how-to/grow.md#how-a-rollout-proceeds.
+Until their turn for version 3, the canary keeps version 2 and the other tasks keep version 1. A
+rollback takes all of them to version 1, never to the failed version 2.
+Source: docs/how-to/grow.md#how-a-rollout-proceeds.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -130,19 +127,21 @@ class Facts:
     returned_at: Callable[[deliveries.RolloutTarget], float] = lambda _create_target: 0.0
     """A function that returns when a target's node reconnected after a restore or recovery.
 
-    If the restore interrupted the task's update, the task's timeout restarts at that time. For any
-    other task, the function returns 0.
+    The target's timeout starts again at that time. The function returns 0 if no restore or recovery
+    interrupted the target's update.
     """
     ownership: Ownership | None = None
-    """Determines which services belong to teams other than the secret's owner.
+    """An object that tells whether a service belongs to the owner of a secret.
 
-    If it is None, all services are treated as the owner's.
+    If it is None, every service counts as the owner's.
     """
 
     def followers(self, rollout: deliveries.RolloutRecord) -> frozenset[ServiceId]:
-        """Return the ids of other teams' services that are not allowed to block `rollout`.
+        """Return the ids of the services that get the change, but cannot block `rollout`.
 
-        They only follow the change: their health checks and update policies are ignored.
+        A *follower* uses a secret that belongs to someone else. Its health check and update policy
+        are ignored. A rollout has followers only if `ownership.owner_decides` is true for its
+        secret.
         """
         if self.ownership is None:
             return frozenset()
@@ -283,9 +282,13 @@ def desired_version(
 ) -> VersionNumber | None:
     """Return the version of `secret` that a task should have.
 
-    A version pinned by `reference` comes first. Next is `earlier`, the old version that the task
-    keeps until a rollout reaches it. The default is the primary version. Returns None if the secret
-    was removed and no version is pinned.
+    The first of these that exists is returned:
+
+    1. The version that `reference` pins.
+    2. `earlier`, the old version that the task keeps until a rollout reaches it.
+    3. The primary version.
+
+    If the secret was removed, the result is None unless a version is pinned.
     """
     if reference.version is not None or secret is None:
         return reference.version
@@ -478,7 +481,10 @@ def create_for_rotation(
 
 
 def find_rollback_version(view: View, rollout: deliveries.RolloutRecord) -> VersionNumber | None:
-    """Return the version that `rollout` replaced if a rollback to it is safe, or else None."""
+    """Return the version that was primary before `rollout`, if it is safe to go back to.
+
+    Otherwise returns None, for example if that version is destroyed, exposed or revoked.
+    """
     secret = view.secrets.get(rollout.secret_id or "")
     before = versions.find(secret.record, rollout.before_version or 0) if secret else None
     if secret is None or before is None or before.destroyed or before.exposed_at is not None:
@@ -511,8 +517,8 @@ def create_for_update(
     updated at once:
 
     - The service is new (`before` is None).
-    - Only settings that agents never see have changed, such as the number of replicas, and no
-      earlier update is still in progress.
+    - The update changes nothing that agents see, for example only the number of replicas. This case
+      does not apply while an earlier update is still in progress.
     """
     service_id = ServiceId(after.id)
     unfinished = _find_holding_rollout(view, service_id)
@@ -581,8 +587,8 @@ def _create_target(
 def _unless_good(number: int, good: int) -> int | None:
     """Return `number`, or None if it equals `good`.
 
-    A rollout records which version or spec each task had at the start. For most tasks that is
-    `good`, the last one known to work, so None stands for that default.
+    `number` identifies the version or spec that a task has when a rollout starts. The rollout
+    stores `good` as the default for all tasks, so only other numbers are stored per task.
     """
     return None if number == good else number
 
@@ -610,8 +616,8 @@ def _is_proven(rollout: deliveries.RolloutRecord) -> bool:
 def _find_good_version(view: View, secret_id: SecretId, left: VersionNumber) -> VersionNumber:
     """Return the secret's last version known to work, which a rollback should restore.
 
-    Normally that is `left`, the outgoing primary version. But if `left` is itself still being
-    rolled out and has not succeeded yet, its predecessor is returned.
+    Normally that is `left`, the primary version that is being replaced. But the rollout of `left`
+    might not have succeeded yet. The result is then the version that its rollback would restore.
     """
     unfinished = _find_holding_rollout(view, secret_id)
     if unfinished is None or _is_proven(unfinished):
@@ -620,9 +626,9 @@ def _find_good_version(view: View, secret_id: SecretId, left: VersionNumber) -> 
 
 
 def took_back_previous(view: View, service: ServiceRecord) -> bool:
-    """Return whether the service's previous update was undone by rolling back its rollout.
+    """Return whether the service got its current settings by the rollback of a rollout.
 
-    This relies on the rollout's record, so the result becomes False once that record is cleaned up.
+    Finished rollouts are deleted after a while, and the result then becomes False.
     """
     return any(
         stored.record.service_id == service.id
@@ -636,9 +642,9 @@ def _find_good_spec(
 ) -> deliveries.EarlierSpec:
     """Return the service's last spec known to work, which a rollback should restore.
 
-    Normally that is `left`, the outgoing spec. But if `left` is itself still being rolled out and
-    has not succeeded yet, its predecessor is returned. `unfinished` is the rollout of `left`, or
-    None if it has ended.
+    Normally that is `left`, the spec that is being replaced. `unfinished` is the rollout of `left`,
+    or None if that rollout has ended. If `unfinished` has not succeeded yet, the result is the spec
+    that its rollback would restore.
     """
     if unfinished is None or _is_proven(unfinished):
         return left
