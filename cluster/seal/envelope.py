@@ -1,24 +1,24 @@
 """Encrypts and decrypts the individual records that are stored in the storage engine.
 
-An attacker who can write to the storage engine cannot read a record. But the attacker could alter
-the record, move it to another record's place, or put an older copy back. The authentication tag
-detects an altered record. To detect a moved record, the tag also covers the record's kind and its
-*engine key*, the name under which the record is stored. To help detect an older copy, the tag
-covers the *generation*, a counter that grows with each write of the record.
+An attacker with write access to the storage engine cannot read a record, but can try three things:
 
-An older copy still decrypts successfully. So the caller must compare the generation with the last
-generation seen (`store.history`), and the id inside the record with the requested id. The *epoch*
-is the number of the key in the keyring that encrypted the record. Source: ADR 0004.
+- Alter the record. The authentication tag detects that.
+- Move the record. The tag also covers the record's kind and its *engine key* (its stored name).
+- Put an older copy back. The tag covers the *generation*, which counts the record's writes.
+
+An older copy still decrypts. So the caller must check that the generation has not decreased
+(`store.history`). The caller must also check that the record contains the requested id.
+
+The format follows. The *epoch* says which of the keyring's keys was used. Source: ADR 0004.
 
     format u8 = 1 | epoch u32 | generation u64 | salt 32 | nonce 12 | ciphertext | tag 16
     integers     big endian
     key          HKDF-SHA256(epoch key, salt, "strongroom record 1|" kind)
     associated   format, kind, engine key, epoch, generation, each prefixed with its length
 
-The encryption key is derived from a random salt, because the record's id and generation are not
-unique enough. Two managers may encrypt records with the same id and generation, and even the
-rejected transaction remains in the engine's log. Many records of one kind share a salt
-(`RecordKeys`), but each record has a different nonce.
+Deriving the key from the id and generation would be unsafe. Two managers can race to write the same
+generation, and both ciphertexts remain in the engine's log. So the salt is random. Many records of
+one kind share a salt (`RecordKeys`), but each has a different nonce.
 """
 
 import struct
@@ -38,8 +38,7 @@ _HEADER = struct.Struct(">BIQ")
 _FRAMED_STATE = struct.Struct(">IIIQ")
 """Packs a record's epoch and generation for the associated data of AES-GCM.
 
-The four integers are 4, the epoch, 8 and the generation. The 4 and the 8 are length prefixes, like
-those that `aead.frame` adds.
+Each value is preceded by its length, as in `aead.frame`.
 """
 
 
@@ -162,10 +161,7 @@ def _open(keyring: Keyring, kind: str, engine_key: bytes, sealed: bytes) -> tupl
 
 @cache
 def _encode_kind(kind: str) -> tuple[bytes, bytes]:
-    """Return the two inputs to encryption that are the same for all records of one `kind`.
-
-    The first is the `info` for deriving the key. The second is the start of the associated data.
-    """
+    """Return the HKDF `info` and the prefix of the associated data for records of `kind`."""
     return b"strongroom record 1|" + kind.encode(), aead.frame(FORMAT.to_bytes(1), kind.encode())
 
 

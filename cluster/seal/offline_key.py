@@ -1,9 +1,9 @@
 """Text encoding and encryption for *offline keys*, which a person keeps outside the cluster.
 
-Unlock keys and recovery keys are offline keys. A manager must encrypt seal files and backups for an
-offline key when nobody is there to type the key. Yet someone who reads the store must not learn the
-key. So the cluster stores only derived keys, which can encrypt but not decrypt. A manager does see
-the offline key during an unlock or a restore, and a copy can stay in the manager's memory.
+Unlock keys and recovery keys are offline keys. They decrypt seal files and backups. A manager must
+write these files unattended, but storing an offline key would expose it to readers of the store. So
+the cluster stores only derived keys, which can encrypt but not decrypt. A manager does see the
+offline key during an unlock or a restore, and a copy can stay in its memory.
 
 An offline key is written in base32, so that it is easy to copy from paper. The text includes a
 checksum, which distinguishes a typing error from a wrong key.
@@ -11,10 +11,9 @@ checksum, which distinguishes a typing error from a wrong key.
     text     PREFIX, then 8 groups of 7 base32 characters: 32 bytes of key, 3 bytes of their digest
     sealed   HPKE(public key, salted seal(proof key, secret))
 
-The key's owner derives an X25519 key pair and a symmetric *proof key* from the offline key. The
-cluster stores the public key and the proof key, and encrypts with both. Without the proof key,
-anyone who knows the public key could forge data that the offline key decrypts. The proof key also
-keeps the data secret if X25519 is ever broken.
+Two keys are derived and stored: an X25519 public key, and a symmetric *proof key*. Data is
+encrypted with both. If only the public key were used, anyone who knew it could forge such data. The
+proof key also keeps the data secret if X25519 is ever broken.
 
 Source: ADR 0018, ADR 0019.
 """
@@ -42,9 +41,9 @@ _WHITE_SPACE: Final = string.whitespace.encode()
 
 
 def id_bytes(public_key: bytes) -> bytes:
-    """Return the 5-byte id of an unlock key or recovery key, which is a hash of `public_key`.
+    """Return the 5-byte id of the offline key from which `public_key` was derived.
 
-    The id reveals nothing about the secret key, provided that the key is random.
+    The id is a hash of `public_key`. It reveals nothing about a randomly generated offline key.
     """
     return aead.digest(public_key)[:ID_SIZE]
 
@@ -70,10 +69,10 @@ def seal(
 ) -> bytes:
     """Encrypt `secret` so that only the holder of an offline key can read it.
 
-    `public_key` and `proof_key` are derived from that offline key, and each encrypts one layer.
-    `purpose` and `info` are constants that name the secret's use, for the outer and the inner
-    layer. `bound` is the associated data: it is authenticated, but not included in the result.
-    Decryption needs the same `purpose`, `info` and `bound`.
+    The inner layer of encryption uses `proof_key` and `info`. The outer layer uses `public_key` and
+    `purpose`. Both `info` and `purpose` are constants that say what the secret is for.
+
+    `bound` is associated data: authenticated, but not included in the result.
     """
     inner = aead.seal_salted(proof_key, info, secret.reveal(), bound, entropy)
     return aead.hpke_seal(public_key, purpose, bound, SecretBytes(inner))

@@ -11,20 +11,20 @@ A *slot* at the start of the file contains the seal key, encrypted with the unlo
 key is 32 random bytes, so HKDF suffices: slow password hashing would add nothing. Source: ADR 0005.
 
     file   magic "SRSEAL" | format u16 = 1 | slot | body | SHA-256 of all preceding bytes
-    slot   salt 32 | nonce 12 | seal key 32 | tag 16, under the unlock key
-    body   salt 32 | nonce 12 | padded msgpack | tag 16, under the seal key, bound to earlier bytes
+    slot   salt 32 | nonce 12 | seal key 32 | tag 16, encrypted with the unlock key
+    body   salt 32 | nonce 12 | padded msgpack | tag 16, encrypted with the seal key;
+           the tag also covers everything before the body
     text   SRUNLK-1- and 8 groups of 7 base32 characters: the unlock key and a 3-byte checksum
 
 The SHA-256 hash at the end distinguishes a corrupted file from a wrong unlock key. The
 authentication tags of the slot and the body detect forgery.
 
-A file in format 1 supports only the unlock key that the file was created with. Once a cluster's
-unlock keys change, its managers write format 2, which has a slot for each unlock key. Managers
-store only an `UnlockKeyHalf` for each unlock key, so they can write a slot but cannot decrypt it.
-Source: ADR 0019.
+Format 1, shown above, has room for only one unlock key. Once a cluster's unlock keys change, its
+managers write format 2, with a slot for each key. Writing such a slot needs only the stored
+`UnlockKeyHalf`, which cannot decrypt it. Source: ADR 0019.
 
     file   magic "SRSEAL" | format u16 = 2 | number of slots u8 | slots | body | SHA-256 as above
-    slot   id of the unlock key 5 | the seal key, sealed by `cluster.seal.offline_key`, 140
+    slot   unlock key id (5 bytes) | seal key, encrypted by `cluster.seal.offline_key` (140 bytes)
 """
 
 from collections.abc import Iterable
@@ -67,10 +67,10 @@ _TEXT = KeyText(b"SRUNLK-1-", b"strongroom unlock key 1", "an", "unlock key")
 
 @dataclass(frozen=True, slots=True)
 class UnlockKeyHalf:
-    """The cluster's half of an unlock key: two derived values that do not reveal the key.
+    """The two values that the cluster stores in place of an unlock key.
 
-    With these values, a manager can check an unlock key that a person enters. It can also encrypt
-    data for the unlock key, but cannot decrypt that data.
+    They are derived from the key, and do not reveal it. They let a manager check a key that a
+    person enters. They also let it encrypt data that only the unlock key can decrypt.
     """
 
     public_key: bytes
@@ -193,17 +193,16 @@ class SealFileContents:
 
 @dataclass(frozen=True, slots=True)
 class SealKey:
-    """The seal key, which encrypts a seal file's body, together with the file's header.
+    """Everything that a manager needs to rewrite its seal file without an unlock key.
 
-    An unlocked manager keeps this object so that it can rewrite the seal file without an unlock
-    key.
+    `key` is the seal key, which encrypts the file's body. An unlocked manager keeps it in memory.
     """
 
     key: SecretBytes
     start: bytes = field(repr=False)
     """The seal file's header: the format, and `key` encrypted for each unlock key."""
     opener: UnlockKeyHalf
-    """The public key and verifier of the unlock key that created or decrypted the seal file."""
+    """Identifies the unlock key with which the seal file was opened (or created)."""
 
     @property
     def key_ids(self) -> frozenset[str]:
@@ -215,11 +214,9 @@ class SealKey:
         )
 
     def for_keys(self, halves: Iterable[UnlockKeyHalf], entropy: Entropy) -> "SealKey":
-        """Return a new `SealKey` for a changed set of unlock keys.
+        """Return a new `SealKey` that only the unlock keys described by `halves` can decrypt.
 
-        `halves` describes the unlock keys that may decrypt the seal file from now on. The result
-        has a new random seal key, because the holder of a removed unlock key might know the old
-        seal key.
+        The seal key is replaced, because the holder of a removed unlock key might know it.
         """
         key = SecretBytes(entropy.token(aead.KEY_SIZE))
         slots = [
@@ -310,13 +307,13 @@ def open_seal_file(path: Path, unlock_key: UnlockKey) -> tuple[SealFileContents,
 def seal_beside(
     seal_key: SealKey, info: bytes, secret: SecretBytes, bound: bytes, entropy: Entropy
 ) -> bytes:
-    """Encrypt `secret` with the seal key, and put a copy of the seal file's slot beside it.
+    """Encrypt `secret` for a backup, so that the cluster's only unlock key can decrypt it.
 
-    The holder of the unlock key can get the seal key from the slot, and so decrypt `secret`. This
-    lets a manager encrypt a backup for an unlock key that the manager does not have. Use it only
-    while the cluster stores no list of unlock keys, so that the seal file is in format 1.
+    The manager does not have the unlock key. So it encrypts with the seal key, and puts the seal
+    file's slot beside the ciphertext. The unlock key can recover the seal key from that slot.
 
-    `open_beside` needs the same `info` (the purpose) and `bound` (the associated data).
+    The seal file must be in format 1. `open_beside` needs the same `info` (the purpose) and `bound`
+    (the associated data).
     """
     if not seal_key.start.startswith(_HEADER):
         raise errors.InvariantViolation("a cluster without a list of unlock keys has only one")

@@ -1,19 +1,21 @@
 """Creates, verifies and reads the hash chains that make the audit log tamper-evident.
 
 A separate log file could miss a write, and could be edited. So the audit log is part of the store.
-Each transaction appends one *audit record*. The audit record has the transaction's log entries, and
-the storage key and generation (write counter) of each record written. An audit record and the
-writes that it describes are committed atomically. Each audit record contains the hash of the
-previous audit record. Error messages and JSON call an audit record a "link".
+Each transaction also commits one *audit record*, called a "link" in messages and JSON. It contains:
 
-With a single chain for the cluster, every write would have to wait for the previous write. So each
-time a manager starts (a *boot*), it begins a new chain for each of its two concurrent transaction
-senders (*lanes*, see `batcher`). A chain is stored as a *stream*: each storage key is the chain's
-prefix followed by the audit record's number. A chain's first transaction also writes an
-`AuditStreamRecord`, so that readers can find the chain.
+- the transaction's log entries
+- the engine key and generation (write counter) of each record written
+- the hash of the previous audit record
 
-One kind of tampering goes undetected: removing a chain's newest audit records together with the
-writes that they describe. Source: ADR 0011.
+With a single chain, every write in the cluster would wait for the previous write. So there are many
+chains. A manager sends transactions through two *lanes* (see `batcher`), and each lane has its own
+chain. Each start of the manager (a *boot*) begins new chains.
+
+A stored chain is called a *stream*. Its engine keys consist of a common prefix and a sequence
+number. The chain's first transaction writes an `AuditStreamRecord`, so that readers can find it.
+
+An attacker could remove a chain's newest audit records and also undo their writes. The chain alone
+does not detect that. Source: ADR 0011.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
@@ -34,8 +36,7 @@ from strongroom.cluster.store.records.codec import decode_audit, encode
 AUDIT_KIND: Final = "audit"
 """The `kind` to pass to `seal_record` and `open_record` for an audit record.
 
-Sealing also needs a generation (write counter). An audit record has none, so its sequence number is
-used instead.
+As the `generation`, pass the audit record's sequence number to `seal_record`.
 """
 NO_DIGEST: Final = bytes(32)
 """The "previous hash" of the first record in an audit chain, which has no predecessor."""
@@ -105,17 +106,17 @@ class ChainHead:
 
 
 def trimmed_head(head: audit.TrimmedHead) -> ChainHead:
-    """Convert `head`, the stored point up to which a chain was trimmed, to a `ChainHead`.
+    """Return the `ChainHead` from which a trimmed chain continues.
 
-    The oldest audit record that remains in the store continues from this point.
+    `head` describes the last audit record that trimming removed from the store.
     """
     return ChainHead(head.manager_id, head.boot, head.lane, head.sequence, head.digest)
 
 
 def writes_of(record: audit.AuditRecord) -> Iterator[tuple[bytes, int]]:
-    """Yield the storage key and generation of each write that the audit `record` describes.
+    """Yield (engine key, generation) for each write listed in the audit record.
 
-    The generation is the written record's write counter, or 0 if that record was deleted.
+    A generation of 0 means that the write was a deletion.
     """
     yield from record.writes
     for entry in record.entries:
@@ -125,11 +126,10 @@ def writes_of(record: audit.AuditRecord) -> Iterator[tuple[bytes, int]]:
 async def read_chain(
     engine: Engine, keyring: Keyring, stream: str, up_to: int | None = None, behind: int = 0
 ) -> AsyncIterator[audit.AuditRecord]:
-    """Yield the decrypted records of one audit chain, oldest first.
+    """Yield the decrypted records of the audit chain named `stream`, oldest first.
 
-    `stream` is the chain's name. Reading starts after the sequence number in `behind`, and ends at
-    the store revision in `up_to`. Raises AuditChainBroken if a record cannot be decrypted or is
-    stored under the wrong storage key.
+    `behind` is the number of the last record to skip. `up_to` is the last store revision to
+    include. Raises AuditChainBroken if a record has been altered or moved.
     """
     prefix = keyring.stream_prefix(stream)
     after = keyring.stream_key(stream, behind) if behind else None
@@ -155,12 +155,10 @@ async def read_in_commit_order(
 ) -> AsyncIterator[Entry]:
     """Yield the encrypted records of several audit chains, merged into commit order.
 
-    The keys of `behind` name the chains to read. Each value is the sequence number of the last
-    record to skip. Reading ends at the store revision in `up_to`. At most `RECORDS_PER_PAGE`
-    records of each chain are in memory at a time.
+    `behind` maps each chain's name to the number of the last record to skip. `up_to` is the last
+    store revision to include. Only `RECORDS_PER_PAGE` records per chain are in memory at a time.
 
-    If `linearizable` is false, only the local etcd member is read. That works without a majority of
-    managers.
+    With `linearizable=False`, only the local etcd member is read, so no majority is needed.
     """
     list_page = partial(engine.list_page, limit=RECORDS_PER_PAGE, linearizable=linearizable)
     streams = [_fetch_sealed_records(list_page, keyring, *start, up_to) for start in behind.items()]

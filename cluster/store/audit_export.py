@@ -6,11 +6,12 @@ with a keyring made for this file alone. That keyring is stored in the file, enc
 key. So the file stays readable after the store's old record keys are destroyed. Without the root
 key, the file reveals only the sizes of its records.
 
-A file has a head, one frame for each audit record, and a last frame. `place` is the frame's number:
+A file has a head, one frame for each audit record, and a last frame. Each frame is sealed together
+with its position (a u64, counted from 1), so frames cannot be reordered.
 
     head         magic "SRAUDT" | format u16 = 1 | size u32 | wrapped keyring
-    frame        size u32 | sealed audit record, as (kind "audit-export", place u64 from 1)
-    last frame   size u32 | sealed checkpoint record, as (kind "audit-export-end", place)
+    frame        size u32 | sealed audit record of kind "audit-export"
+    last frame   size u32 | sealed checkpoint record of kind "audit-export-end"
 
 A *checkpoint* here says up to which record each chain was trimmed, and names the export file. The
 store keeps the latest checkpoint. `verify_archive` compares it with a manager's files, and checks
@@ -61,11 +62,13 @@ class AuditExport:
 
     @classmethod
     def open(cls, path: Path, keyring: Keyring, wrapped: bytes, entropy: Entropy) -> Self:
-        """Create an audit export file at `path`, and write its header.
+        """Create an audit export file at `path`, and write its header. Raises OSError.
 
-        `keyring` must be used for this file alone, and `wrapped` is that keyring encrypted with the
-        root key. The parent directory is created with mode 0700 if necessary, and unfinished export
-        files in it are deleted. Raises OSError.
+        `keyring` must be made for this file alone. `wrapped` is the same keyring, encrypted with
+        the root key.
+
+        A missing directory is created with mode 0700. Unfinished exports in the directory are
+        deleted.
         """
         path.parent.mkdir(mode=0o700, exist_ok=True)
         for left in path.parent.glob(f"*{PART}"):
@@ -123,9 +126,8 @@ class ExportReader:
     ) -> None:
         """Prepare to read the audit export file at `path`.
 
-        `behind` is the checkpoint at the end of the previous export file. If it is given, this
-        file's audit chains must continue from there. `former` lists earlier root keys, which are
-        needed if the file was written before a root key rotation.
+        To check that the file continues the previous export, pass that export's checkpoint as
+        `behind`. `former` lists earlier root keys, which decrypt older files.
         """
         self._path = path
         self._root_keys = root_key, *former
@@ -251,11 +253,10 @@ def verify_archive(
 ) -> list[Archived]:
     """Verify every audit export file in `directory`, and return a result for each file.
 
-    `owner` is the id of the manager that has this directory. `former` lists earlier root keys,
-    which decrypt older files.
+    `owner` is this manager's id. `former` lists earlier root keys, which decrypt older files.
 
-    `newest` is the store's latest checkpoint. It says which manager wrote the latest export file.
-    If that file should be here but is missing, the list ends with an extra result that says so.
+    `newest` is the store's latest checkpoint, which names the latest export file. If this manager
+    wrote that file and it is missing, an extra result reports the loss.
     """
     root_keys = root_key, *former
     results: list[Archived] = []
@@ -278,14 +279,12 @@ def _verify_file(
     before: list[Archived],
     newest: AuditCheckpointRecord | None,
 ) -> Archived:
-    """Verify the audit export file at `path`, and find out which earlier file it continues.
+    """Verify the audit export file at `path`, and look for its predecessor in `before`.
 
-    `root_keys` are the current and former root keys. `newest` is the store's latest checkpoint. If
-    `newest` names this file, the file must end with the same checkpoint.
+    `before` has the results for this manager's earlier files. Finding no match is not an error. The
+    predecessor may be on another manager, and a local candidate may be left over from a crash.
 
-    `before` has the results for this manager's earlier files. It is no error if this file continues
-    none of them: the previous file may be on another manager. Even an earlier file with the
-    expected number may be a stray file, left by a crash during trimming.
+    `newest` is the store's latest checkpoint. If it names this file, the file must end with it.
     """
     alone = _read(path, root_keys, None)
     end = alone.checkpoint
