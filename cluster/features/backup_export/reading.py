@@ -32,10 +32,7 @@ class SecretExport:
 
     backup: OpenBackup
     chosen: dict[bytes, ChosenSecret]
-    """The secrets to export.
-
-    Each dictionary key identifies the backup's entry that contains the secret's current value.
-    """
+    """The secrets to export, keyed by the engine key under which each value is stored."""
 
     @classmethod
     def choose(cls, backup: OpenBackup, names: Collection[str]) -> Self:

@@ -142,8 +142,8 @@ def _not_on_tmpfs(path: Path) -> InvalidRequest:
 def _write_files(directory: int, secrets: Iterable[export_format.ExportedSecret]) -> None:
     """Write one file for each secret, and an index file, into `directory`.
 
-    The index is created first and filled last, so that `secret import` refuses the directory of an
-    export that was killed.
+    The index is created first, but completed last. So an interrupted export leaves an incomplete
+    index, which `secret import` refuses.
     """
 
     def write_values() -> Iterator[export_format.ExportedSecret]:

@@ -1,8 +1,8 @@
 """Decides which of a manager's scheduled backups are deleted.
 
-Only the regular, periodic backups count towards the limit `backup_keep`. The extra backups that
-follow a key rotation do not count. Otherwise, a few key rotations would delete all older backups,
-and recovering from a theft needs such an older backup.
+A key rotation triggers an extra backup, which does not count towards the limit `backup_keep`.
+Otherwise a few key rotations would push out all older backups. Recovery from a theft needs such an
+older backup.
 
 A backup is never deleted while an increment in the same directory depends on it.
 """
@@ -34,9 +34,9 @@ def select_expired(
 ) -> list[StoredBackup]:
     """Return the backups in `others` that are old enough to be deleted.
 
-    `keep` is the number of periodic backups to retain, including `newest`. `every_s` is the
-    interval between periodic backups. It is used to recognise the extra backups that a key change
-    causes, which do not count towards `keep`.
+    `keep` is the number of periodic backups to retain, including `newest`. Extra backups after a
+    key change do not count. They are recognised by being closer together than the schedule's
+    interval, `every_s`.
     """
     expired = []
     counted, last = 1, newest

@@ -1,9 +1,8 @@
 """Creates periodic backups, on each manager that has a backup schedule configured.
 
-Each backup is written to a temporary file, verified with the manager's root key, and only then
-renamed. Next, the oldest backups are deleted (module `retention`), and an optional command copies
-the new backup elsewhere. When the cluster's keys or CAs change (module `due`), an extra backup is
-made at once.
+Each backup gets its final name only after it has been verified. Then the oldest backups are deleted
+(see `retention`). Finally, an optional command copies the new backup elsewhere. A change of the
+cluster's keys or CAs triggers an extra backup at once (see `due`).
 
 The time of the last good backup and the last error are saved in the store. So every manager can
 report them, and the schedule survives a restart. Source: docs/how-to/backup.md.
@@ -97,11 +96,14 @@ class ScheduledBackups:
     """When the last backup attempt began, on the monotonic clock."""
     _has_failed: bool = field(default=False, init=False)
     _unsent: retention.StoredBackup | None = field(default=None, init=False)
-    """The last backup, if the configured `backup_command` has yet to copy it elsewhere."""
+    """A backup that `backup_command` still has to copy elsewhere, or None."""
     _keys: str = field(default="", init=False)
     """The digest of the cluster's cryptographic keys at the last successful backup."""
     _without_quorum: tuple[int, retention.StoredBackup] | None = field(default=None, init=False)
-    """The revision and file of the last backup, if it was made without a quorum."""
+    """The last backup and its store revision, if the cluster had no majority at that time.
+
+    It prevents a series of identical backups while the store cannot change.
+    """
 
     async def run(self) -> None:
         """Create every backup when it is due."""
@@ -116,10 +118,10 @@ class ScheduledBackups:
         await ReconcileLoop(self.requests.store.view, changes_of(*_KEY_KINDS), reconcile).run()
 
     async def load_keys(self, schedule: Schedule) -> None:
-        """Find out which cryptographic keys the cluster had at the time of the newest backup.
+        """Read the digest of the cluster's keys from this manager's newest backup.
 
-        Only a digest of the keys is read. If the keys changed while this manager was down, the
-        digest differs from the current digest, and an extra backup is due.
+        The digest reveals whether the keys changed while the manager was down. If they did, an
+        extra backup is due.
         """
         self._keys = due.digest_keys(self.requests.store)
         with suppress(OSError):  # the next attempt reports it
@@ -177,8 +179,9 @@ class ScheduledBackups:
     async def _back_up(self, schedule: Schedule) -> float:
         """Create a backup, pass it to `backup_command`, and return the backup's timestamp.
 
-        If only that command failed in the last attempt, the existing backup is passed again, unless
-        it is outdated.
+        If `backup_command` failed last time, that attempt's backup is reused while it is still
+        recent. Without a majority, the backup is made and passed on, but an error is raised
+        afterwards.
         """
         store, made = self.requests.store, self._unsent
         if (
@@ -201,9 +204,8 @@ class ScheduledBackups:
     async def _create_and_delete_old(self, schedule: Schedule) -> retention.StoredBackup:
         """Create a backup, and delete expired backups.
 
-        If the cluster has no majority, the backup is still created, but nothing is deleted. A
-        second such backup would have the same content, so later calls raise an error until the
-        store changes.
+        Without a majority, one backup is still created, but nothing is deleted. Further backups
+        would be identical, so further calls raise an error until the store changes.
         """
         view = self.requests.store.view
         require_format(view, FORMAT_2, "a schedule of backups")
@@ -273,7 +275,7 @@ class ScheduledBackups:
     def _list_own(self, schedule: Schedule, suffix: str) -> Iterator[retention.StoredBackup]:
         """Yield the backup files that this manager wrote to the backup directory.
 
-        `suffix` is the part of the file name after `.backup`, which is "" for finished backups.
+        Only names that end in `.backup` followed by `suffix` match. Pass "" for finished backups.
         Other managers and clusters may share the directory, and their files are skipped.
         """
         name = re.compile(rf"strongroom-{re.escape(schedule.manager)}-{_DIGITS}\.backup{suffix}")
@@ -300,8 +302,8 @@ _COMMAND: Final = "backup_command"
 async def send(command: Sequence[str], path: Path, limit_s: float = LIMIT_S) -> None:
     """Run `command` with the backup file `path` as its standard input.
 
-    Unless the command exits with 0 within `limit_s`, log the end of its output and raise
-    HookFailed.
+    Raises HookFailed if the command fails, or takes longer than `limit_s`. The end of its output is
+    then logged.
     """
     program = find_program(command[0])
     arguments = [part.replace("{name}", path.name) for part in command[1:]]

@@ -1,9 +1,10 @@
 """Starts the manager, agent and web page of `strongroom dev`, and initialises the cluster.
 
-The three processes start in parallel, because importing modules takes most of their startup time.
-The agent and the web page then block on standard input until the cluster exists. The unlock key is
-passed over the admin socket, and the join token over a pipe. This module acts as a client, and
-imports neither the manager's nor the agent's code.
+The three processes start in parallel, because each spends most of its startup time on imports. The
+agent and the web page then wait until the cluster exists.
+
+The unlock key is passed over the admin socket. The join token is passed over a pipe. This module is
+only a client: it imports no code of the manager or the agent.
 """
 
 import os
@@ -64,7 +65,10 @@ class DevCluster:
         self.isolation = ""
         """How well the agent can isolate services: one of the constants in `dev_paths`."""
         self.obstacle = ""
-        """`dev_paths.SWAP` if the agent cannot isolate services because swap is on, or else ""."""
+        """The reason why the agent cannot isolate services from each other, or "".
+
+        The only reported reason is `dev_paths.SWAP`, which means that swap is on.
+        """
         self.is_swappable = True
         """Whether the kernel may swap the cluster's store and key files to disk."""
         self.processes: dict[str, subprocess.Popen[bytes]] = {}

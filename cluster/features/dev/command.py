@@ -131,11 +131,11 @@ def describe_other_port(address: str, environment: Mapping[str, str]) -> str:
 
 
 def describe_missing_isolation(isolation: str, obstacle: str = "", *, is_swapped: bool) -> str:
-    """Return a warning about the protections that this dev cluster lacks, or "" if it has all.
+    """Return a warning about the protections that this dev cluster lacks, or "".
 
-    `isolation` says how well services are shielded from each other, and `obstacle` says what
-    prevents full isolation. Both are constants in `dev_paths`. `is_swapped` says whether keys and
-    files could be swapped to disk.
+    - `isolation` is the level of isolation between services, such as `dev_paths.NO_ISOLATION`.
+    - `obstacle` is `dev_paths.SWAP` if swap prevents full isolation.
+    - `is_swapped` is true if keys and files could be swapped to disk.
     """
     if isolation == dev_paths.FULL_ISOLATION:
         return "Swap is active, and the cluster's keys may be written to it." if is_swapped else ""

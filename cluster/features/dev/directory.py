@@ -5,9 +5,9 @@
     run/        sockets                        var/               the store, keys and contexts
     hooks/      the user's hooks
 
-The directory has a marker file, and is locked with `flock` while in use. The kernel releases the
-lock even if the processes are killed. So a marked but unlocked directory is abandoned, and the same
-user's next `strongroom dev` removes it.
+A marker file identifies such a directory. The directory is locked with `flock` while in use, and
+the kernel releases the lock even after a crash. So an unlocked directory is abandoned. It is
+removed when the same user next runs `strongroom dev`.
 """
 
 import fcntl

@@ -1,4 +1,7 @@
-"""Warns of passwords that a hook set on a server, and that outlive the dev cluster."""
+"""Warns the user that deleting the dev cluster loses the passwords set by hooks.
+
+A hook changes a password on a real server, which still requires that password afterwards.
+"""
 
 from contextlib import suppress
 from pathlib import Path
@@ -34,7 +37,10 @@ def warn_of_hook_passwords(directory: Path) -> None:
 
 
 def _find_setting_hook(secret: Secret) -> str:
-    """Return the name of the hook that set the secret's current password, or ""."""
+    """Return the name of the hook that set the secret's current password.
+
+    Returns "" if no hook is known to have set it.
+    """
     rotation = secret["rotation"]
     if rotation is None:
         return ""

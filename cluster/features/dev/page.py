@@ -1,8 +1,8 @@
 """The process that serves the web page of `strongroom dev`.
 
-It is started as `python -m strongroom.cluster.features.dev.page`, and imports the web server while
-the manager is still starting. When the cluster's context exists, the parent closes this process's
-standard input. The process then runs `strongroom ui --edit`.
+Run it as `python -m strongroom.cluster.features.dev.page`. To save time, it imports the web server
+while the manager is still starting. It then waits for the end of standard input, by which the
+parent signals that the cluster is ready. Then it runs `strongroom ui --edit`.
 """
 
 import sys

@@ -44,10 +44,11 @@ def find_programs() -> Path:
 
 
 def reserve_port() -> socket.socket:
-    """Reserve a free loopback port, and return the bound socket, which does not listen.
+    """Reserve a free loopback port for a manager, and return the socket that occupies it.
 
-    While the socket is open, the kernel does not hand out the port as a free port. A manager can
-    still bind the port explicitly, because both sockets set SO_REUSEADDR. Source: socket(7).
+    The socket is bound, but does not listen. While it is open, the kernel assigns the port to
+    nobody else. The manager can still bind the port, because both sockets set SO_REUSEADDR. Source:
+    socket(7).
     """
     reserved = socket.socket()
     reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -71,9 +72,9 @@ def prepare_child() -> Callable[[], None]:
 def end_descendants() -> None:
     """Terminate the processes that this process started, directly or indirectly.
 
-    Daemons that have detached with `setsid`, such as tmux or ssh-agent, are spared. Strongroom's
-    own commands are never spared, because a running `strongroom-agent exec` would keep a service's
-    secret files alive.
+    Daemons that have detached with `setsid`, such as tmux, keep running, as they do when a terminal
+    closes. Strongroom's own commands are terminated even if detached, because `strongroom-agent
+    exec` keeps a service's secret files available.
     """
     clock = Clock()
     deadline_s = clock.monotonic_s() + STOP_TIMEOUT_S
@@ -97,10 +98,9 @@ def end_descendants() -> None:
 
 
 def _find_descendants() -> Iterator[int]:
-    """Yield the pids of the descendants of this process that should be terminated.
+    """Yield the pid of each process that `end_descendants` should terminate.
 
-    These are the processes in the same process session, and Strongroom's own commands. Processes
-    that this user is not allowed to signal are skipped.
+    Processes that this user is not allowed to signal are skipped.
     """
     children: dict[int, list[tuple[int, int]]] = {}
     for entry in Path("/proc").iterdir():

@@ -86,8 +86,8 @@ end
 def link_programs(directory: Path) -> None:
     """Create a `bin` directory with symbolic links to `strongroom` and `strongroom-agent`.
 
-    Unlike the installation's own directory, it can be put on PATH without hiding the user's
-    `python`.
+    This directory goes first on PATH. The installation's own `bin` is unsuitable for that, because
+    its `python` would hide the user's.
     """
     installed = find_programs()
     (directory / dev_paths.PROGRAMS).mkdir(mode=0o700)

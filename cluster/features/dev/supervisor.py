@@ -37,10 +37,10 @@ _SIGNALLED: Final = 128
 _ENDING: Final = frozenset({signal.SIGTERM, signal.SIGHUP})
 _FROM_KEYBOARD: Final = frozenset({signal.SIGINT, signal.SIGQUIT})
 _OTHERS: Final = job_control.CATCHABLE - _ENDING
-"""The signals that are simply forwarded to the user's command.
+"""The signals that are just forwarded to the user's command, without starting a shutdown.
 
-These are all catchable signals except SIGTERM and SIGHUP. A signal is forwarded even if `strongroom
-dev` inherited it as ignored, because the command may install its own handler.
+These are all catchable signals except SIGTERM and SIGHUP. Even ignored signals are forwarded,
+because the command may install its own handler.
 """
 
 
@@ -182,11 +182,11 @@ def _wait_for_command(
 ) -> int:
     """Forward signals to the user's command until it exits, and return its exit code.
 
-    `pid` is the command's process id, and `parent` is the process id of `strongroom dev`. The
-    signals in `watched` and `_OTHERS` are handled. If the command is suspended, the parent is
-    notified through `stops`.
+    `pid` is the command's process id, and `parent` is that of `strongroom dev`. The function waits
+    for the signals in `watched` and `_OTHERS`. It uses `stops` to tell the parent when the command
+    is suspended, as by Ctrl-Z.
 
-    After SIGTERM or SIGHUP, the command is killed unless it exits within `STOP_TIMEOUT_S`.
+    After SIGTERM or SIGHUP, the command has `STOP_TIMEOUT_S` to exit, and is then killed.
     """
     is_ending = False
     while pid not in (ended := _reap_children()):
@@ -216,9 +216,9 @@ def _choose_shell_signal(parent: int) -> int:
 
     Such a shell ignores SIGTERM, so the signal is normally SIGHUP.
 
-    The signal is SIGKILL if `strongroom dev` (whose pid is `parent`) has died. The user's outer
-    shell then controls the terminal again. During a clean exit, the inner shell would take that
-    control away, which would end the outer shell too.
+    `parent` is the pid of `strongroom dev`. If that process has died, the user's original shell has
+    the terminal again. A clean exit of the dev shell would take the terminal away, and so end the
+    original shell too. In that case, the signal is SIGKILL.
     """
     return signal.SIGHUP if os.getppid() == parent else signal.SIGKILL
 

@@ -53,20 +53,18 @@ class Filters:
         return self._wanted.get(key, ())
 
     def begins(self, key: str, *values: object) -> bool:
-        """Return whether an object passes the filter named `key`, comparing by prefix.
+        """Return whether any of `values` begins with a value of the filter `key`.
 
-        `values` are the object's attributes, and one match is enough. For example, the filter
-        `name=db` accepts the value `db-password`. If the client did not send this filter, every
-        object passes.
+        For example, `db-password` passes the filter `name=db`. Returns True if the client did not
+        send this filter.
         """
         wanted = self.of(key)
         return not wanted or any(str(value).startswith(wanted) for value in values)
 
     def matches(self, key: str, *values: object) -> bool:
-        """Return whether an object passes the filter named `key`, comparing whole strings.
+        """Return whether any of `values` equals a value of the filter `key`.
 
-        `values` are the object's attributes, and one match is enough. If the client did not send
-        this filter, every object passes.
+        Returns True if the client did not send this filter.
         """
         wanted = self.of(key)
         return not wanted or any(str(value) in wanted for value in values)
@@ -74,8 +72,8 @@ class Filters:
     def select(self, key: str, names: Mapping[str, str]) -> set[str]:
         """Return the ids of the objects that match the filter `key`.
 
-        Each filter value is taken as a name or, if no object has that name, as an id prefix.
-        `names` maps each object's id to its name. If the filter is unset, all ids are returned.
+        `names` maps each object's id to its name. A filter value is first tried as a name, and then
+        as the start of an id. If the client did not send this filter, all ids are returned.
         """
         wanted = self.of(key)
         prefixes = tuple(set(wanted) - set(names.values()) - {""})

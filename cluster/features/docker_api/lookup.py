@@ -78,10 +78,9 @@ def listed(principal: Principal, table: Named, list_page: Lister[E], wanted: Fil
     """Return the secrets, configs or services that pass the Docker filters in `wanted`.
 
     The result is sorted by name. The supported filters are `id`, `name`, `names` and `label`.
-    `table` is used to convert ids to names.
 
-    `list_page` fetches the objects. It is called once for each requested name prefix, because a
-    list of all objects may be too long for one response.
+    `list_page` fetches the objects. It is asked only for the requested names, because a full list
+    may be too long for one response. Requested ids are first converted to names with `table`.
     """
     prefixes = wanted.of("names") or wanted.of("name")
     if not prefixes and wanted.of("id"):
