@@ -34,11 +34,11 @@ def find_caller() -> pwd.struct_passwd:
 def find_home_owner(directory: Path) -> pwd.struct_passwd | None:
     """Return the user whose home contains `directory`, so that root can write as that user.
 
-    Returns None, meaning that there is no need to switch users, in any of these cases:
+    Returns None if there is no need to switch users, which is so in three cases:
 
     - This process does not run as root.
     - `directory` is not in an ordinary user's home.
-    - Root owns `directory`, and its path below the home contains no symbolic link.
+    - `directory` is root's own, and no symbolic link in the home leads to it.
     """
     if os.getuid() != 0:
         return None

@@ -149,10 +149,9 @@ def of_lost_records(node: NodeExposure | EvictionReport) -> Iterator[str]:
 
 
 def has_wiped(exposure: NodeExposure) -> bool:
-    """Return whether an evicted node has reported that it deleted its files.
+    """Return whether an evicted node has confirmed that it deleted its files.
 
-    The deletion of a file is recorded in that file's receipt. A node that had no files has no such
-    record, so the result is False for it.
+    The confirmation is stored per file. So the result is False for a node that had no files.
     """
     evicted_at = exposure.get("evicted_at")
     if evicted_at is None or exposure.get("held", 0):

@@ -49,10 +49,10 @@ class PrintedCommands:
             self.show(right["command"], right["description"])
 
     def format(self, words: Sequence[str]) -> str:
-        """Return the shell command line that runs `strongroom` with the arguments `words`.
+        """Return a shell command line that runs `strongroom` with the arguments in `words`.
 
-        If `words` ends with `--output FILE`, and that file name is taken, an unused name is
-        substituted.
+        If `words` ends with `--output FILE`, FILE is changed where needed to avoid a name that is
+        taken.
         """
         if list(words[-2:-1]) == ["--output"]:
             words = [*words[:-1], self.reserve_file(words[-1])]
