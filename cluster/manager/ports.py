@@ -30,10 +30,10 @@ class Ports:
         return self._listeners
 
     def reserve_peer(self) -> None:
-        """Occupy the port on which etcd talks to other managers, until `release_peer`.
+        """Hold etcd's peer port, if it is free, so that no other program takes it.
 
-        Nothing happens if the port is busy, or if this manager has no etcd data. A manager without
-        etcd does not need the port, and must leave it to other managers on the machine.
+        Call `release_peer` before starting etcd, which binds the port itself. A manager without
+        etcd data reserves nothing, because another manager on this machine may need the port.
         """
         if self._peer is None and has_member_log(self._config):
             with contextlib.suppress(Unavailable):

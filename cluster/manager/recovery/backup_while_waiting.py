@@ -1,9 +1,11 @@
 """Creates a backup on a manager that is unlocked but still waiting for a quorum.
 
-Such a manager has not loaded the store, and its etcd member serves no reads. The etcd member is
-therefore stopped while its data are copied, and the copy is opened as a single-member cluster, as
-in a quorum recovery. The manager then continues to wait, with its own data unchanged. If the
-manager crashes, the copy is deleted at the next startup (`RecoveryDirectory.clean_up`).
+Without a quorum, etcd serves no reads. The manager therefore stops etcd briefly and copies its data
+directory. A second etcd opens the copy as a single-member cluster, and the backup is read from
+there.
+
+The original data are unchanged, and the manager continues to wait. After a crash, the next startup
+deletes the copy (`RecoveryDirectory.clean_up`).
 """
 
 import asyncio

@@ -152,11 +152,11 @@ class EngineChanges:
     ) -> None:
         """Pause the manager, replace its storage engine by calling `change`, and resume.
 
-        `change` receives the current engine. It returns the engine to use next, and an error or
-        None. That error is raised after the manager has resumed.
+        The manager is in `state` during the pause. `change` returns `(engine to use, error or
+        None)`. The error is raised after the manager has resumed.
 
-        `state` is the state to report during the pause. `require_space` raises an error if there is
-        too little disk space; it is called first, and again after a failure.
+        `require_space` checks the free disk space beforehand. It runs again after a failure, so
+        that a full disk gets a clear error message.
         """
         await asyncio.to_thread(require_space)
         started = self.life.engine()

@@ -1,25 +1,24 @@
 """Replaces all cryptographic keys in a backup, for `backup restore --new-authorities`.
 
-This option is for a restore after a theft. The keys are replaced while the backup is read, so the
-new store never uses an old key. The changes are:
+This option is for a restore after a theft. Every restore creates a new root key, etcd CA and
+manager TLS key, and invalidates the old certificates. The option adds these changes:
 
 - All three CAs are new. The old control CA certificates are saved to verify old checkpoints.
 - The records are encrypted with a new key.
-- The index key is new. It derives the name (engine key) under which each record is stored.
+- Each record gets a new name in the storage engine, because the key that derives these names (the
+  index key) is new.
 - The new unlock key replaces all unlock keys and recovery keys.
 - Join tokens and stored API responses are dropped.
 - Secret versions are marked as exposed, and digests of their values are recorded.
 
-Even without this option, a restore creates a new root key, etcd CA and manager TLS key, and forgets
-the serial numbers of the old certificates.
+The changes are made while the backup is read, so the new store never uses an old key.
 
-Normally, a manager compares its records with the audit log at startup. But the old audit records
-refer to the old engine keys, and cannot be edited without breaking the signed checkpoints. This
-module therefore makes that comparison itself. It then adds an audit chain that lists every record
-under its new engine key.
+A manager normally verifies its records against the audit log at startup. That cannot work here: the
+log has the records' old names, and editing it would break its signatures. This module therefore
+verifies the records first. It then appends their new names to the audit log.
 
-The restored store always has the newest format, because it needs fields of format 3 and no older
-manager will read it. Source: docs/how-to/disasters.md#restore-after-a-theft.
+The restored store always has the newest format. These changes need at least format 3, and no older
+manager will read the store. Source: docs/how-to/disasters.md#restore-after-a-theft.
 """
 
 from collections.abc import Generator, Iterator
@@ -184,12 +183,12 @@ class RekeyedBackup(OpenBackup):
     def check(self) -> int:
         """Return roughly how many records the restore will write, including audit records.
 
-        The base class also checks the backup in this method. Here, `create` has already done so.
+        Despite its name, this override checks nothing, because `create` has verified the backup.
         """
         return self.survey.count + len(self.survey.digests)
 
     def founding_records(self) -> tuple[ClusterRecord, AuthorityRecord]:
-        """Return the two records that identify the cluster: its own, and its new control CA's."""
+        """Return the cluster's record and the record of the new control CA."""
         return self.cluster, next(record for record in self.authorities if record.role == "control")
 
     def entries(self) -> Generator[Sealed, None, None]:
@@ -290,10 +289,10 @@ class RekeyedBackup(OpenBackup):
 def _build_former_authorities(
     backup: OpenBackup, cluster: ClusterRecord, survey: _Survey, now_s: float
 ) -> FormerAuthorities:
-    """Collect what the restored cluster must remember about its old CAs and keys.
+    """Return the facts about the replaced CAs and keys that the cluster still needs.
 
-    That includes the old control CA certificates, and where the old audit chains ended. The cluster
-    needs these facts to verify its audit log from before the restore.
+    For example, the old control CA certificates are needed to verify the audit log from before the
+    restore.
     """
     checkpoint = survey.checkpoint
     has_destroyed_values = bool(survey.recorded - survey.digests.keys())

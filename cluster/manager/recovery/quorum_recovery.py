@@ -1,31 +1,20 @@
 """`strongroom store recover-quorum`: one surviving manager continues alone, as a new cluster.
 
-The command is for a cluster that has permanently lost a majority of its managers. Writes that only
-those managers had are lost, so an operator has to confirm. The surviving manager's etcd data are
-copied, the copy is opened without the other members, and the copy's records are written into a new
-etcd instance.
+The command is for a cluster that has permanently lost a majority of its managers. Recent writes may
+be lost with them, so an operator has to confirm. The steps are:
 
-    step                                     a crash afterwards leaves
-    1 engine stopped, its data copied        the old state, still without a quorum
-    2 records copied from there, compared    the same; the next start deletes the copies
-    3 new incarnation in the new engine      the same
-    4 one rename (`RecoveryDirectory`)       the new state, with one manager
+1. Stop etcd, and copy its data directory from `member/` to `survivor/`.
+2. Open `survivor/` as a single-member cluster. Copy its records into a new etcd in `recovered/`,
+and verify the copy.
+3. Start a new incarnation in `recovered/`.
+4. Rename `member/` to `given-up/`. This makes the recovery final.
 
-The subdirectories of the storage engine's directory show the state of a recovery:
+`RecoveryDirectory.clean_up` then renames `recovered/` to `member/`, and deletes the old data. It
+also runs at the next startup, in case of a crash. If step 4 was not reached, it deletes the copies
+instead, and the manager is still without a quorum.
 
-    subdirectories                    state
-    member                            no recovery, or a finished one
-    member, survivor, recovered       in progress: the next start deletes the last two
-    given-up, recovered               committed: the next start renames `recovered` to `member`
-    given-up, member                  committed: only the old data remain to be deleted
-
-`member` is etcd's normal data directory, `survivor` is the copy from which the records are read,
-and `recovered` holds the new etcd instance's data. Renaming `member` to `given-up` commits the
-recovery. `clean_up` completes the recovery, in the same process or at the next startup. `clean_up`
-blocks, so run it in a thread.
-
-The new cluster starts the next incarnation with a new generation of encryption keys. It has no
-other managers and no join tokens. The etcd cluster id changes, so old members cannot connect.
+The new cluster has new record encryption keys, no other managers and no join tokens. The etcd
+cluster id changes, so old members cannot connect.
 
 One of the lost writes may have revoked somebody's access. Step 3 therefore disables rights such as
 team memberships until an admin confirms them. On request, it also locks out operators and nodes.
@@ -83,9 +72,9 @@ COPIES: Final = 2
 """The number of copies of etcd's data directory that a quorum recovery makes."""
 
 QUORUM_POLL_S: Final = 1.5
-"""How long etcd gets to show that it has a quorum, before the quorum counts as lost.
+"""The timeout for checking whether etcd has a quorum.
 
-This is twice the time that the election of a leader takes.
+It is long enough for two leader elections.
 """
 START_S: Final = 15.0
 OPEN_S: Final = 120.0
@@ -147,10 +136,13 @@ class RecoveryDirectory:
         flush_directory(self.config.engine_dir)
 
     def clean_up(self) -> None:
-        """Complete a committed recovery, or delete the temporary data of an uncommitted recovery.
+        """Tidy up etcd's directories after a quorum recovery, even an interrupted recovery.
 
-        The call is idempotent. Raises Unavailable if a temporary directory cannot be deleted,
-        because that directory contains encrypted records and would block the recovery's next step.
+        If the recovery was made final, its data replace the old data. Otherwise its data are
+        deleted. The call is idempotent. It blocks, so run it in a thread.
+
+        Raises Unavailable if a directory cannot be deleted. Such a directory still holds encrypted
+        records, and would obstruct a recovery.
         """
         if not self.config.engine_dir.is_dir():
             return
@@ -165,13 +157,12 @@ class RecoveryDirectory:
             self._remove_old_data()
 
     def _remove_old_data(self) -> None:
-        """Delete the storage engine's old data after a committed recovery.
+        """Delete the storage engine's old data once a recovery is final.
 
-        This includes any SQLite file left over from a migration. That file names the old etcd
-        cluster, and would stop the manager from starting with the new one.
+        A migration to etcd may have left an SQLite file, which is deleted too. The file records the
+        old etcd cluster's id, so the manager would refuse to start with the new cluster.
 
-        The directory `given-up` is deleted last, because its presence shows that cleanup is
-        unfinished.
+        `given-up/` is deleted last, because its presence shows that the cleanup is unfinished.
         """
         for path in self.config.engine_dir.glob(f"{engine_start.SQLITE_FILE}*"):
             path.unlink()
@@ -219,9 +210,9 @@ class Loss:
     Their managers may be destroyed, down, locked or disconnected.
     """
     revision: int
-    """The newest revision in the local etcd member's data, or 0 if unknown.
+    """The newest revision in this manager's etcd, or 0 if unknown.
 
-    The revision is known only if etcd has been running since before the quorum was lost.
+    It is unknown if etcd was restarted after the quorum was lost.
     """
 
 
@@ -295,10 +286,10 @@ class Recovery:
     voters: tuple[str, ...]
     """The peer addresses (host:port) of all voting etcd members before the recovery."""
     unlock_key: UnlockKeyHalf | None = None
-    """The public part of the unlock key with which this manager was unlocked.
+    """The public part of the key that unlocked this manager.
 
-    This key stays valid. The recovery disables the other unlock keys until an admin confirms them,
-    because a lost write may have removed one of them.
+    The recovery disables all other unlock keys until an admin confirms them. One of them may have
+    been removed recently, without this manager learning of it.
     """
     awaits_admission: bool = False
     """Whether the recovery locks out operators and nodes until they are admitted again."""
@@ -468,11 +459,10 @@ async def _run_to_completion(work: Callable[[], None]) -> None:
 async def run_recovery(
     recovery: Recovery, old: engine_start.StartedEngine, report: Callable[[str], None]
 ) -> tuple[engine_start.StartedEngine, Exception | None]:
-    """Stop the storage engine `old`, run `recovery`, and start the storage engine again.
+    """Stop the running etcd (`old`), run `recovery`, and start etcd again.
 
-    Returns the running engine, and the recovery's error or None. After a failure, the engine uses
-    the old data unless the recovery was already committed. If the call is cancelled, all engines
-    are stopped.
+    Returns `(restarted etcd, error or None)`. If the recovery fails before it is final, etcd
+    restarts with the old data. Cancellation leaves etcd stopped.
     """
     await old.stop()
     failure: Exception | None = None

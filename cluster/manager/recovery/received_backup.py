@@ -1,13 +1,11 @@
 """Stores an uploaded backup during a restore, and checks that there is enough disk space.
 
-These temporary files are created in the manager's data directory:
+The backup is saved in the manager's data directory as `restoring.backup`. Its increments get the
+suffixes `.1`, `.2` and so on. Its audit exports are extracted to `restoring.audit/`.
 
-    restoring.backup, restoring.backup.1 ...   the whole backup and its increments, as received
-    restoring.audit/                           the audit log exports from those backup files
-
-A restore is committed once the seal file is written. Whenever a restore ends or the manager starts,
-the uploaded backup files are deleted. The audit log exports are moved to `audit/` if the seal file
-exists, and are deleted otherwise.
+These files are deleted when the restore ends, or at the next startup after a crash. If the restore
+succeeded, the audit exports are moved to `audit/` instead. A restore has succeeded once its seal
+file exists.
 """
 
 import os
@@ -66,11 +64,14 @@ class ReceivedBackup:
         return self.config.data_dir / "restoring.audit"
 
     def add(self, at: int, content: bytes, number: int = 0, size: RestoreSize | None = None) -> int:
-        """Write `content` at offset `at` of backup file `number`, and return the file's new size.
+        """Append an uploaded chunk to a backup file, and return the file's new size.
 
-        The first chunk of file 0 discards any earlier upload. `size` is the announced size of the
-        whole upload. Raises Conflict if `at` is not the end of the file, StorageFull if disk space
-        is insufficient, and Unavailable for other disk errors.
+        `number` is 0 for the full backup, and 1 or more for an increment. `at` is the chunk's
+        offset. `size` is the announced size of the whole upload. A new upload discards the previous
+        upload.
+
+        Raises Conflict if `at` is not the end of the file. Raises StorageFull if the disk lacks
+        space, and Unavailable for other disk errors.
         """
         if not (number or at):
             self.remove()
@@ -96,7 +97,9 @@ class ReceivedBackup:
         return OpenBackup.open(paths[0], key, *paths[1:])
 
     def unpack(self, backup: OpenBackup, engine: str) -> RestoreSize:
-        """Extract the audit log exports from `backup`, if the disk has room for the restore.
+        """Check that the restore fits on the disk, and extract the audit exports from `backup`.
+
+        Returns the estimated size of the restore, which depends on the storage engine.
 
         The room needed depends on `engine`, the name of the storage engine. Returns the sizes on
         which the estimate was based.

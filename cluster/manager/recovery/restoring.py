@@ -1,23 +1,23 @@
 """Restores a backup onto a manager that has no data yet (`strongroom backup restore`).
 
-    step                                     a crash afterwards leaves
-    1 backup received, digest checked        an empty manager; its start deletes the file
-    2 marker file created, engine started    an empty manager; the next `init`, `join` or restore
-                                             deletes the engine's data
-    3 records decrypted, copied, compared    the same
-    4 audit log verified, old certificates   the same
-      invalidated, new incarnation begun
-    5 seal file written                      the restored cluster, locked
+1. Receive the backup, and check its digest.
+2. Mark the data directory as unfinished, and start the storage engine.
+3. Copy the records, and verify the copy.
+4. Verify the audit log, invalidate the old certificates, and begin a new incarnation.
+5. Write the seal file.
 
-The restored store begins a new incarnation, as after a migration or a quorum recovery. No identity
-in the backup is trusted automatically, because certificates may have been renewed and members
-evicted since the backup was taken. Managers, operators and join tokens are removed.
+After a crash before step 5, the manager is still empty. Its next `init`, `join` or restore deletes
+the unfinished store. After step 5, it restarts locked, with the restored cluster.
 
-The serial numbers of node certificates are cleared. Agents are therefore rejected, but keep their
-secret files while they wait for an operator to admit their nodes (`control.operations.enrolment`).
-Other rights, such as team memberships, are disabled until an admin confirms them
-(`control.rules.rights.waiting_rights`). The root key is replaced, because a key that decrypts the
-backup may have been revoked since the backup was taken.
+Anybody's access may have been revoked since the backup was taken. The restore therefore trusts
+nobody automatically:
+
+- Managers, operators and join tokens are removed.
+- Nodes are rejected until an operator admits them (`control.operations.enrolment`). They keep their
+  secret files meanwhile.
+- Other rights, such as team memberships, are disabled until an admin confirms them
+  (`control.rules.rights.waiting_rights`).
+- The root key is replaced, because a revoked key might still decrypt the backup.
 """
 
 import asyncio
@@ -172,11 +172,11 @@ class Restorer:
     ) -> tuple[FirstOperator, list[Right]]:
         """Reset who has access to the restored store, and start its new history (incarnation).
 
-        Afterwards only `manager` and one admin have access. `request` is that admin's certificate
-        request. Other rights from the backup, such as team memberships, are suspended until an
-        admin confirms them.
+        Only `manager` and one admin get access. The rights in the backup, such as team memberships,
+        are suspended until an admin confirms them.
 
-        Returns the admin's certificate and the list of suspended rights.
+        `request` is the admin's certificate request. Returns the issued certificate and the
+        suspended rights.
         """
         await commit_in_batches(store, removals(store.view))
         await renew_authorities(store, LOCAL_ROOT, self.clock, self.entropy)

@@ -4,8 +4,8 @@ The recovered data may be outdated, and contain rights that were revoked later. 
 has no effect until an admin confirms it. `control.rules.rights.waiting_rights` plans the changes,
 and this module commits them.
 
-It is safe to use several transactions, because nothing else uses the new store yet, and it is
-deleted after a crash.
+The changes need not be atomic. Nothing else uses the new store yet, and a crash discards the whole
+store.
 """
 
 from collections.abc import Iterable

@@ -1,9 +1,10 @@
 """Reports damaged store records to the other managers and in `strongroom status`.
 
-A manager announces damage by holding a leased key (a campaign) in the storage engine. The other
-managers then report the damage too, and an undamaged manager, if there is any, takes over the
-duties. The announcement cannot be an ordinary store record, because that very record might be
-damaged. Source: docs/how-to/audit.md#integrity.
+A manager that finds damage announces it with a temporary key in the storage engine (a campaign). An
+ordinary store record would not do, because it could be damaged too.
+
+All managers then report the damage. If there is an undamaged manager, it takes over the duties.
+Source: docs/how-to/audit.md#integrity.
 """
 
 import asyncio
@@ -58,10 +59,10 @@ class DamageAnnouncer:
             await asyncio.sleep(POLL_S)
 
     async def _announce(self) -> None:
-        """Announce this manager's damage by holding a leased key, until the key is lost.
+        """Announce to the other managers that this manager has damaged records.
 
-        Meanwhile, track whether some other running manager is undamaged, and so could take over the
-        duties.
+        The announcement is a temporary key in the storage engine, and the call runs until that key
+        is gone. Meanwhile it checks whether an undamaged manager could take over the duties.
         """
         name = DAMAGED_PREFIX + self.manager_id
         leadership = await self.engine.campaign(name, self.manager_id, CAMPAIGN_TTL_S)
@@ -79,8 +80,7 @@ class DamageAnnouncer:
 def damaged_managers(holders: Mapping[str, str]) -> frozenset[ManagerId]:
     """Return the ids of the managers that have announced a damaged store record.
 
-    A manager announces damage by holding a leased key in the storage engine. `holders` maps the
-    names of all leased keys to their holders.
+    `holders` is the result of `Engine.holders()`, which includes these announcements.
     """
     return campaigning_managers(holders, DAMAGED_PREFIX)
 
@@ -90,11 +90,9 @@ def damage_findings(
 ) -> Iterator[Finding]:
     """Yield the problems that `strongroom status` reports about damaged store records.
 
-    They say:
-
-    - which types of record are damaged on this manager, whose id is `own_id`;
-    - which background work is suspended as a result;
-    - which other managers have announced damage, according to the leased keys in `holders`.
+    For this manager (`own_id`), they list the damaged record types and the work that is suspended
+    as a result. Other damaged managers are only named. Their announcements are in `holders`, the
+    result of `Engine.holders()`.
     """
     # The labels of a damaged record are unknown, so no team may learn its name.
     may_see_names = sees_all(principal) or principal.role is Role.LOCAL_ROOT

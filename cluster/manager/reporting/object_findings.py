@@ -1,15 +1,13 @@
 """Pure functions that find problems with services, secrets, rollouts and nodes.
 
-`strongroom status` shows each problem as a *finding*: a code, a message, the affected objects, and
-often *fixes*, which are commands that the user can copy.
+`strongroom status` shows each problem as a *finding*, with a code, a message and the affected
+objects. Many findings also have *fixes*, which are commands that the user can copy.
 
-Teams share a cluster, so a finding names an object only if the caller may see the object, and
-includes fixes only if the caller may change the object. One failure can affect thousands of
-objects, so only the first `MAX_NAMED` objects are named. The remaining objects are still counted
-(`_count_rest`), so that the cluster never looks healthier than it is.
+A finding names only objects that the operator may see. It offers fixes only for objects that the
+operator may change. At most `MAX_NAMED` objects are named, because one failure can affect
+thousands. The rest are counted, so that the cluster never looks healthier than it is.
 
-Each public function covers one type of problem, and `reporting.status` calls all of these
-functions.
+Each public function covers one type of problem, and `reporting.status` calls them all.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -104,9 +102,9 @@ def _on_change_failure_of(status: TaskStatusRecord) -> str:
 def restarts_at_renewal(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield a warning about containers that restart whenever their certificate is renewed.
 
-    This happens if a volume has the option `on-change-restart`. The warning names only services
-    that `principal` may see. It is omitted if service certificates last longer than the default,
-    since renewals are then rarer.
+    The volume option `on-change-restart` causes these restarts. Raising the certificates' lifetime
+    above the default makes them rarer, and silences the warning. Only services that `principal` may
+    see are checked.
     """
     service_ids = frozenset(
         task.record.service_id
@@ -205,9 +203,10 @@ def revoked_pins(view: View, principal: Principal) -> Iterator[Finding]:
 
 
 def _find_revoked_pins(view: View) -> Iterator[tuple[ServiceRecord, str, int]]:
-    """Yield (service, secret name, version) wherever a service pins a revoked version.
+    """Find services that pin an active version which the third party no longer accepts.
 
-    Primary versions are skipped, because a revoked primary version has its own finding.
+    Yields `(service, secret name, version number)`. A revoked primary version is reported
+    elsewhere.
     """
     for secret in (stored.record for stored in view.secrets_with_deadlines()):
         active = (version for version in secret.versions if version.state is VersionState.ACTIVE)
@@ -343,9 +342,9 @@ def nodes_down(view: View, principal: Principal, now: datetime) -> Iterator[Find
 
 
 def _advise_on_expired(view: View, down: list[NodeRecord], now: datetime) -> str:
-    """Return advice about the nodes in `down` that cannot reconnect without help, or "".
+    """Return advice for nodes whose certificates expired too long ago to be renewed.
 
-    Their certificates expired so long ago that they can no longer be renewed.
+    Such nodes cannot reconnect without an operator. Returns "" if there are none in `down`.
     """
     expired = {
         node.name: node.not_after
@@ -365,8 +364,8 @@ def _advise_on_expired(view: View, down: list[NodeRecord], now: datetime) -> str
 def _is_absent(view: View, node: NodeRecord) -> bool:
     """Return whether the status report should list `node` as missing.
 
-    A node is missing if its state is DOWN. If it is waiting to be admitted after a restore, the
-    state UNKNOWN counts too.
+    Normally only the state DOWN counts. After a restore, a node cannot connect until it is
+    admitted. Such a node is also missing if its state is UNKNOWN.
     """
     status = view.node_statuses.get(node.id)
     states = {NodeState.DOWN, NodeState.UNKNOWN} if node.waits else {NodeState.DOWN}
@@ -383,10 +382,11 @@ def _list_task_findings(
 ) -> Iterator[Finding]:
     """Yield findings for the services whose tasks have one particular kind of problem.
 
-    `problem_of` returns a description of that problem for a task, or "" if the task is fine.
+    `problem_of` describes a task's problem, or returns "" if the task is fine.
 
-    Up to `MAX_NAMED` services are reported by name: "service web {named_as} on node a". The
-    remaining tasks are only counted: "{counted_as}: 12 more".
+    The first `MAX_NAMED` services each get a finding, such as "service web fails on node a".
+    `named_as` supplies the verb, here "fails". A last finding counts the remaining tasks, under the
+    label `counted_as`.
     """
     total = 0
     visible: dict[str, dict[str, str]] = {}  # service -> node -> problem
@@ -450,9 +450,10 @@ def _with_undo(
 
 
 def _describe_exposure(view: View, principal: Principal, secret: SecretRecord) -> Finding:
-    """Return the status finding for the exposed `secret`.
+    """Return the status finding for a secret that has an exposed version.
 
-    The finding suggests a command only if the secret's primary version is exposed.
+    It suggests a rotation only if that version is the primary. Older versions have been replaced
+    already.
     """
     is_primary_exposed = any(
         version.state is VersionState.PRIMARY and version.exposed_at is not None
@@ -495,10 +496,11 @@ def _with_fixes(
 def _count_rest(
     code: Code, what: str, counts: tuple[int, int, int], kind: str
 ) -> Iterator[Finding]:
-    """Yield a finding that counts the affected objects which were not reported by name.
+    """Yield a finding that says how many more objects have a problem, if there are more.
 
-    It reads "{what}: 12 more". `kind` is the type of the objects, such as "service". `counts` is
-    `(all affected, visible to the operator, already named)`. Nothing is yielded if all were named.
+    `what` describes the problem. `kind` is the type of the objects, such as "service". `counts`
+    says how many objects are affected, how many the operator may see, and how many earlier findings
+    have named.
     """
     total, visible, named = counts
     if total > named:
