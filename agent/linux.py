@@ -239,9 +239,8 @@ def read_signals(descriptor: int) -> list[tuple[int, int, int]]:
 def forbid_tracing() -> None:
     """Stop this process and its children from reading other processes' memory or environment.
 
-    This uses Landlock, a sandbox in the Linux kernel. A process inside a Landlock sandbox cannot
-    trace processes outside it. Only that effect is wanted here, so the sandbox allows all file
-    access.
+    The process enters a Landlock sandbox, from which it cannot trace outside processes. The sandbox
+    allows all file access.
 
     The caller must first set no_new_privs. Does nothing without Landlock, or before Linux 5.19.
     Source: landlock(7).

@@ -1,9 +1,10 @@
 """Remembers manager addresses that have worked for this node, but that no manager advertises.
 
-These are fallbacks, because an advertised address may be outdated or fail to resolve. Advertised
-addresses are never saved here, so that a removed manager's address is forgotten. The fallbacks are
-not part of identity.json, because they are optional, and a command may update them while the agent
-runs.
+They serve as fallbacks when an advertised address is unreachable. Advertised addresses are never
+saved here, because the node would then remember them after their manager was removed.
+
+The fallbacks are stored apart from identity.json. They are optional, and a command may update them
+while the agent runs.
 """
 
 from contextlib import suppress

@@ -1,9 +1,8 @@
 """Sets the ACLs that decide who may enter the directories of a service's tmpfs.
 
-A service's file can be configured with a different owner or group, which then needs access to the
-directory. Permission bits could grant that only by opening the directory to every user, which would
-expose all files with mode 0444. So the directory keeps mode 0750, and an ACL lists the additional
-users and groups. Source: docs/design/mounts.md#who-can-read.
+A file can belong to a user or group other than the service's. That owner must be able to enter the
+directory. Opening the directory to everyone would expose all files with mode 0444. So the directory
+keeps mode 0750, and an ACL lists the additional owners. Source: docs/design/mounts.md#who-can-read.
 """
 
 import errno
@@ -14,14 +13,17 @@ from strongroom.agent import acl
 
 CLOSED_MODE = 0o750
 OPEN_MODE = 0o751
-"""The fallback directory mode if tmpfs lacks ACLs. Every user may enter, but not list, it."""
+"""The mode for a directory that needs an ACL, on a tmpfs that does not support ACLs.
+
+Every user can enter such a directory, but only its owner and group can list it.
+"""
 
 _ENTER = 0o1
 _LIST_AND_ENTER = 0o5
 
 
 def admit_owners(generation: int, service: tuple[int | None, int]) -> None:
-    """Let every user and group that owns a file in a directory enter that directory.
+    """Set a directory's ACL so that the owners and groups of its files can enter it.
 
     `generation` is a file descriptor of the directory, which holds one set of a service's files.
     `service` is the service's own (uid, gid), which needs no ACL entry.
@@ -47,9 +49,10 @@ def is_same(directory: int, generation: int) -> bool:
 def widen(directory: int, generation: int) -> None:
     """Extend the ACL of `directory` to everyone who may enter its subdirectory `generation`.
 
-    This is used while a new set of files replaces the old set, so that the readers of both sets can
-    enter. The result is the union of the two ACLs. Their intersection could lock out even a reader
-    of both sets: one ACL may name the user, and the other only the user's group.
+    While a new set of files replaces the old set, the readers of both sets must be able to enter.
+
+    Allowing only the entries that both ACLs share would lock out some readers. For example, one ACL
+    may name a user, and the other only that user's group.
     """
     outer, inner = acl.load(directory), acl.load(generation)
     _store(directory, {key: outer.get(key, 0) | inner.get(key, 0) for key in outer | inner})

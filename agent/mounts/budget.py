@@ -74,9 +74,11 @@ def memory_of(file_sizes: Iterable[int]) -> int:
 class MemoryBudget:
     """Tracks the memory used by each service's files, and enforces the node's total limit.
 
-    An update that needs no additional memory is always accepted. A new service is accepted only if
-    some memory remains free for the existing services to grow. Old copies of replaced files do not
-    count towards the limit, but must be deleted when `take_surplus` says so.
+    A new service must leave some memory free, so that existing services can grow. An update that
+    needs no additional memory is always accepted.
+
+    Old copies of replaced files do not count towards the limit. Instead, `take_surplus` tells the
+    caller when to delete them.
     """
 
     def __init__(self, limits: NodeLimits) -> None:

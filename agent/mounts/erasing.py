@@ -1,10 +1,10 @@
 """Opens and erases a service's files without letting the service's program block the agent.
 
-The owner of a file can take a *file lease* on it (F_SETLEASE in fcntl(2)), which is unrelated to
-the leases that managers grant. The kernel then blocks other processes that open the file, by
-default for 45 s. The code calls such a file *busy*. Blocking would stall the event loop that serves
-all services on the node. The agent therefore opens services' files only with `open_at_once`, which
-raises an error instead of blocking.
+A program can lock its own file with F_SETLEASE (see fcntl(2)). Linux calls this a *file lease*; it
+is unrelated to Strongroom's leases. The code calls a locked file *busy*.
+
+Opening a busy file normally blocks for up to 45 s, which would stall the whole agent. So the agent
+opens services' files only with `open_at_once`, which raises an error instead.
 
 Source: docs/design/mounts.md#erasing.
 """
@@ -103,9 +103,9 @@ def _lock_out_readers(fd: int) -> bool:
 
     Returns whether that worked. It fails if the file is already open or mapped elsewhere.
 
-    The lock is a file lease (F_SETLEASE). Only a file's owner can take a lease, so the agent first
-    makes itself the owner. The kernel signals the lease's holder when someone tries to open the
-    file. The default signal, SIGIO, would kill the agent, so SIGURG is selected instead.
+    The lock is a file lease (F_SETLEASE). Only a file's owner can take it, so the agent makes
+    itself the owner. Each blocked `open` sends the agent a signal. The harmless SIGURG is chosen
+    for that, because the default, SIGIO, would kill the agent.
     """
     try:
         # Not earlier: a program that loses a busy file's ownership cannot release its lease.

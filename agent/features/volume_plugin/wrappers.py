@@ -11,15 +11,14 @@ from strongroom.cluster.protocol.wire import ServiceAssignment
 
 
 def has_wrapper(service: ServiceAssignment, files: Path) -> bool | None:
-    """Return whether containers start through a wrapper script, or None if unknown.
+    """Return whether a volume's containers start through a wrapper script, or None if unknown.
 
-    A wrapper loads the secrets from `SHELL_FILE` into environment variables. That file alone proves
-    nothing, because a health check can need it too. So this function looks at `EXEC_FILE`, a script
-    without secrets. If a wrapper is used, that script begins with the shell's `.` command. Both
-    files are in the volume's directory, `files`.
+    `files` is the volume's directory. A wrapper loads the secrets from `SHELL_FILE`, but a health
+    check can need that file too. So the script `EXEC_FILE` decides: it sources `SHELL_FILE` only if
+    there is a wrapper. That script contains no secrets.
 
-    The result is None if `EXEC_FILE` cannot be read. For example, `compose adopt` does not create
-    it unless an environment variable was converted to a secret.
+    The result is None if `EXEC_FILE` cannot be read. It exists only for services whose environment
+    variables were converted to secrets.
     """
     templates = {file.target for file in service.files if file.template}
     if SHELL_FILE not in templates:
