@@ -2,14 +2,15 @@
 
 A watch must receive each change exactly once, and in order.
 
-The linearizability check uses the algorithm of Wing and Gong, with Lowe's memoisation. It sorts the
-operations' start and end events by time, and tries each operation that could take effect next. It
-caches each combination of applied operations and resulting state, so that no combination is
-explored twice. An operation with an unknown outcome may take effect at any time after its start, or
-never.
+A history is linearizable if running its operations one at a time could give the same responses.
+Each operation must take effect between its start and its end. If its outcome is unknown, it may
+also take effect later, or never.
 
-Each object (secret, service or node) is checked separately. This is sufficient, because a history
-is linearizable if each object's history is (Herlihy and Wing). This module does no I/O.
+The check searches for such an order with the algorithm of Wing and Gong. Lowe's memoisation avoids
+exploring a situation twice.
+
+Each secret, service and node is checked separately. Herlihy and Wing proved that this is
+sufficient. This module does no I/O.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -33,7 +34,7 @@ class _Node:
     operation: Operation
     bit: int
     returns: "_Node | None" = None
-    """The event at which this operation returns; None if this node is that event itself."""
+    """In a start event, the end event of the same operation. In an end event, None."""
     before: "_Node | None" = None
     after: "_Node | None" = None
 
@@ -106,12 +107,11 @@ def linearizable(operations: Sequence[Operation], initial: State = None) -> bool
 def _list_candidates(head: _Node, state: State) -> Iterator[_Node]:
     """Return the operations that could take effect next, with the most promising first.
 
-    `head` begins the list of remaining operations, and `state` is the object's current state. An
-    operation cannot be next if another remaining operation ended before it started. Candidates are
-    sorted by end time, because a slow operation usually took effect near its end.
+    `head` begins the list of remaining operations. Those that ended earliest are tried first,
+    because a slow operation usually takes effect near its end.
 
-    A candidate that changes nothing, such as a read, can safely go first if its result matches
-    `state`. In that case, it is the only candidate returned.
+    `state` is the object's current state. If a candidate only reads and saw exactly this state,
+    trying it first is always safe. It is then returned alone.
     """
     calls = []
     node = head.after
@@ -133,10 +133,10 @@ _BEGINNINGS = frozenset({"create", "inherit", "remove", "assign"})
 
 
 def _claimed_numbers(operations: Sequence[Operation]) -> frozenset[int]:
-    """Return the version or spec numbers that are known to be taken by successful writes.
+    """Return the version numbers that the successful writes in `operations` received.
 
-    All `operations` concern one object. An object that is removed and created again reuses its
-    numbers. The result is therefore empty unless the object was created once and never removed.
+    All operations concern one object. The result is empty unless that object was created once and
+    never removed, because a recreated object reuses numbers.
     """
     creations = [operation for operation in operations if operation.action in _BEGINNINGS]
     if len(creations) != 1:
@@ -191,8 +191,9 @@ def smallest_failing(operations: Sequence[Operation], initial: State = None) -> 
 def lost_writes(operations: Iterable[Operation]) -> list[Operation]:
     """Return the acknowledged writes to one object that are missing from its final read.
 
-    A write is lost if it ended before the final read began, but that read found a lower version or
-    spec number. The linearizability check also fails in this case, but does not identify the write.
+    A write is lost if it ended before that read began, but the read found an older version. The
+    linearizability check would fail too, but would not name the write. The result is empty if any
+    operation tried to remove the object.
     """
     ordered = sorted(operations, key=lambda operation: operation.end)
     if any(operation.action == "remove" for operation in ordered):

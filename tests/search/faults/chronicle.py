@@ -3,8 +3,8 @@
 This module runs as a separate process, with the unlock key on standard input:
 `python -m tests.search.faults.chronicle SOCKET SEAL_FILE SEALED OUTPUT`
 
-The output also shows which manager was elected to run the duties, and the audit entries for actions
-that only the elected manager may perform. No secret's value is decrypted.
+The output also shows which manager was elected for the duties, and which manager actually performed
+them. Secret values are never decrypted.
 """
 
 import asyncio
@@ -60,11 +60,11 @@ async def fetch_keyring(socket: Path, root_key: SecretBytes) -> Keyring:
 
 
 def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: SecretBytes) -> Keyring:
-    """Return a copy of `keyring` that can also decrypt the oldest records of the test.
+    """Return a copy of `keyring` that also has the keys destroyed during the test.
 
-    A key rotation starts a new key epoch, and the old epoch's key is later destroyed. This function
-    recovers such keys from the earlier keyrings in `lines`, the recorded etcd changes. To decrypt
-    those keyrings, it tries `root_key` and every root key that it finds in `lines`.
+    Those keys are needed to decrypt changes from before a key rotation. They are recovered from the
+    old keyrings in `lines`, the recorded etcd changes. `root_key` is the current root key. Former
+    root keys are found in `lines` too.
     """
     root_keys, wrapped = [root_key], []
     kind = Kind.ROOT_KEY
@@ -84,10 +84,10 @@ def with_destroyed_epochs(lines: Iterable[str], keyring: Keyring, root_key: Secr
 
 
 def opened(lines: Iterable[str], keyring: Keyring) -> Iterator[Event]:
-    """Decrypt (open) the recorded etcd changes in `lines`, and yield them in revision order.
+    """Decrypt the recorded etcd changes in `lines`, and yield them in revision order.
 
-    Each item is (revision, time, changes). Besides changed records, the changes include elections
-    for the duties, and audit entries that the duties wrote.
+    Each item is (revision, time, changes). The changes also show when a manager was elected for the
+    duties, and when a duty was performed.
     """
     opener = _Opener(keyring)
     for moment, revision, changes in sorted(map(json.loads, lines), key=lambda line: line[1]):
@@ -111,10 +111,10 @@ class _Opener:
         self._rollouts: dict[str, RolloutRecord] = {}
 
     def records(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
-        """Decrypt the etcd (key, value) pairs in `changes`, and yield (kind, id, record) for each.
+        """Decrypt the records in `changes`, and yield them as (kind, id, record).
 
-        For a deletion, `record` is None. Records that start an audit chain are only remembered, so
-        that `duty` can later decrypt that chain.
+        `changes` has etcd's (key, value) pairs. For a deletion, `record` is None. A record that
+        starts an audit chain is not yielded, but is noted for the method `duty`.
         """
         for key, sealed in changes:
             kind = self._kinds.get(key[:PREFIX_SIZE])
@@ -144,7 +144,8 @@ class _Opener:
     def _apply_step(self, step: RolloutStepRecord) -> Iterator[OpenedChange]:
         """Update a rollout with the progress recorded in `step`, and yield the rollout.
 
-        The same step appears a second time when the store is re-encrypted. Nothing is yielded then.
+        A step that was already applied yields nothing. Such duplicates occur when the store is
+        re-encrypted.
         """
         rollout = self._rollouts.get(step.rollout_id)
         if rollout is not None and step.number > rollout.steps:
@@ -152,10 +153,10 @@ class _Opener:
             yield Kind.ROLLOUT.value, after.id, plain(after)
 
     def duty(self, changes: Iterable[tuple[bytes, bytes | None]]) -> Iterator[OpenedChange]:
-        """Yield evidence of which manager runs the duties, from one revision's etcd changes.
+        """Yield the events that concern the duties, from one revision's etcd changes.
 
-        An item is yielded when the election's winner changes, and when an audit record shows a
-        manager performing a duty.
+        A `DUTY` event says which manager is now elected, if any. An `AUDIT_RECORD` event says which
+        manager has performed a duty.
         """
         for key, value in changes:
             stream = self._streams.get(key[:PREFIX_SIZE])

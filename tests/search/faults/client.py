@@ -1,8 +1,8 @@
 """A test API client that resends a write with the same request id until the outcome is known.
 
-Each read request includes the newest store revision that any test client has seen, and the manager
-must respond with data that is at least as new. Reads from any manager must therefore be
-linearizable, and the test verifies that they are.
+The test clients track the newest store revision that any of them has seen. Each read demands data
+that is at least that new. This should make reads linearizable on every manager, and the test checks
+that it does.
 """
 
 import contextlib
@@ -160,10 +160,10 @@ class Client:
         return response
 
     def resolve(self, left: UnresolvedWrite) -> None:
-        """Find out whether a write that was left unresolved took effect, and record the outcome.
+        """Resend the write in `left`, whose outcome is unknown, and record the result.
 
-        The write is sent again with its original request id. All earlier attempts must have ended
-        first. Otherwise, one of them could still succeed after this attempt has returned an error.
+        The original request id is reused. Call this only after all earlier attempts have ended.
+        Otherwise an earlier attempt could succeed after a failure was recorded.
         """
         response, _, manager = self._send_until_definite(
             left.method, left.path, left.body, dict(left.headers), writes=True

@@ -55,12 +55,13 @@ def file_faults(
 ) -> Iterator[str]:
     """Check the secret files that were observed on the agents; yield a message for each error.
 
-    `sights` lists the observed changes. Each file must hold a complete value of the right secret,
-    and `receipts` must record its delivery. `service_names` maps the receipts' service ids to
-    names. The files in `lasting`, given as (node, service, target), must never disappear.
+    `sights` lists the observed changes. They must obey these rules:
 
-    If `wanted` is given, `wanted(node, service, target)` returns the versions that a file should go
-    through, in order. The file may skip some, but must not go back.
+    - A file holds a complete value of the right secret.
+    - Each delivery has a receipt. `service_names` translates the service ids in the receipts.
+    - The files in `lasting` never disappear. Each is given as (node, service, target).
+    - Versions appear in the order that `wanted(node, service, target)` returns, though some may be
+      skipped. This is not checked if `wanted` is None.
     """
     issued = {
         (receipt.secret, receipt.version, receipt.node, service_names.get(receipt.service_id, "?"))
@@ -122,14 +123,13 @@ class _Order:
 def held_file_faults(
     sights: Iterable[Sight], admitted_at: Mapping[str, float], lacking: Container[Place]
 ) -> Iterator[str]:
-    """Check that the nodes keep their secret files unchanged after a restore.
+    """Yield a message for each secret file that changed too early after a restore.
 
-    `sights` lists the file changes observed since the original managers were destroyed. Yield a
-    message for each change that breaks one of these rules:
+    `sights` lists the file changes since the original managers were destroyed.
 
-    - No file changes before its node is admitted. `admitted_at` gives that time for each node.
-    - The files in `lacking`, whose versions the backup lacks, do not change at all. The operator
-      has not yet agreed to discard those versions.
+    No file may change before its node is admitted. `admitted_at` has that time for each node. The
+    files in `lacking` hold lost versions. They must stay even after admission, because the operator
+    has not yet discarded those versions.
     """
     for sight in sights:
         what = f"{sight.agent} {sight.service}/{sight.target} became {sight.mark or 'no file'}"
@@ -146,11 +146,10 @@ def lost_list_faults(
 ) -> Iterator[str]:
     """Check `rows`, the output of `backup lost`; yield a message for each missing or wrong row.
 
-    `lacking` describes the files on the nodes whose versions the backup lacks. The output must list
-    all of these versions.
+    `lacking` has the files that hold lost versions. The output must list all of those versions.
 
-    The command also lists versions that a node holds but is no longer assigned. An extra row is
-    therefore accepted if `is_in_backup(secret, version)` is true.
+    The output may also list a version for which `is_in_backup(secret, version)` is true. That
+    happens if the backup has the version, but does not assign it to the node.
     """
     expected = {(node, service, *version) for (node, service, _), version in lacking.items()}
     watched = {service for _, service, _ in lacking}
@@ -176,12 +175,13 @@ def probe_faults(
 ) -> Iterator[str]:
     """Check the messages that the probe, a simulated agent, received; yield each violation.
 
-    A snapshot must be at least as new as the client `operations` that ended before it was
-    requested. The operations' times are relative to `began`.
+    The messages must arrive in revision order, with no delta or value missing.
 
-    A version's receipt must be stored before the version is sent. `receipts` maps (secret id,
-    version, service id) to the etcd keys of the receipts. `first_written` maps each etcd key to the
-    revision that created it.
+    A snapshot must include every client operation that ended before the probe asked for it. The
+    times in `operations` count from `began`.
+
+    A receipt must be stored before its version is sent. `receipts` gives the receipts' etcd keys,
+    by (secret id, version, service id). `first_written` gives the revision that created each key.
     """
     seen = sorted(
         (began + operation.end, int(operation.revision))
@@ -272,8 +272,8 @@ def differences(
 def waiting_faults(store: Mapping[str, Any]) -> list[str]:
     """Return a message for each receipt that is still waiting for its node's acknowledgement.
 
-    `store` is a dump of the idle cluster's store. By then, nodes must have reported each delivered
-    version as applied, removed or failed. Evicted and removed nodes are exempt.
+    `store` is a dump of the store, taken when the cluster is idle. By then, every node must have
+    reported the result of each delivery. Evicted and removed nodes are exempt.
     """
     gone = set(store["evicted"])
     return [

@@ -1,8 +1,9 @@
 """The second phase of a fault-injection test: destroys all managers, and restores a backup.
 
-The agents keep running. Faults are injected while the nodes are admitted, while lost versions are
-discarded or replaced, and while clients send new requests. The restored cluster is checked with a
-new operation history, whose initial state is the backup's contents.
+The agents keep running. After the restore, the test admits the nodes, deals with lost versions, and
+runs its clients again. Faults are injected during each of these stages.
+
+The clients record a new operation history, which starts from the backup's contents.
 """
 
 import json
@@ -137,11 +138,10 @@ class Disaster:
                 admit(self.admin, agent, self.commands)
 
     def _remove_other_nodes(self) -> None:
-        """Make the set of running agents match the set of nodes in the restored cluster.
+        """Remove the nodes on which the backup and the running agents disagree.
 
-        If an agent's node is not in the backup, the agent is stopped. If a restored node has no
-        running agent, the node is evicted. An example is a node that the test had already evicted
-        after making the backup.
+        An agent that joined after the backup is stopped. A node that is in the backup but has no
+        running agent is evicted.
         """
         cluster = self.cluster
         for agent in list(cluster.agents):
@@ -158,8 +158,8 @@ class Disaster:
     def work(self) -> None:
         """Run the test clients against the restored cluster while injecting faults.
 
-        First, the lost versions of one secret are discarded. The clients' writes then replace other
-        lost versions. Finally, all remaining lost versions are discarded.
+        This also tests both ways to get rid of a lost version. Some lost versions are replaced by
+        the clients' writes, and the others are discarded explicitly.
         """
         cluster, workload = self.cluster, self.workload
         cluster.call("DELETE", f"/v1/secrets/{HOOKED}/schedule")
@@ -213,8 +213,8 @@ class Disaster:
     def judge(self, verdict: Verdict) -> None:
         """Check the restored cluster, and record violated guarantees in `verdict`.
 
-        All lost versions should be gone from the nodes by now. A file that still has one is
-        reported with the message "holds what nobody wrote".
+        No file should hold a lost version by now. The restored cluster never wrote such a value, so
+        it is reported as a value that nobody wrote.
         """
         self.workload.learn()
         after = Verdict(await_rotations(self.admin, self.nemesis.rest))

@@ -24,9 +24,8 @@ NO_LOG_FLUSH: Final = 2
 PATIENCE_S: Final = 90.0
 """The timeout for unmounting a disk.
 
-An agent runs commands such as health checks in their own mount namespaces. Each namespace keeps the
-disk in use until its command ends. This timeout must therefore be longer than the commands'
-timeout.
+It must be longer than the timeout of an agent's commands, such as health checks. Each command has
+its own mount namespace, which keeps the disk busy.
 """
 
 

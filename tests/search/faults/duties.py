@@ -1,8 +1,7 @@
 """Checks that the duties, such as placing tasks, are performed only by the elected manager.
 
-The election's result is stored in the same etcd as all other records. Revision numbers therefore
-order elections and writes exactly, and the check needs no clock. Each write's audit record
-identifies the manager that wrote, so a write by a manager that is no longer elected is detected.
+Each write's audit record names the manager that made it. etcd stores both the elections and the
+writes, so their revisions show who was elected at that moment. No clock is needed.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

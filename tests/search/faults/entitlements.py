@@ -94,7 +94,7 @@ class Records:
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    """An unfinished rollout, which holds some tasks back at an earlier version or spec.
+    """An unfinished rollout, during which some tasks keep their earlier version or spec.
 
     `targets` gives the rollout's progress for each task.
     """
@@ -103,9 +103,10 @@ class _Held:
     targets: Mapping[Place, Body]
 
     def number(self, place: Place) -> int | None:
-        """Return the version or spec number at which this rollout holds a task back.
+        """Return the earlier version that the task at `place` must keep during this rollout.
 
-        `place` identifies the task. Return None if the task should already have the change.
+        If the rollout changes a service's settings, the result is a spec number instead. Returns
+        None if the task should already have the change.
         """
         good: int | None = self.rollout["before_version"] or self.rollout["before_spec_number"]
         target = self.targets.get(place)
@@ -137,8 +138,8 @@ def primary_of(secret: Body) -> int | None:
 def _find_previous_version(secret: Body, version: Body) -> Body | None:
     """Return the version of `secret` that was primary before `version`, or None.
 
-    Only lower version numbers count. After a rollback from version 3 to 2, for example, the
-    previous version of 2 is still 1.
+    Versions newer than `version` are ignored. For example, after a rollback from 3 to 2, the result
+    for version 2 is version 1.
     """
     turn = version["left_turn"] or float("inf")
     earlier = [
@@ -166,10 +167,10 @@ class Timeline:
     receipts: dict[tuple[str, str, str, int], list[tuple[int, str, bool]]] = field(
         default_factory=dict
     )
-    """Maps (service, node, secret, version) to the history of that delivery's receipts.
+    """The changes to each delivery's receipts, by (service, node, secret, version).
 
-    Each entry is (revision, record id, is_open). `is_open` becomes False when the node drops the
-    version, or when the receipt is deleted.
+    Each change is (revision, record id, is_open). A receipt is open until it is deleted or the node
+    drops the version.
     """
     service_names: dict[str, str] = field(default_factory=dict)
     node_names: dict[str, str] = field(default_factory=dict)
@@ -239,9 +240,10 @@ class Timeline:
         return found
 
     def has_receipt(self, node_id: str, file: tuple[str, str, int], revision: int) -> bool:
-        """Return whether, at `revision`, a receipt showed that the node may still have `file`.
+        """Return whether the node had an open receipt for `file` at `revision`.
 
-        `file` is a (service id, secret id, version) tuple.
+        An open receipt means that the node might still have the file. `file` is (service id, secret
+        id, version).
         """
         service_id, secret_id, version = file
         changes = self.receipts.get((service_id, node_id, secret_id, version), ())

@@ -41,9 +41,9 @@ class Operation:
     manager: str = ""
     sends: int = 1
     least: int = 1
-    """The lowest version number that the cluster may give to this write.
+    """The lowest version number that this write is allowed to receive.
 
-    This matters after a restore, because a restored cluster leaves a gap in the version numbers.
+    It is above 1 after a restore, because a restored cluster skips some version numbers.
     """
 
     def __str__(self) -> str:
