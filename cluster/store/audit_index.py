@@ -25,10 +25,9 @@ from strongroom.cluster.store.sealed_store import SealedStore
 from strongroom.cluster.store.start_check import checkpoint_of
 
 MAX_OPENED: Final = 10_000
-"""The maximum number of items in the cache of opened (decrypted) audit records.
+"""The size limit of the cache of opened (decrypted) audit records.
 
-A record counts as one item, plus one for each of its log entries. An item takes a few hundred
-bytes.
+Both records and their log entries count towards it. Each takes a few hundred bytes.
 """
 MAX_RUN: Final = 500
 """The maximum number of audit records to pass to one call of `AuditIndex.read`.
@@ -123,9 +122,8 @@ class AuditIndex:
     async def read(self, places: Sequence[Place]) -> list[Placed]:
         """Fetch and decrypt the audit records at `places`, and return them oldest first.
 
-        Pass at most `MAX_RUN` places. Raises Unavailable if a record has been trimmed since it was
-        indexed. Raises AuditChainBroken if a record is otherwise missing or is stored in the wrong
-        place.
+        Pass at most `MAX_RUN` places. Raises Unavailable if a trim has just removed a record.
+        Raises AuditChainBroken if anything else has removed or moved a record.
         """
         opened = self._opened
         found = [opened[place.position] for place in places if place.position in opened]

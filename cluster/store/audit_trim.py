@@ -1,19 +1,19 @@
 """Trims the audit log: moves audit records from the store to an export file.
 
-A trim also stores a *checkpoint*, which records where each audit chain ended, and a *summary*,
-which lists the records that existed at that point. The summary is stored in several pieces. The
-manager may crash after any step of a trim:
+A trim leaves two things in the store. The *checkpoint* says where each audit chain ended. The
+*summary* lists all of the store's records at that point, and is stored in several pieces.
 
-    step                       state after a crash
-    1 export, unfinished       a `.part` file; the next export removes it
-    2 summary in the store     pieces that no checkpoint names; removed before the next trim
-    3 export durable           a complete file whose records are still in the store; it stays
-    4 checkpoint committed     trimmed records in the store; the next trimming manager deletes them
-    5 audit records deleted    nothing to do
+A trim has five steps, and survives a crash after any of them:
 
-The chains are verified before they are trimmed, because later integrity checks trust the summary,
-which therefore must not list a tampered record. Trimming is a duty, so only one manager does it at
-a time. Every write has a condition that fails if the manager has lost that duty. Source: ADR 0011.
+1. Write the export as a `.part` file. After a crash, the next export deletes that file.
+2. Store the summary. After a crash, the next trim deletes the unused pieces.
+3. Flush and rename the export. After a crash, the file remains as a redundant copy.
+4. Commit the checkpoint. After a crash, the next manager that trims does step 5.
+5. Delete the exported audit records.
+
+Later integrity checks trust the summary, so the chains are verified before a trim. Trimming is a
+duty: only one manager does it at a time. If that manager loses the duty, its writes fail. Source:
+ADR 0011.
 """
 
 import asyncio
@@ -123,12 +123,11 @@ class AuditTrim:
     async def trim(self, guards: Guards, describe: Describe) -> audit.AuditCheckpointRecord:
         """Move all audit records to an export file, and return the newly stored checkpoint.
 
-        `guards` are conditions that let a write succeed only while this manager has the trimming
-        duty. `describe` builds the audit entry for the trim itself.
+        `guards` make each write fail with Conflict if this manager has lost the trimming duty.
+        `describe` builds the audit entry for the trim itself.
 
-        Raises AuditChainBroken, and reports an integrity fault, if the stored records contradict
-        the audit log. Raises Conflict if this manager has lost the duty. Raises Unavailable if a
-        retry may help, as with a full disk.
+        If the store contradicts its audit log, this method reports a fault and raises
+        AuditChainBroken. It raises Unavailable for temporary problems, such as a full disk.
         """
         await self.store.barrier()
         await self.clean(guards)
@@ -204,9 +203,9 @@ class AuditTrim:
         )
 
     async def _write_summary(self, summary: str, chains: ChainSummary, guards: Guards) -> int:
-        """Store the list of existing records from `chains`, split into several pieces.
+        """Store `chains.present` as a new summary, and return the number of pieces.
 
-        Each piece is marked with `summary`, the id of the whole list. Returns the number of pieces.
+        `summary` is the id for the new summary.
         """
         present = sorted((key, generation) for key, (_, generation) in chains.present.items())
         starts = range(0, len(present), PAIRS_PER_PIECE)
@@ -307,13 +306,12 @@ def _build_trimmed_heads(
 ) -> Iterator[audit.TrimmedHead]:
     """Yield the head (end position) of every audit chain, for a new checkpoint.
 
-    A chain is marked as finished if both of these are true:
+    A chain is marked as finished if it has not grown since the previous checkpoint, and its writer
+    is gone. The writer is gone in two cases:
 
-    - It has not grown since the previous checkpoint.
-    - Its manager is in `removed`, or has restarted.
-
-    A manager begins new chains at each start, so a newer chain indicates a restart. A chain is
-    newer if it first appeared in a later checkpoint; no clock is needed.
+    - The chain's manager is in `removed`.
+    - The manager has begun a newer chain, which indicates a restart. Chains are dated by the first
+      checkpoint that lists them, so no clock is needed.
     """
     number = 1 if chains.checkpoint is None else chains.checkpoint.number + 1
     before = {} if chains.checkpoint is None else {h.stream: h for h in chains.checkpoint.heads}

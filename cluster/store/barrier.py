@@ -7,11 +7,11 @@ and waits until its view has reached that revision.
 
 The request to the majority is expensive, so there are two optimisations:
 
-- Concurrent callers share one request, called a *round*. A caller that arrives during a round waits
-  for the next round, because the running round may miss writes acknowledged just before the call.
-- A caller needs no round if this manager has sent and committed a transaction since the caller
-  began (see `OwnCommits`). The engine orders all transactions, so the revision of that transaction
-  includes every write that was acknowledged before the caller began.
+- Concurrent callers share one request, called a *round*. A caller never joins a round that is
+  already running, because that round may miss the latest writes.
+- This manager's own transaction can replace a round (see `OwnCommits`). Its revision includes every
+  write that was acknowledged before it was sent. So once it is committed, it serves the callers
+  that began before it was sent.
 """
 
 import asyncio
@@ -36,18 +36,18 @@ Each request puts load on the engines of all managers. A caller that arrives whi
 does not wait.
 """
 FRESH_S: Final = 1.0
-"""The maximum age of a transaction whose revision may be used as a barrier.
+"""For how many seconds after it was sent a transaction can serve as a barrier.
 
-The age counts from when the transaction was sent. A manager that was suspended, or delayed by an
-election, must ask the majority again instead of deciding from old state.
+A manager can stall, for example during an election. The limit makes it ask the majority again
+afterwards, instead of deciding from old data.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class InFlight:
-    """Records when this manager sent a transaction to the storage engine.
+    """Facts noted when this manager sent a transaction to the storage engine.
 
-    The manager numbers its transactions in the order of sending; this transaction has `number`.
+    `number` is 1 for the first transaction sent, 2 for the second, and so on.
     """
 
     number: int
@@ -60,8 +60,8 @@ class InFlight:
 class OwnCommits:
     """Tracks this manager's last committed transaction, whose revision can serve as a barrier.
 
-    Transactions are numbered as they are sent. A caller that notes the counter `sent` when it
-    begins can therefore tell which transactions were sent afterwards.
+    A caller reads the counter `sent` when it begins its work. Any transaction with a higher number
+    was sent later.
     """
 
     def __init__(self, view: View, clock: Clock) -> None:
@@ -78,10 +78,10 @@ class OwnCommits:
         return InFlight(self.sent, self._clock.boottime_s(), self._view.revision)
 
     def note_committed(self, sending: InFlight, revision: int) -> None:
-        """Record the revision at which a transaction was committed.
+        """Record that the transaction `sending` was committed at `revision`.
 
-        Raises StoreRolledBack if the view had already reached `revision` when the transaction was
-        sent, which means that the storage engine was reset to an older state.
+        A commit always creates a new revision. If the view had reached `revision` before the send,
+        the engine must have gone back in time, and StoreRolledBack is raised.
         """
         if revision <= sending.seen:
             raise report_rollback(self._view)
@@ -89,10 +89,10 @@ class OwnCommits:
             self._last, self._revision = sending, revision
 
     def find_commit_since(self, moment: int) -> tuple[InFlight, int] | None:
-        """Return the last committed transaction and its revision, if it was sent after `moment`.
+        """Return a committed transaction that can serve as a barrier, and its revision.
 
-        `moment` is not a time, but the value that the counter `sent` had earlier. Returns None if
-        the transaction was sent before that, or is more than `FRESH_S` seconds old.
+        `moment` is the value of the counter `sent` when the caller began. The transaction must have
+        been sent after that, and within the last `FRESH_S` seconds. Returns None if there is none.
         """
         is_proof = self._last.number > moment and self.is_fresh(self._last)
         return (self._last, self._revision) if is_proof else None
@@ -129,9 +129,8 @@ class Barrier:
     async def wait(self, moment: int | None = None) -> int:
         """Wait until the view includes every write that was acknowledged before this call.
 
-        A caller may need only the writes from before it began its work. It then reads the counter
-        `OwnCommits.sent` when it begins, and passes that value as `moment`. This can save a request
-        to the other managers.
+        To wait only for the writes before some earlier point, read `OwnCommits.sent` at that point.
+        Pass the value as `moment`. This can save a request to the other managers.
 
         Returns a revision that the view has reached. Raises NoQuorum without a majority, and
         Unavailable if the view does not catch up in time.

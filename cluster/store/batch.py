@@ -57,8 +57,7 @@ of conditions is reserved.
 AUDIT_BYTES: Final = 16 * 1024
 """How many bytes of each transaction the store reserves for its own bookkeeping.
 
-This covers padding, the registration of a new audit chain, and two engine keys: one for the request
-id and one for the audit record.
+This leaves room for padding, and for the fixed overhead of the `OWN_OPERATIONS`.
 """
 AUDIT_GROWTH = 1.2
 """The factor by which the size of audit entries is multiplied to allow for padding."""
@@ -93,9 +92,9 @@ class Pending:
     """Operations that need no sealing: removals, and a keyring that is encrypted already."""
     audit: tuple[AuditEntry, ...]
     writes: tuple[tuple[bytes, int], ...]
-    """The changed records to list in the audit log, as (engine key, generation) pairs.
+    """The changed records that no entry in `audit` lists, as (engine key, generation) pairs.
 
-    An audit entry in `audit` can have its own list of changed records. Those are not repeated here.
+    The transaction's audit record lists them directly.
     """
     audit_bytes: int
     """The maximum number of bytes that this write adds to the transaction's audit record."""
@@ -177,11 +176,12 @@ class Pending:
     def find_conflict(
         self, found: dict[interface.Compare, interface.Entry | None]
     ) -> errors.ClusterError | None:
-        """Return the error to raise if a condition of this write failed, and otherwise None.
+        """Return an error if this write made the engine refuse a transaction, else None.
 
-        `found` maps each condition of the refused transaction to the engine's current entry for the
-        key. The error's `revision` is the revision of the newest conflicting entry, or 0 if the
-        conflicting entries were all removed.
+        `found` maps each of the transaction's conditions to the entry that the engine found.
+
+        AlreadyExists and StaleVersion carry the revision of the newest conflicting entry. That
+        revision is 0 if all such entries were removed.
         """
         broken = [
             compare
@@ -204,11 +204,11 @@ class Pending:
 def take_batch(queue: deque[Pending]) -> list[Pending]:
     """Remove the writes of the next batch from `queue`, and return them in order.
 
-    Writes whose caller no longer waits are discarded.
+    A write is discarded if its caller has stopped waiting.
 
-    If one write changes an engine key and a later write uses that key, they go into separate
-    batches. In a single transaction, the engine would miss their conflict, because it checks all
-    conditions before it applies any change. A transaction also allows only one operation per key.
+    Once a write changes an engine key, no later write in the batch may use that key. The engine
+    would miss the conflict, because it checks all conditions before it changes anything. It also
+    allows only one operation per key.
     """
     batch: list[Pending] = []
     written: set[bytes] = set()
@@ -342,7 +342,8 @@ class _Parts:
     def choose_first_generation(self, kind: Kind, key: bytes) -> int:
         """Return the generation (write counter) with which a new record starts.
 
-        Raises StaleVersion if a removed record had the same id and `kind` does not reuse ids.
+        Some kinds of record never reuse an id. For these, reusing a removed record's id would look
+        like a replay attack, so StaleVersion is raised.
         """
         floor = self.history.floor(key)
         if kind.reuses_ids:
@@ -392,10 +393,9 @@ def audit_size(audit: tuple[AuditEntry, ...], writes: tuple[tuple[bytes, int], .
 def _attach_writes(
     audit: tuple[AuditEntry, ...], written: tuple[tuple[bytes, int], ...]
 ) -> tuple[tuple[AuditEntry, ...], tuple[tuple[bytes, int], ...]]:
-    """Copy `written`, the list of changed records, into the first audit entry in `audit`.
+    """Attach the changed records in `written` to the first entry in `audit`.
 
-    Returns the updated entries and an empty tuple. If there is no entry to take the list, returns
-    both arguments unchanged.
+    Returns (audit entries, records not attached). Records stay unattached only if `audit` is empty.
     """
     if not audit:
         return (), written

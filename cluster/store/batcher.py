@@ -1,28 +1,27 @@
 """Sends this manager's writes to the engine, many in one transaction.
 
-Even a small transaction costs every manager and engine member some work and a disk write. So writes
-wait in one queue, and only one transaction is in flight at a time. The next transaction takes the
-writes that were queued meanwhile. Two concurrent transactions would halve the batch size. After a
-large batch, the batcher also waits briefly for the callers of that batch to queue their next
-writes. Otherwise the callers would split into two alternating groups, which halves the batch size
-too.
+Even a small transaction costs a disk write on every manager, so large batches are best. Writes wait
+in one queue, and only one transaction is in flight at a time. The next transaction takes the writes
+that were queued meanwhile.
+
+After a large batch, the batcher pauses briefly, so that the same callers can queue their next
+writes. Without the pause, each caller would miss every second batch.
 
 Each transaction also appends an *audit record* to an audit chain. An audit record contains the
 digest of the previous record (see `audit_chain`), so a chain cannot grow while the outcome of its
 last transaction is unknown. Therefore there are two senders, called *lanes*, each with its own
 chain. While one lane resolves an unknown outcome, the other lane sends.
 
-    result of the engine     the batch's writes                         the lane's chain
-    Committed                succeed                                    advances
-    CompareFailed            conflicting ones fail, others are retried  unchanged
-    OutcomeUnknown           resolved by cancelling the request id:
-      Committed                succeed                                  advances
-      Cancelled                are retried                              unchanged
-      still unknown            raise OutcomeUnknown                     unknown: the lane resolves
-                                                                        it before its next batch
+The engine gives one of three results:
 
-After a conflict, the writes that did not conflict are batched again. Retrying them singly would cut
-the throughput from 4,155/s to 1,155/s at 2 % conflicts. Source: ADR 0002.
+- Committed: the writes succeed, and the lane's chain advances.
+- CompareFailed: the conflicting writes fail. The others are retried.
+- OutcomeUnknown: the lane tries to cancel the transaction. If that works, the writes are retried.
+  If the transaction was already committed, they succeed. If the outcome is still unknown, they
+  raise OutcomeUnknown, and the lane keeps asking.
+
+Retried writes are batched again. In a test where 2 % of writes conflicted, that gave 4,155 writes
+per second. Retrying them singly gave 1,155. Source: ADR 0002.
 """
 
 import asyncio
@@ -57,10 +56,9 @@ COMMIT_S: Final = 30.0
 KEYRING_S: Final = 10.0
 """How long a batch waits for a keyring that another manager has stored."""
 MANY_CALLERS: Final = 6
-"""A batch of at least this many writes indicates that many callers are writing at once.
+"""After a batch of this many writes or more, the batcher waits for the next batch to fill.
 
-After such a batch, the batcher waits briefly so that the next batch can fill up. The manager's
-background work (deliveries and duties) does not reach this number by itself.
+The number is high enough that the manager's background work alone does not cause a wait.
 """
 ENOUGH_WRITES: Final = MAX_WRITES // 2
 """The queue length at which the batcher stops waiting for more writes."""
@@ -97,9 +95,13 @@ class Batcher:
     async def submit(self, write: Pending) -> int:
         """Queue a write, and return the revision at which it was committed.
 
-        Raises AlreadyExists, StaleVersion or Conflict if a precondition failed, and StorageFull or
-        TransactionTooLarge if the engine refuses the write. On a timeout, raises NoQuorum if the
-        write was certainly not applied, and OutcomeUnknown if it may have been applied.
+        Raises:
+
+        - AlreadyExists, StaleVersion or Conflict if a precondition failed
+        - StorageFull or TransactionTooLarge if the write does not fit
+        - NoQuorum on a timeout, if the write was certainly not applied
+        - OutcomeUnknown if the write may have been applied
+        - Unavailable if this manager is stopping
         """
         if self._closed:
             raise errors.Unavailable("this manager is stopping; ask another manager")
@@ -137,11 +139,10 @@ class Batcher:
             await self._filled.wait()  # no timeout: the lane ends with the store
 
     async def collect(self, batch: list[Pending], took_s: float) -> None:
-        """Wait briefly after sending `batch`, so that more writes collect for the next batch.
+        """Wait briefly after sending `batch`, so that its callers can queue their next writes.
 
-        Callers whose writes have just finished often write again at once. In case they do not, the
-        wait ends after at most `took_s`, the time that `batch` took. So it at worst doubles the
-        latency of a write.
+        They might have nothing more to write. So the wait is no longer than `took_s`, the time that
+        `batch` took. At worst, this doubles the latency of a write.
         """
         finished = sum(write.done.done() for write in batch)  # the others are queued again
         expected = min(len(self._queue) + finished, ENOUGH_WRITES)
@@ -301,10 +302,10 @@ class _Lane:
         self._batcher.merge_again(again)
 
     async def _await_keyring(self, batch: list[Pending], before: interface.Compare) -> None:
-        """Wait for the new keyring (the store's encryption keys), then requeue `batch`.
+        """Wait until this manager has the new keyring, then requeue `batch`.
 
-        The engine refused `batch` because the keyring had been replaced. `before` is the failed
-        condition, which identifies the old keyring.
+        Each transaction has a condition that the keyring is unchanged. `before` is that condition,
+        which has just failed for `batch`.
         """
         await self._batcher.cell.wait_changed(before, KEYRING_S)
         self._batcher.merge_again(batch)
@@ -314,10 +315,9 @@ class _Lane:
     ) -> None:
         """Find out whether the transaction for `batch` was applied, by trying to cancel it.
 
-        The engine either cancels the transaction or reports that it is already committed. This lane
-        retries until it gets one of these results, and sends nothing else meanwhile. The writers do
-        not wait that long: they get OutcomeUnknown after the first failed attempt, or after
-        `RESOLVE_S` seconds.
+        The lane repeats the attempt until it knows, and sends nothing else meanwhile. The writers
+        wait only for the first attempt, and for at most `RESOLVE_S` seconds. Then they get
+        OutcomeUnknown.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.call_later(RESOLVE_S, _fail_batch, batch, errors.OutcomeUnknown())

@@ -9,14 +9,14 @@ last generation of every engine key, even after the key is removed:
     generation 4            generation 5                 valid
     generation 4            the same ciphertext          valid
     generation 4            generation 3                 a replay
-    generation 4            4, with other ciphertext     not valid
+    generation 4            generation 4, other bytes    not valid
     generation 4, removed   anything                     a replay, unless its kind reuses ids
 
-Name entries, tasks and some other kinds of record do reuse ids. A new record of such a kind gets a
-generation above the revision of its writer's view, and thus above every generation that the writer
-has seen. But if that view lagged, a record with the same id and a higher generation may have been
-created and removed meanwhile. So ciphertexts are compared as well: no two encryptions give the same
-bytes, and a ciphertext that was seen before is therefore a replay.
+Some kinds of record, such as tasks, reuse ids. A recreated record normally gets a higher generation
+than the removed record: it starts above the store revision that its writer has seen. But a manager
+with an outdated view can honestly choose a generation that is too low. So for these kinds,
+`History` also remembers past ciphertexts. Encryption never gives the same bytes twice, so a
+repeated ciphertext proves a replay.
 
 The history is lost when the manager stops. `start_check` detects replays made while the manager was
 not running. This module does no I/O. Source: ADR 0004.
@@ -33,9 +33,9 @@ from strongroom.cluster.store.records.kinds import Kind
 MAX_REMOVED: Final = 100_000
 """How many removed engine keys are remembered to detect replays; the oldest are dropped first."""
 MAX_SEALS: Final = 64
-"""How many past ciphertexts of a record are remembered, as digests, to detect a replay.
+"""How many past ciphertexts of a record are remembered, in order to detect a replay.
 
-This applies only to records whose id can be used again after a removal.
+Only their digests are stored, and only for the kinds of record that reuse ids.
 """
 
 
@@ -118,10 +118,9 @@ def _judge_successor(past: _Past, generation: int, seal: bytes) -> str | None:
 
 
 def _judge_return(kind: Kind, past: _Past, generation: int, seal: bytes) -> str | None:
-    """Check a record that was removed and now exists again, which may be a replay.
+    """Return a description of the problem if a recreated record seems to be a replay, else None.
 
-    `past` is the history of the removed record. `generation` and `seal` (the digest of the
-    ciphertext) describe the new record. Returns None if it is valid, or else the problem.
+    `past` is the history up to the record's removal. `seal` is the digest of the new ciphertext.
     """
     if not kind.reuses_ids:
         return "a removed record came back"
