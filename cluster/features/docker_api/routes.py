@@ -42,9 +42,10 @@ _ELSEWHERE: Final[Mapping[str, str]] = {
 Each key is a regular expression that matches the start of the request's path.
 """
 _INSPECTION: Final = re.compile(r"(containers|images|plugins)/.+/json|(networks|volumes)/[^/]+")
-"""The unsupported paths that must return 404 instead of 501.
+"""Matches the unsupported paths that must return 404 instead of 501.
 
-`docker inspect` tries them before services and nodes, and continues only after a 404.
+`docker inspect NAME` tries each object type in turn, and continues only after a 404. Any other
+status would stop it before it gets to services and nodes.
 """
 
 

@@ -84,19 +84,20 @@ class _Reading:
         return self.first_s is not None or self.last_s is not None
 
     async def open(self) -> AsyncGenerator[EventLine, None]:
-        """Open the first stream of events for this request. Pass the result to `lines`.
+        """Open the stream of events with which the response starts. Pass the result to `lines`.
 
-        The stream has past events if the client gave a time range, and new events otherwise. It is
-        opened before the HTTP response begins, so that a failure can still set the status code.
+        The stream has past events if the client asked for them, and new events otherwise. Call this
+        before the HTTP response begins, so that an error can still set the status code.
         """
         return await self.events.open(self.who, self.wanted, follow=not self._wants_past)
 
     async def lines(
         self, first: AsyncGenerator[EventLine, None]
     ) -> AsyncGenerator[EventLine, None]:
-        """Yield the request's events, starting with `first`, the stream that `open` returned.
+        """Yield all events that the client requested.
 
-        When that stream ends, new events follow as they happen, until the requested end time.
+        `first` is the stream that `open` returned. If it has only past events, new events follow
+        until the requested end time.
         """
         reached = None
         async with contextlib.aclosing(first):

@@ -1,8 +1,8 @@
 """The routes for `docker node`, which show managers and nodes as members of a Swarm.
 
-`docker service update` lists the nodes while it waits for the update. But some operators are
-allowed to change a service, and not to list nodes. They see only the nodes that run their services,
-with only the details that `service ps` shows.
+`docker service update` lists the nodes while it waits. So an operator who may update a service
+needs a list of nodes, even without the right to list them. Such an operator sees only the nodes of
+the services that they can change. The details are limited to those in `service ps`.
 """
 
 from collections.abc import Sequence
@@ -57,11 +57,13 @@ class NodeLookup:
             return found
 
     async def resolve_worker(self, principal: Principal, action: Action, text: str) -> str:
-        """Return the name or full id of the node that `text` (a name, id or id prefix) identifies.
+        """Resolve a Docker client's reference to a node, and return the node's name or id.
 
-        Docker treats managers as nodes too, and calls the others *workers*. Raises InvalidRequest
-        if `text` identifies a manager. Searching by id prefix requires permission for `action`, the
-        operation that the client requested.
+        `text` may also be just the start of an id. In that case, `principal` needs the right to
+        perform `action`.
+
+        Docker counts managers as nodes, and calls real nodes *workers*. Raises InvalidRequest if
+        `text` identifies a manager.
         """
         requests = self.status.requests
         stored = requests.store.view.node_by_name(text) or requests.store.view.nodes.get(text)
@@ -82,10 +84,10 @@ class NodeLookup:
         ]
 
     def _list_by_tasks(self, principal: Principal) -> Sequence[api.DockerNode] | None:
-        """Return a reduced list of nodes, for an operator who is not allowed to list all nodes.
+        """Return the nodes that run the services which the operator can change.
 
-        The list has the nodes that run a service which the operator can change. Returns None if the
-        operator can change no service, or has a role other than `deployer` or `member`.
+        This replaces the full list for the roles `deployer` and `member`, which cannot list nodes.
+        Returns None for any other role, and for an operator who can change no service.
         """
         if principal.role not in {Role.DEPLOYER, Role.MEMBER}:
             return None

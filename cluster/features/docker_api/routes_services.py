@@ -77,8 +77,9 @@ def _translate(
 ) -> tuple[ServiceDraft, list[str]]:
     """Convert a Docker request to update a service into (new Strongroom spec, warnings).
 
-    First checks that `principal` may update the service called `name`. `version` is the spec number
-    that the client last read. Raises Conflict if the service has changed since then.
+    The operator's right to update the service is checked first, because later errors would reveal
+    parts of its spec. `version` is the spec number that the client last read. Raises Conflict if
+    the service has changed since then.
     """
     view = requests.store.view
     # First, because the translation's errors say something about the present spec.

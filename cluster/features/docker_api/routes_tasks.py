@@ -76,12 +76,12 @@ def _list_tasks(
 def _show_outdated_as_pending(
     shown: api.DockerTask, task: Task, service: Service
 ) -> api.DockerTask:
-    """Return a task in Docker's format, as `pending` if it still has the service's old spec.
+    """Return `shown`, with the state `pending` if the task still has the service's old spec.
 
     `shown` is `task` after conversion to Docker's format.
 
-    An outdated task cannot simply be hidden. For a service that runs on every node, `docker service
-    update` would then see only updated tasks, and report success too early.
+    Hiding an outdated task would not work for a service that runs on every node. `docker service
+    update` would see only updated tasks, and report success too early.
     """
     if shapes.is_up_to_date(task, service):
         return shown

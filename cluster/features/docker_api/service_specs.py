@@ -1,9 +1,11 @@
 """Converts service specs between Strongroom's format and Docker's format. Pure.
 
-A Docker client reads a spec, modifies it, and sends the whole spec back. The received spec is
-merged into the stored spec, which preserves the settings that Docker's format cannot express.
-Docker fields that Strongroom does not support must be empty, because they would have no effect.
-Source: `ServiceSpec` in the Docker Engine API, version 1.47.
+A Docker client reads a spec, modifies it, and sends the whole spec back. Docker's format cannot
+express all of Strongroom's settings. So the received spec is merged into the stored spec, instead
+of replacing it.
+
+A value in an unsupported Docker field is refused, because it would have no effect. Source:
+`ServiceSpec` in the Docker Engine API, version 1.47.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -220,11 +222,10 @@ def _list_files(references: Sequence[Mapping[str, object]]) -> set[tuple[object,
 
 
 def _known_fields(sent: object, hint: object, path: str) -> object:
-    """Return a client's JSON value (`sent`) without the fields that Strongroom does not know.
+    """Return the JSON value `sent` with only the fields that the type `hint` declares.
 
-    `hint` is the type that declares the known fields. An unknown field is dropped if it is empty,
-    and raises InvalidRequest otherwise. `path` is the value's location in the request, for that
-    error.
+    An undeclared field raises InvalidRequest, unless it is empty. `path` is the location of `sent`
+    in the request, for the error message.
 
     As in the Docker Engine, field names are case-insensitive. The result uses the declared
     spelling.
@@ -301,8 +302,8 @@ def _references(
 ) -> tuple[list[Mapping[str, object]], list[str]]:
     """Convert the secrets and configs in a Docker container spec into (references, warnings).
 
-    The files in the service's current spec (`present`) stay in their order, and new files come
-    last. There is a warning for each file that does not get the mode that the client sent.
+    `present` is the service's current spec. Its files keep their order, and new files come last. A
+    warning is returned for each file whose mode will differ from the requested mode.
     """
     before = {reference["target"]: reference for reference in present["references"]}
     sent = [
@@ -337,11 +338,10 @@ def _references(
 
 
 def _inherited(old: Reference | None, source: str, config: bool) -> Mapping[str, object]:
-    """Return the settings that a file retains when a Docker client updates its service.
+    """Return the fields that a file's new reference inherits from its `old` reference.
 
-    `old` is the file's current reference, or None for a new file. `source` names the secret that
-    the file will contain, or the config if `config` is true. If the source changes, a pinned
-    version is reset to "primary".
+    `old` is None for a new file. `source` names the secret that the file will contain, or the
+    config if `config` is true. A pinned version is inherited only if the source stays the same.
     """
     if old is None:
         return {}
@@ -355,9 +355,9 @@ def _access(present: ServiceSpec, old: Reference | None, file: _File) -> Mapping
 
     `present` is the service's current spec, and `old` is the file's current reference, if any.
 
-    By default, Docker clients send owner root and mode 0444, which would let every user read the
-    file. So these defaults are ignored. An existing file retains its owner and mode, and a new file
-    gets Strongroom's defaults.
+    If the user specifies nothing, Docker clients send owner root and mode 0444. That would let
+    every account on the node read the file, so this combination is ignored. An existing file then
+    keeps its owner and mode. A new file gets Strongroom's defaults.
     """
     uid = _owner("uid", file.UID, present["uid"], old["uid"] if old is not None else None)
     gid = _owner("gid", file.GID, present["gid"], old["gid"] if old is not None else None)
@@ -368,13 +368,13 @@ def _access(present: ServiceSpec, old: Reference | None, file: _File) -> Mapping
 
 
 def _owner(what: str, text: str, of_service: int, before: int | None) -> int | None:
-    """Parse the uid or gid that a Docker client sent for a file.
+    """Parse `text`, the uid or gid that a Docker client sent for a file.
 
-    `what` is "uid" or "gid", for the error message. A result of None means that the file uses the
-    service's uid or gid, which is `of_service`.
+    Docker clients send 0 when the user has specified nothing. So "0" and "" return `before`, the
+    file's current setting.
 
-    Docker clients send 0 when the user has specified nothing. So if `text` is "0" or empty, the
-    file's current setting (`before`) is returned.
+    None means that the file inherits the service's id, which is `of_service`. `what` names the
+    field in error messages.
     """
     if text in {"", "0"}:
         return before

@@ -141,10 +141,12 @@ def update_status(
 ) -> api.DockerUpdateStatus | None:
     """Describe the progress of a service's latest update as Docker's `UpdateStatus`.
 
-    `docker service update` polls this status. It succeeds at `completed`, and fails at `paused`.
+    `docker service update` polls this status. The command succeeds when it sees `completed`, and
+    fails when it sees `paused`.
 
-    Returns None if the rollout has finished but some of `tasks` still lack their files. Docker then
-    keeps waiting, and watches the tasks instead.
+    Returns None if Docker has no equivalent of the rollout's state. Also returns None if the
+    rollout has finished, but some tasks still lack their files. The command then waits for the
+    tasks instead.
     """
     state, message = _UPDATE_STATES.get(rollout["state"]), rollout["reason"]
     waiting = of_service.get("waiting")
@@ -167,7 +169,10 @@ def _has_converged(of_service: Service, tasks: Sequence[Task]) -> bool:
 
 
 def is_up_to_date(response: Task, of_service: Service) -> bool:
-    """Return whether a task has its service's current spec, or has reported no spec yet."""
+    """Return whether the task in `response` has its service's current spec.
+
+    A task without a spec number counts as up to date.
+    """
     return response["spec_number"] in {None, of_service["spec_number"]}
 
 
@@ -184,10 +189,10 @@ def _task_state(response: Task) -> str:
 
 
 def task(response: Task, of_service: Service, slot: int) -> api.DockerTask:
-    """Convert a task (`response`) to Docker's format.
+    """Convert the task in `response` to Docker's format.
 
-    `slot` is Docker's number for the task within its service. The task has no container, so its
-    state describes the delivery of its secret files.
+    `slot` is Docker's number for the task within its service. In Docker, a task's state is that of
+    its container. Here it shows whether the task's files have been delivered.
     """
     # Docker's command shows the first 12 characters, so these must differ between tasks.
     digest = hashlib.sha256(f"{of_service['id']}.{response['node_id']}".encode()).digest()

@@ -148,10 +148,10 @@ def _check_private(name: str, directory: Path, owner: int) -> Check:
 
 
 def _readable_by_others(directory: Path, owner: int) -> Iterator[str]:
-    """Yield the paths at or under `directory` that other users might be able to read.
+    """Yield the paths at or under `directory` that untrusted users might be able to read.
 
-    Only root and the user with the uid `owner` are trusted. A path is yielded if anybody else owns
-    it. `directory` itself is also yielded if its mode gives other users access.
+    The trusted users are root and the uid `owner`. Each file is checked for its owner. `directory`
+    itself is checked for both its owner and its mode.
     """
     top = directory.stat()
     if not os.access(directory, os.R_OK | os.X_OK):
@@ -174,9 +174,10 @@ def _readable_by_others(directory: Path, owner: int) -> Iterator[str]:
 def provider_check(file: Path, data_dir: Path, owner: int) -> Check:
     """Check the file that provides the unlock key when the manager starts.
 
-    The result is `INSECURE` if the file is on the same disk as `data_dir`. The same applies if
-    anybody but root and the manager's uid (`owner`) can read it. Otherwise the result is `WEAK`,
-    because unlocking by hand is safer.
+    The result is at best `WEAK`, because unlocking by hand is safer. It is `INSECURE` in two cases:
+
+    - The file is on the same disk as `data_dir`.
+    - A user other than root and `owner` (the manager's uid) can read the file.
     """
     name = "unlock key file"
     try:

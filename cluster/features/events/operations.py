@@ -84,14 +84,14 @@ class Event:
     labels: tuple[Mapping[str, str], ...] = ()
     """The object's labels before and after the change, used only for access checks.
 
-    A deployer sees the event if either the old or the new labels give the deployer access.
+    An operator who has access through either set of labels sees the event.
     """
 
     def visible_to(self, principal: Principal) -> bool:
         """Return whether an operator may see this event.
 
-        The roles `deployer` and `member` see only events of the secrets, configs and services to
-        which labels give them access.
+        Deployers and members get their access through labels. They see an event only if it concerns
+        a secret, config or service that they can access.
         """
         return sees_all(principal) or any(in_reach(principal, labels) for labels in self.labels)
 
@@ -139,8 +139,9 @@ class Events:
     ) -> AsyncGenerator[EventLine, None]:
         """Return a stream of the events that match `wanted` and come after the revision `since`.
 
-        If `follow` is true, the stream keeps waiting for new events, and by default has no past
-        events. Otherwise it has only past events, by default all that are still available.
+        - With `follow`, the stream keeps waiting for new events. `since` defaults to now.
+        - Without `follow`, the stream ends at the present. `since` defaults to the oldest available
+          revision.
 
         `who` returns the operator's current rights. It is called again for each revision, so the
         stream ends if the rights are revoked.
@@ -231,10 +232,10 @@ class Events:
         return event_of(audited, self._name_of_node)
 
     def _event_of_task(self, before: Record | None, after: Record | None) -> Event | None:
-        """Return an event if a task's on-change command has a new error or has recovered.
+        """Return an event if the error of a task's on-change command has changed, or else None.
 
-        That command runs on the node when the service's files change. The event is reported as an
-        update of the service.
+        `before` and `after` are the task's old and new status records. A first failure and a
+        recovery both count as changes. The event is reported as an update of the service.
         """
         old = failure_in(before.on_change_error) if isinstance(before, TaskStatusRecord) else ""
         if not isinstance(after, TaskStatusRecord) or failure_in(after.on_change_error) == old:
@@ -279,8 +280,8 @@ async def _with_keepalive(
 ) -> AsyncGenerator[record_history.RevisionChanges | None, None]:
     """Yield the items of `revisions`, and a None after every `KEEPALIVE_S` idle seconds.
 
-    Each None is the cue to send a keepalive to the client. `majority` ends the wait with an error
-    if this manager loses the majority.
+    Each None tells the caller to send a keepalive to the client. An error is raised if this manager
+    loses contact with the majority of managers.
     """
     coming: asyncio.Task[record_history.RevisionChanges | None] | None = None
     try:

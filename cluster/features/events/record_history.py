@@ -3,9 +3,8 @@
 It loads the records of selected types as of a starting revision. It then yields the changes in each
 later revision, together with their audit entries.
 
-The history comes from the storage engine, because a manager's in-memory view has only the newest
-state. History is lost when the engine compacts old revisions, or when the key that encrypted them
-is destroyed.
+The history comes from the storage engine, because a manager's view has only the newest state. It
+does not go back for ever: the engine compacts old revisions, and old encryption keys are destroyed.
 
 This module checks no access rights, and never decrypts secret values.
 """
@@ -58,10 +57,7 @@ class RecordHistory:
         self.since = 0
         """The starting revision: `revisions()` yields only later revisions."""
         self.cut = False
-        """Whether the replay lacks its beginning, because the oldest revisions are gone.
-
-        This is set only if `begin` was asked for the whole history.
-        """
+        """Whether the whole history was requested, but its oldest revisions are gone."""
 
     async def begin(self, since: int | None) -> None:
         """Load the records as of revision `since`, which is where the replay starts.
@@ -137,8 +133,8 @@ class RecordHistory:
     def _open_record(self, kind: Kind, entry: Entry) -> Record:
         """Decrypt and decode the record in a storage entry. Raises OpenFailed if that fails.
 
-        A failure is not reported as tampering, because an old entry's encryption key may simply
-        have been destroyed. The manager's view checks the current records for tampering.
+        A failure does not prove tampering here, because the key for an old entry may have been
+        destroyed. Tampering with current records is detected by the manager's view.
         """
         keyring = self._store.keyring
         opened = open_record(keyring, kind=kind.value, engine_key=entry.key, sealed=entry.value)
@@ -199,10 +195,10 @@ class RecordHistory:
         raise errors.InvariantViolation("a watch does not end by itself")
 
     async def _oldest_readable(self, retained: int) -> int:
-        """Return the oldest revision at which a replay can start and decrypt every record it needs.
+        """Return the oldest revision from which the history can still be decrypted.
 
-        The search starts at `retained`, the oldest revision that the storage engine still has. It
-        skips the revisions in which a record is encrypted with a key that has since been destroyed.
+        `retained` is the oldest revision in the storage engine. The result is later than that if
+        some old records were encrypted with a key that has been destroyed.
         """
         until = self._store.keyring_revision
         lost = {

@@ -129,9 +129,9 @@ class MemberChecks:
 
 
 def _advise_on_own_address(join_address: str) -> str:
-    """Return advice for the operator when this manager cannot reach its own `join_address`.
+    """Return advice for a manager that cannot connect to its own `join_address`.
 
-    The advice depends on whether the address belongs to this machine. Finding that out can block.
+    This call can block, because it looks up whether the address belongs to this machine.
     """
     host = Address.parse(join_address, JOIN_PORT).host
     if is_own_host(host):
@@ -161,9 +161,9 @@ def expiry_check(
 
 
 def clock_check(name: str, headers: Mapping[str, str], before_s: float, after_s: float) -> Check:
-    """Check another manager's clock by the Date header of its response.
+    """Compare another manager's clock with ours, using the Date header of its response.
 
-    `before_s`, `after_s`: this manager's time before the request and after the response.
+    The request was sent at `before_s`, and the response arrived at `after_s`, both by our clock.
     """
     try:
         remote_s = parsedate_to_datetime(headers["date"]).timestamp()
