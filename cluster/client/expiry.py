@@ -13,10 +13,9 @@ from strongroom.cluster.protocol.certificate_dates import CLOCK_ADVICE, describe
 from strongroom.cluster.protocol.fallback_addresses import has_local_manager
 
 WRAPPED_CONTEXT: Final = "STRONGROOM_WRAPPED_CONTEXT"
-"""An environment variable that holds the name of the small cluster's context.
+"""The environment variable in which the small cluster's wrapper script names its context.
 
-The small cluster's wrapper script sets it. Commands under that script can already use the admin
-socket. So when this context's certificate expires, the suggested renewal command omits sudo.
+Advice on renewing that context omits sudo, because the script can already use the admin socket.
 """
 
 
@@ -31,8 +30,7 @@ def read_beginning_s(context: Context) -> float:
 def describe_expiry(context: Context, files: ContextFiles, now_s: float | None = None) -> str:
     """Return the error message for an expired operator certificate, with advice on renewal.
 
-    The message may contain two commands. The command that the user should run is in backticks. A
-    command that the user must ask an admin to run is not.
+    In the message, backticks mark only a command that the user can run without an admin.
     """
     ended = f"the certificate of operator {context.operator} has expired"
     if context.sign_on is not None:

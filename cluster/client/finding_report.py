@@ -25,9 +25,8 @@ _FOR_PRODUCTION: Final = frozenset({Code.TOO_FEW_MANAGERS, Code.BACKUP_DUE, Code
 def select_findings(status: ClusterSummary) -> tuple[list[Finding], str]:
     """Return the status findings to display, and a note if some are hidden (otherwise "").
 
-    Findings are hidden only under `strongroom dev`, whose cluster deliberately has one manager, no
-    backup and often no isolation. Warnings about these limits would be the first thing that a
-    newcomer reads, and cannot be acted on.
+    Only `strongroom dev` hides findings. Its cluster is deliberately weak: for example, it has one
+    manager and no backup. A newcomer could not act on warnings about that.
     """
     findings = status["findings"]
     managers = [manager.get("name") for manager in status["managers"]]
@@ -64,8 +63,7 @@ def is_exposure(finding: Finding) -> bool:
 def describe_problem(finding: Finding) -> str:
     """Return the text of a problem that `status` has found.
 
-    The first letter is capitalised only for kinds of problem whose text begins with an ordinary
-    word. Other texts may begin with a name such as `web`, which must not be changed.
+    The first letter is capitalised, unless the text might begin with a name such as `web`.
     """
     problem = finding.get("problem") or finding.get("why") or ""
     return capitalise(problem) if finding.get("code") in _BEGIN_WITH_WORD else problem

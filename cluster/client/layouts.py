@@ -37,13 +37,11 @@ def print_rows(
     for_people: Columns[Row] = (),
     exact: bool = False,
 ) -> None:
-    """Print `rows` as a table, as JSON, or with `-q` as one name per line.
+    """Print `rows` as a table or as JSON. With `-q`, print only their names.
 
-    `key` returns a row's name for `-q`; the default is the first column.
-
-    Two arguments affect only a table on a terminal. `for_people` holds extra columns; an extra
-    column replaces a normal column with the same heading. If `exact` is true, times are absolute
-    instead of relative, and long lists are not shortened.
+    - `key` returns a row's name. The default is the first column.
+    - `for_people` adds columns on a terminal. They replace any columns with the same headings.
+    - `exact` makes a terminal show absolute times and complete lists.
     """
     if args.quiet:
         key = key or columns[0][1]
@@ -67,12 +65,12 @@ def print_rows(
 def print_object(
     args: Namespace, content: Mapping[str, object], *, name: object, newer: Container[str] = ()
 ) -> None:
-    """Print the fields of one object, one per line.
+    """Print the fields of one object, one per line. Nested lists become tables.
 
-    With `--format json`, `content` is printed as JSON. With `-q`, only `name` is printed.
+    `--format json` prints JSON instead, and `-q` prints only `name`.
 
-    Nested lists of objects become tables. `newer` names fields and columns that earlier releases
-    did not print. These are omitted from text output to a pipe, so that scripts keep working.
+    `newer` names fields and columns that earlier releases did not print. Piped text omits them, so
+    that scripts keep working.
     """
     if args.quiet:
         say(cell(name))

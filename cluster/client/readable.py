@@ -53,10 +53,7 @@ def relative_time(time: str, now_s: float) -> str:
 
 
 def rough_period(seconds: float) -> str:
-    """Format a duration as a rounded number with a single unit, such as `3 hours`.
-
-    Hours and larger units are used only from two upwards, so 90 minutes stay `90 min`.
-    """
+    """Format a duration as a rounded number with a single unit, such as `90 min` or `3 hours`."""
     for unit, unit_s in _AGES_S:
         if seconds >= 2 * unit_s:
             return f"{round(seconds / unit_s)} {unit}"

@@ -20,10 +20,10 @@ _NAMED: Final = 10
 def find_holders(
     listed: LostList, *, secret: str = "", service: str = "", node: str = ""
 ) -> dict[str, set[str]]:
-    """Return which nodes still have lost versions, as a set of node names for each secret name.
+    """Map each secret's name to the names of the nodes that still have a lost version of it.
 
-    `listed` is the manager's response with all lost versions. Pass `secret` (a name or id),
-    `service` or `node` to limit the result to that object.
+    `listed` holds all lost versions. The other arguments are optional filters. `secret` accepts a
+    name or an id.
     """
     holders: dict[str, set[str]] = {}
     for row in listed["lost"]:
@@ -39,7 +39,7 @@ def warn_of_retained_files(connection: Connection, service: str) -> None:
     """Warn if some files of a removed service will stay on the nodes.
 
     These files hold lost versions, which stay until an operator discards them. Only admins and
-    auditors get this warning.
+    auditors get the warning, because other roles cannot list lost versions.
     """
     if connection.context.role not in SEEING_ALL:
         return

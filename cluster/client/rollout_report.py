@@ -12,7 +12,7 @@ _OVER: Final = frozenset({"done", "gone", "back"})
 def is_rollback(rollout: Rollout) -> bool:
     """Return whether a rollout takes a secret back to an older version.
 
-    The result is also True for a rollout that undoes an unfinished rollout of the secret.
+    This includes going back before the newer version has reached all tasks.
     """
     if rollout.get("what") != "rotate" or "before" not in rollout:
         return False
@@ -55,10 +55,10 @@ def list_missing(progress: RolloutProgress) -> list[str]:
 
 
 def describe_failed_program(progress: RolloutProgress) -> str:
-    """Return a message if a rollout was paused because a program failed with the new value.
+    """Return the cause and the remedy if a program's failure has paused a rollout.
 
-    The message says how to recover. This function handles only rollouts without an update policy.
-    It returns "" for the others, and for any rollout that is not paused.
+    Returns "" if the rollout is not paused. Also returns "" if it has an update policy;
+    `describe_pause` covers that case.
     """
     if progress.get("state") != "paused" or progress.get("policy"):
         return ""
@@ -73,9 +73,8 @@ def describe_failed_program(progress: RolloutProgress) -> str:
 def describe_pause(progress: RolloutProgress, reason: str | None) -> str:
     """Describe how far a paused rollout got and why it paused: "on 2 of 3 nodes: REASON".
 
-    The first number counts the nodes where the change works. Other nodes may have received the
-    change too, and pausing does not take it back. If a task has failed, the text names those nodes
-    as well.
+    Only nodes where the change works are counted. If a task has failed, the text also names the
+    remaining nodes that got the change. Their programs may be reading a wrong value.
     """
     text = f"on {describe_reach(progress)}: {reason}"
     targets = progress["targets"]

@@ -11,7 +11,7 @@ from strongroom.cluster.protocol.api import rotations as api
 
 QUEUED: Final = "queued"
 _UNDER_WAY: Final = frozenset({"due", "failing", "waiting"})
-"""The states of an old version's revocation that is due, but has not succeeded yet.
+"""The states of a revocation that should have happened, but has not succeeded yet.
 
 The state "overlap" is not included, because the version is meant to stay valid during that time.
 """
@@ -30,11 +30,10 @@ def describe_queue(name: str, started: api.RotationStarted) -> str:
 def own_rotation(
     progress: api.RotationStatus | None, started: api.RotationStarted
 ) -> api.Rotation | None:
-    """Return the rotation in `progress` if it is the rotation that this client requested.
+    """Return the rotation that this client requested, if `progress` shows that it has begun.
 
-    `progress` is the secret's current rotation status, and `started` is the manager's response to
-    this client's request. Returns None if the requested rotation is still queued, or if `progress`
-    describes another rotation.
+    Otherwise return None. `progress` is the secret's current rotation status. `started` is the
+    manager's response to this client's request.
     """
     rotation = progress.get("rotation") if progress is not None else None
     if rotation is None:
@@ -57,7 +56,7 @@ def is_over(progress: api.RotationStatus, started: api.RotationStarted) -> bool:
     """Return whether a command can stop waiting for the secret rotation that it requested.
 
     `started` is the manager's response to that request, and `progress` is the current status. After
-    a successful rotation, the result stays False while an old version is due to be revoked.
+    a successful rotation, the command also waits for any revocation that is due now.
     """
     rotation = own_rotation(progress, started)
     if rotation is None:
@@ -96,9 +95,8 @@ def describe_result(
 ) -> Iterator[str]:
     """Yield the lines that report the result of a secret's rotation.
 
-    The first line is "version N is ", followed by the text in `where`, such as "in place on 2 of 2
-    nodes". Further lines name the old versions in `revoked`, and the old versions that are still in
-    their overlap.
+    `where` says how far the new version got, such as "in place on 2 of 2 nodes". Further lines say
+    which old versions are revoked, and which are still in their overlap.
     """
     yield f"version {rotation['version']} is {where}{_describe_login(rotation)}"
     for revocation in revoked:

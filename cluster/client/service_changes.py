@@ -38,11 +38,10 @@ def references_of(spec: ServiceSpec) -> list[ReferenceDraft]:
 def find_removed(references: Sequence[ReferenceDraft], name: str) -> list[ReferenceDraft]:
     """Return the references that `--secret-rm NAME` or `--config-rm NAME` should remove.
 
-    `name` is compared with the names of the secrets or configs. Only if none matches is it compared
-    with the file names.
+    `name` normally names the secret or config. If none has that name, it is taken as a file name.
 
-    The order matters when one update replaces the secret `db` with `db2`, and keeps the file name
-    `db`. Removing `db` must then leave the new reference alone.
+    The order matters: a new secret `db2` may be mounted as the file `db`. Removing the old secret
+    `db` must leave that file alone.
     """
     return [found for found in references if found.source == name] or [
         found for found in references if (found.target or found.source) == strip_directory(name)

@@ -4,8 +4,7 @@ Empty columns are dropped, and lists in cells are shortened. If the table is sti
 are removed, the least important first. A removed column is handled in one of three ways:
 
 - If all rows have the same value, the value is printed once, below the table.
-- If the column contains sentences, states, versions or file names, or is mostly empty, each value
-  is printed below its row.
+- If the column is important (`_NEEDED`) or has few values, each value is printed below its row.
 - Otherwise the column is omitted, and a final line says so.
 
 No value is ever truncated. Columns that identify a row, such as NAME, always stay, even if the line
@@ -29,11 +28,9 @@ TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 _PERSON: Final = re.compile(r"spiffe://[^/ ]+/(operator|manager|node)/")
 _GAP: Final = "  "
 _FEW: Final = 4
-"""The threshold in three rules for fitting a table to the terminal.
+"""What counts as "a few" rows or values when a table is fitted to the terminal.
 
-- A column is mostly empty if at most one row in four has a value.
-- A removed column with at most four values can be printed below the rows.
-- A value that all rows share is printed only once if there are at least four rows.
+For example, a column that does not fit can be printed below the rows if it has only a few values.
 """
 
 _NAMING: Final = {"ID", "NAME", "NODE", "SECRET", "SERVICE"}
@@ -45,10 +42,9 @@ _LAST: Final = {"MOUNTED", "TARGET", "VERSION"}
 A column loses this priority if it is mostly empty, or has the same value in every row.
 """
 _NEEDED: Final = {"DESIRED", *_SENTENCES, *_STATES, *_LAST}
-"""The columns whose values must be shown even if a table is too wide.
+"""The important columns. If they do not fit, each value is printed below its row.
 
-If such a column does not fit, each value is printed below its row. The exception is a column that
-is also in `_MINOR`, which may be omitted.
+TARGET is an exception: it can be omitted if it only repeats another column.
 """
 _MINOR: Final = (
     "ACKNOWLEDGED",
@@ -161,8 +157,8 @@ def print_fitted(
 ) -> None:
     """Format rows of raw API values, and print them as a table that fits the terminal.
 
-    Set `exact` for reports that users compare with other logs. Times are then absolute, lists are
-    not shortened, and only unimportant columns may be omitted.
+    Set `exact` for reports that users compare with other logs. The table then shows absolute times
+    and complete lists. It can omit only the columns in `_MINOR`.
     """
     columns: list[_Column] = []
     for number, heading in enumerate(headings):
