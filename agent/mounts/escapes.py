@@ -93,11 +93,16 @@ def _escape_systemd(value: bytes) -> bytes:
 def _escape_dotenv(value: bytes) -> bytes:
     """Quote `value` for a .env file, so that Docker Compose and python-dotenv parse it alike.
 
-    Raises Unwritable if neither kind of quotes works for the value. The obstacles are:
+    Raises Unwritable for these values:
 
-    - Single quotes: python-dotenv turns two backslashes into one, and CR into LF.
-    - Double quotes: Compose needs `$` to be escaped, but python-dotenv has no such escape.
-    - Both: python-dotenv expands `${NAME}`, and can misread a backslash at the end of the value.
+    - A value that is not UTF-8 text, or contains a NUL byte.
+    - A value that contains `${...}`, which python-dotenv always expands.
+    - A value that ends in a backslash, which python-dotenv can take for an escaped quote.
+    - A value that contains `$`, but does not fit in single quotes. In double quotes, Compose needs
+      an escape for `$` that python-dotenv lacks.
+
+    Three things do not fit in single quotes: a carriage return, two backslashes in a row, and a
+    backslash before a single quote.
     """
     text = _decode_text(value, "a .env file")
     if "\0" in text:

@@ -92,9 +92,8 @@ def build_set(
 ) -> Iterator[FileSet]:
     """Prepare all of a service's files in memory, for use in a `with` block.
 
-    `values` has the decrypted secrets. `certificate` has new certificate files, or is empty to
-    leave the existing ones in place. Templates are rendered here, and the results are wiped from
-    memory when the block ends.
+    `values` has the decrypted secrets. `certificate` has the new certificate files, if there are
+    any. Rendered templates are wiped from memory when the block ends.
 
     Raises MountRefused if a template cannot be rendered, and StorageFull as soon as the files
     exceed the size of `mount`.
@@ -167,9 +166,9 @@ def _list_certificate_files(
 def _certificate_mode(mount: ServiceMount, target: str) -> int:
     """Return the permission bits for the certificate or private key file named `target`.
 
-    The private key gets 0400, because PostgreSQL refuses a group-readable key file. In a volume
-    that Docker mounts, the key stays group-readable: the agent owns the files there, and the
-    service has access only through its group.
+    The private key normally gets 0400, because PostgreSQL refuses a group-readable key file. That
+    is impossible if Docker mounted the tmpfs. The agent then owns the files, and the service can
+    read them only through its group.
     """
     is_own_key = target == KEY_TARGET and mount.kind is MountKind.KERNEL
     return 0o400 if is_own_key else DEFAULT_FILE_MODE

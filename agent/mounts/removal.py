@@ -45,15 +45,13 @@ def reduce_set(mount: ServiceMount, file_set: file_sets.FileSet, *, complete: bo
 def erase_detached(
     mount: ServiceMount, service: wire.ServiceAssignment
 ) -> dict[wire.FileSpec, str]:
-    """Erase the old copies in `mount` of secrets that were detached (removed) from `service`.
+    """Erase the secrets that were removed (detached) from `service` from its older file sets.
 
-    After an update, the previous files normally stay in their subdirectory for a minute. A detached
-    secret must go at once. Two similar changes do not count as detaching:
+    After an update, the previous set of files stays for a minute. But a removed secret must go at
+    once.
 
-    - The secret's file was renamed.
-    - The file has the same name, but now holds another secret.
-
-    Returns the old files that stay for these two reasons, as {file: newest subdirectory with it}.
+    An old file can stay if it was only renamed, or if another secret has taken over its name. The
+    result maps each such file to the newest subdirectory that contains it.
     """
     references = {(file.secret_id, file.target) for file in service.files}
     remaining: dict[tuple[str, str], tuple[wire.FileSpec, str]] = {}
@@ -73,11 +71,9 @@ def find_detached(
 ) -> set[str]:
     """Return the file names in `held` whose secret was detached (removed) from `service`.
 
-    `earlier` describes the service at the time when those files were written.
-
-    Older releases did not save that description in Docker volumes, so `earlier` can be None. A
-    rendered template could then contain any secret. To be safe, all templates are included in the
-    result whenever any file was removed.
+    `earlier` describes the service at the time when those files were written. It is None for a
+    Docker volume that an older release filled. Then it is unknown which secrets a rendered template
+    contains. To be safe, removing any file then also removes all templates.
     """
     if earlier is not None:
         return held - detached.list_targets(detached.select_remaining(earlier, service))

@@ -1,7 +1,7 @@
 """Tracks services whose files did not fit in memory, and detects when space becomes available.
 
-Such a service is retried only when there is more space, or when its assignment changes. Retries are
-expensive, because each fetches the secrets from a manager and renders the templates.
+Retries are expensive: each fetches the secrets from a manager and renders the templates. So a
+service is retried only after space was freed or its assignment changed.
 """
 
 import os
