@@ -1,7 +1,7 @@
-"""Redacts a rollout's error messages about services that the reader may not see. Pure.
+"""Redacts a rollout's error messages about services that are hidden from the reader. Pure.
 
-Whoever may see a secret may see its rollouts, but other teams' services may use the same secret.
-The agent's error for such a service is free text: it can name the service's other secrets, its
+Whoever may see a secret may see its rollouts, but not always every service that uses the secret.
+The agent's error for a hidden service is free text: it can name the service's other secrets, its
 configs and its containers. No filter could find every name in it, so the whole text is replaced.
 The reader still learns on which node a task failed, and whether a health check was the cause.
 

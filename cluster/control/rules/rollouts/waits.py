@@ -1,7 +1,7 @@
 """Explains to operators what a running rollout is waiting for. Pure.
 
-For the rollout of a secret, the explanation names no services, because the services that use the
-secret may belong to other teams.
+For the rollout of a secret, the explanation names no services. An operator who may see the secret
+is not always allowed to see the services that use it.
 """
 
 from collections.abc import Iterator
@@ -36,8 +36,10 @@ def explain_retained(view: View, rollout: RolloutRecord, *, names_files: bool) -
     """Return a message if a rollout is stuck on nodes that retain lost versions, or else "".
 
     After a restore, a node may have secret versions that the store does not know. The manager
-    ignores that node's reports about them (`dispatcher.assignments.is_about`), so the rollout
-    cannot see its tasks succeed. With `names_files`, the message also names the affected secrets.
+    ignores reports about such versions (`dispatcher.assignments.is_about`). So the rollout never
+    learns whether the tasks on that node succeed.
+
+    If `names_files` is true, the message also names the affected secrets.
     """
     silent = filter(_is_silent, rollout.targets)
     held = {target: list_retained(view, target.node_id, target.service_id) for target in silent}

@@ -1,13 +1,19 @@
 """Advances a large rollout efficiently, by evaluating only some of its tasks. Pure.
 
-A rollout has one *target* per task. A target's state can change only if its task or node changes,
-or if it is being updated and a timer expires. Apart from these targets, `progress.step` needs only
-the first few targets in each state, to pick the next group and to see that the rollout is not
-finished. So `progress.step` is called with this subset, the *window*, and gives the same result as
-for all targets.
+A rollout has one *target* per task. `progress.step` normally gives the same result if it sees only
+a small subset of the targets, called the *window*. The window contains:
 
-All targets are still evaluated when the state of the whole rollout would change, when a record
-changes that affects every target, and at least every `RECHECK_S` seconds. Source: ADR 0029.
+- the targets whose task or node has changed;
+- the targets that are being updated, since their timers can expire;
+- the first few targets in each state, which are enough to pick the next group.
+
+All targets are still evaluated in these cases:
+
+- The state of the whole rollout is about to change.
+- A changed record affects every target.
+- `RECHECK_S` seconds have passed since the last full evaluation.
+
+Source: ADR 0029.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -39,8 +45,8 @@ _OF_OBJECTS: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.CONFIG})
 _OF_ALL: Final = frozenset({Kind.CLUSTER, Kind.TEAM, Kind.OPERATOR})
 """The record types whose changes can affect every task of a rollout.
 
-These records hold the store's incarnation, and the access rights that determine which services
-belong to a secret's owner.
+The cluster's record holds the store's incarnation. Teams and operators determine who owns a
+service, and so whether the service can block the rollout.
 """
 _CODES: Final = {
     (state, is_follower): 2 * number + is_follower
@@ -125,10 +131,10 @@ class RolloutWindow:
         return not objects or objects.isdisjoint(self._depends_on(rollout, view))
 
     def postpone(self, changed: Changed, now_s: float, monotonic_s: float) -> float | None:
-        """Decide whether to delay the rollout's next step, in order to batch more reports.
+        """Return the time until which the rollout's next step should wait, or None for no wait.
 
-        If so, `changed` is saved for that step, and the time of the step is returned. None means
-        that the step should be taken now.
+        Waiting lets one step process more agents' reports. The changes in `changed` are saved for
+        that step.
         """
         left_s = self._stepped_s + COLLECT_S - monotonic_s
         if left_s <= 0 or (self.due_s is not None and self.due_s <= now_s):
@@ -202,10 +208,10 @@ class RolloutWindow:
         return sorted(chosen)
 
     def _next_group(self, size: int, judged: Collection[int]) -> list[int]:
-        """Return the positions in `rollout.targets` of the next `size` tasks to update.
+        """Return the indexes in `rollout.targets` of the next `size` tasks to update.
 
-        Positions in `judged` are already being evaluated, and do not count. If too few tasks
-        remain, or the group size is unlimited, the positions of all waiting tasks are returned.
+        The indexes in `judged` are skipped, because they are already in the window. If the next
+        group may be the last, all waiting tasks are returned instead.
         """
         policy = self._rollout.policy
         if policy is not None and policy.parallelism:
@@ -222,11 +228,10 @@ class RolloutWindow:
     def _find(
         self, state: TargetState, is_follower: bool, without: Collection[int] = ()
     ) -> Iterator[int]:
-        """Yield the positions in `rollout.targets` of the tasks that are in `state`, in order.
+        """Yield the indexes in `rollout.targets` of the tasks that are in `state`, in order.
 
-        A follower is another team's task that is not allowed to block the rollout. If `is_follower`
-        is true, only followers are yielded; otherwise only the other tasks. Positions in `without`
-        are skipped.
+        `is_follower` selects either the tasks that can block the rollout (False) or the tasks that
+        cannot (True). Indexes in `without` are skipped.
         """
         code, place = _CODES[state, is_follower], -1
         while (place := self._codes.find(code, place + 1)) >= 0:

@@ -40,7 +40,10 @@ def announce_lockouts(
 
 
 def findings(view: View, principal: Principal) -> Iterator[Finding]:
-    """Yield warnings about programs that cannot reload a secret whose hook revokes old values."""
+    """Yield `status` warnings about services that will lose access at the next rotation.
+
+    Only services that `principal` may see are covered.
+    """
     service_ids = frozenset(
         task.record.service_id
         for status in (stored.record for stored in view.task_statuses.intact())
@@ -80,11 +83,10 @@ def _find_lockout(view: View, service: ServiceRecord, secret: SecretRecord) -> L
 
 
 def _list_fixed(view: View, task: TaskRecord, targets: set[str]) -> Iterator[tuple[str, bool]]:
-    """Yield the task's programs that keep the secret values they started with.
+    """Yield the task's *fixed* programs: those that read their secrets only when they start.
 
-    Only the files named in `targets` are considered. Each item is (program name, flag), and the
-    flag is False if the problem is only suspected. An empty name means a container whose start
-    script reads the secrets only once.
+    Only the files named in `targets` are considered. Each item is a pair of the program's name and
+    whether it is certain to be fixed. An empty name stands for a container's start script.
     """
     if (status := view.task_statuses.get_intact(task.id)) is None:
         return

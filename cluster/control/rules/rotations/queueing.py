@@ -1,19 +1,24 @@
 """Decides what happens if a secret is to be rotated while a rotation is still running. Pure.
 
-The rows are states of the running (*open*) rotation, and "it" means that rotation. The columns are
-the triggers of a new rotation. A request that *joins* is fulfilled by the running rotation.
+A new rotation comes from an operator's request or from the secret's schedule. A request is *urgent*
+if it asks for an overlap of zero. The outcome depends on the state of the running (*open*)
+rotation:
 
-    the open rotation is       a request     an urgent request    the schedule
-    before `push`              joins it      joins it             waits
-    in `confirm`               is queued     ends it              waits
-    waiting for its overlap    is queued     ends the overlap     ends it; the overlap goes on
-    failing to retire          ends it       ends it              ends it
-    stalled: a program failed  ends it       ends it              ends it, unless a policy paused it
+- Before the step `push`, no node has the new value. A matching request *joins* the running
+  rotation, which then fulfils that request too. The schedule waits.
+- In the step `confirm`, an urgent request ends the running rotation. Any other request is queued,
+  and the schedule waits.
+- During the overlap, an urgent request ends the overlap. Any other request is queued. The schedule
+  ends the running rotation, but lets the overlap continue.
+- If the step `retire` is failing, any new rotation ends the running rotation.
+- If a failed program has stalled the running rotation, any request ends that rotation. So does the
+  schedule, unless an update policy has paused the rollout.
 
-A rotation is urgent if its overlap is zero. If a rotation is ended early, its revocation stays
-pending and is done later (`revocations`). Store formats before 3 cannot record pending revocations
-or queued requests. There, a request moves the next scheduled rotation to now, and that rotation
-starts when the running rotation has finished. Source: docs/how-to/hooks.md#rotate-at-once.
+If a rotation is ended early, its revocation is done later (see `revocations`).
+
+Before format 3, the store cannot record pending revocations or queued requests. A request then
+makes the schedule due, so the next rotation starts when the running rotation has finished. Source:
+docs/how-to/hooks.md#rotate-at-once.
 """
 
 from dataclasses import dataclass
@@ -56,7 +61,8 @@ class Admission:
     operation: str | None
     """The id of the rotation that fulfils the request.
 
-    It is None if the request is left to the secret's next scheduled rotation.
+    It is None if the store's format is too old to queue the request. The secret's next scheduled
+    rotation is then brought forward instead.
     """
     step: str
     waits_for: secrets.RotationRecord | None = None
@@ -70,10 +76,11 @@ def admit_request(
     *,
     is_urgent: bool,
 ) -> Admission:
-    """Decide whether the requested rotation, `wanted`, starts now or has to wait.
+    """Decide how to handle a request to rotate a secret: start it, merge it, or queue it.
 
-    `stored` is the secret, and `running` is its unfinished rotation, if any. If that rotation can
-    fulfil the request too, the two are merged.
+    `stored` is the secret, and `wanted` is the requested rotation. `running` is the secret's
+    unfinished rotation, if any. The request is merged into `running` if that rotation can fulfil
+    it.
     """
     now_s = wanted.started_at
     # Writing the secret's record makes one of two concurrent requests conflict.
@@ -189,7 +196,8 @@ def _may_join(
 ) -> bool:
     """Return whether the running rotation can also fulfil a new request (`wanted`).
 
-    Both must use the same generator and hook, and no node may have the new value yet.
+    It cannot if a node may already have its value, or if another request is queued. From store
+    format 3 on, the generator, the length and the hook must also match.
     """
     if running.step not in BEFORE_PUSH or secret.queued is not None:
         return False

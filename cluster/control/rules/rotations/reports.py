@@ -1,6 +1,6 @@
 """Describes queued and overdue rotations, and revocations, for the API and `status`. Pure.
 
-The messages never name a service, because the service may belong to another team.
+The messages never name a service, because the reader might not be allowed to see it.
 """
 
 import math
@@ -89,11 +89,11 @@ def backlog_response(view: View, secret: SecretRecord, now_s: float) -> api.Rota
 def _list_other_passwords(secret: SecretRecord) -> list[str]:
     """Describe the unexpected passwords that the third party accepts for a secret's account.
 
-    The hook found them during the last revocation. Each is identified only by its position in the
-    account's list of passwords, because showing even part of a hash would help an attacker.
+    The hook found them during the last revocation. It identifies each password only by its position
+    in the account's list, because even part of a hash would help an attacker.
 
-    If the secret has gained a version since then, the positions may have shifted. Each description
-    then starts with a warning, so that nobody deletes the wrong password.
+    Adding a version can shift those positions. If a version was added after that revocation, each
+    description starts with a warning, so that nobody deletes the wrong password.
     """
     newest = max(secret.versions, key=lambda version: version.number)
     checked_at = max(

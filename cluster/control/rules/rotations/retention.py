@@ -63,8 +63,8 @@ def retire_unneeded(
 ) -> RetireResult:
     """Retire the secret's old versions whose overlap has ended.
 
-    Versions that a service, a rollout or a hook still needs are spared. `keep` overrides the
-    secret's setting for how many retired versions keep their values.
+    Versions are spared while a service, a rollout or a hook needs them. `keep` is the number of
+    retired versions whose values stay in the store. It defaults to the secret's own setting.
     """
     owed = revocations.list_owed(view, secret)
     retained = {
@@ -87,9 +87,9 @@ def needed_versions(view: View, secret: SecretRecord) -> frozenset[int]:
 def needed_by_rollouts(view: View, secret: SecretRecord) -> frozenset[int]:
     """Return the secret's versions that an unfinished rollout may deliver or roll back to.
 
-    A rollout that updates all tasks at once stays unfinished while any of its nodes is offline.
-    That must not prolong the old version's overlap. So for such a rollout, an old version with a
-    set retirement time is not included.
+    There is one exception. A rollout without an update policy stays unfinished while any of its
+    nodes is offline, and that must not prolong an overlap. So such a rollout protects the previous
+    version only if no overlap is set.
     """
     needed: set[int] = set()
     for rollout in (stored.record for stored in view.open_rollouts()):

@@ -1,21 +1,22 @@
 """Tracks pending (*owed*) revocations: old versions that a third party may still accept. Pure.
 
-A version's revocation becomes due once the hook has confirmed the replacement, the overlap has
-ended, and no service pins the version. It is also due if a failed rotation could not revoke its own
-new version. It is cancelled if the version becomes primary again. As a diagram:
+The revocation of a replaced version becomes due when all of these are true:
 
-    replaced as primary --the hook confirms a successor--> due, after its overlap and its pins
-    new, and its rollback failed ------------------------> due
-    due --the hook succeeds--> revoked                     made primary again: no longer owed
+- The hook has confirmed that a newer version, the *successor*, works.
+- The overlap has ended.
+- No service pins the version.
 
-Pending revocations are listed in the secret's record, so they outlive the rotation that caused
-them. The values of the listed versions are retained. A running rotation performs its own
-revocation, and `duties.revocations` performs all other revocations. Store formats before 3 have no
-such list, so there only the running rotation's revocation is known.
+A revocation is also due if a failed rotation could not revoke its own new version. A revocation is
+cancelled if its version becomes primary again.
 
-Each entry names a version and a hook. When a hook is removed from a secret, an entry is added for
-that hook and the primary version. The entry takes effect once that version is replaced.
-Source: docs/how-to/hooks.md#owed-revocations.
+The secret's record lists the pending revocations, so that they outlive the rotation that caused
+them. Each entry names a version and a hook, and the version's value is retained. A running rotation
+performs its own revocation, and `duties.revocations` performs the rest. Before format 3, the store
+has no such list, so only the running rotation's revocation is known.
+
+A hook that is removed from a secret must still revoke the current primary version one day. So the
+removal adds an entry, which takes effect once that version is replaced. Source:
+docs/how-to/hooks.md#owed-revocations.
 """
 
 from collections.abc import Sequence
@@ -60,9 +61,9 @@ class RevocationState(StrEnum):
     Revoking before then could leave the account without a working password.
     """
     NEEDS_HOOK = "needs_hook"
-    """The revocation waits because its hook was removed from the secret.
+    """The revocation waits because its hook was removed from the secret too early.
 
-    The hook had not confirmed a replacement for the version yet.
+    Before a hook revokes a version, it must confirm that a newer version works.
     """
 
 
@@ -132,10 +133,10 @@ def active_versions(view: View, secret: secrets.SecretRecord, hook: str, now_s: 
 
 
 def has_room_to_fail(secret: secrets.SecretRecord, *, is_urgent: bool = False) -> bool:
-    """Return whether the secret has few enough failing revocations to be rotated again.
+    """Return whether `secret` may be rotated again, given how many revocations are failing.
 
-    Each rotation could add one more to the secret's record, so their number is limited. An urgent
-    rotation has a higher limit.
+    Every failing revocation stays in the secret's record, and each rotation can add another. So
+    their number is limited. An urgent rotation has a higher limit.
     """
     limit = MAX_FAILING_IF_URGENT if is_urgent else MAX_FAILING
     return count_failing(secret) < limit
@@ -178,10 +179,10 @@ def with_hook_changed(
 ) -> secrets.SecretRecord:
     """Update a secret's pending revocations when its hook is replaced or removed.
 
-    The old hook must still revoke the current version, once a newer version replaces it. So a
-    pending revocation is added, with the operation id `operation`.
-
     `before` and `after` are the secret's old and new records. Returns an updated copy of `after`.
+
+    The old hook must still revoke the primary version once that version is replaced. So a pending
+    revocation is added, with `operation` as its id. This needs store format 3.
     """
     hook, number = hook_of(before), after.primary.number
     if hook == hook_of(after) or view.format < FORMAT_3:
@@ -195,10 +196,11 @@ def with_primary_replaced(
 ) -> secrets.SecretRecord:
     """Update a secret's pending revocations when another version becomes primary.
 
-    If the secret has a hook, the old primary version gets a pending revocation, with the operation
-    id `operation`. The new primary version is in use, so its revocation is called off.
-
     `before` and `after` are the secret's old and new records. Returns an updated copy of `after`.
+
+    If the secret has a hook, the old primary version gets a pending revocation, with `operation` as
+    its id. If the hook was going to revoke the new primary version, that is cancelled. This needs
+    store format 3.
     """
     if view.format < FORMAT_3:
         return after
@@ -217,11 +219,10 @@ def with_primary_replaced(
 def with_successor_confirmed(
     secret: secrets.SecretRecord, rotation: secrets.RotationRecord
 ) -> secrets.SecretRecord:
-    """Return `secret`, updated after the hook has confirmed that the new version works.
+    """Return `secret`, updated after the hook has confirmed the new version from `rotation`.
 
-    An old version may be revoked only once it has a working successor. So the new version from
-    `rotation` is entered as the successor in all pending revocations for this hook. Any of them
-    that failed earlier can be retried at once.
+    The hook's pending revocations get that version as their successor, which lets them proceed. Any
+    delay before a retry is cleared. Nothing changes if the new version is no longer primary.
     """
     if secret.primary.number != rotation.version:
         return secret
@@ -268,11 +269,11 @@ def with_revoked(
     revoked: secrets.Revoked | None,
     other_passwords: Sequence[str],
 ) -> secrets.SecretRecord:
-    """Return `secret`, updated after `hook` has revoked its version `number`.
+    """Return `secret`, updated after `hook` has revoked the version with the given `number`.
 
-    `revoked` is the hook's result. Pass None if the hook was not called because another version
-    with the same value is still in use. `other_passwords` describes any unexpected passwords that
-    the hook found on the account.
+    `revoked` is the hook's result, or None if the call was skipped. The call is skipped if a
+    version in use has the same value. `other_passwords` describes any unexpected passwords that the
+    hook found on the account.
     """
     after = without_revocation(secret, number, hook)
     if revoked is None:
@@ -295,13 +296,13 @@ def state_steps(
     move: rotation_rules.WriteState,
     secret: secrets.SecretRecord | None = None,
 ) -> list[Step]:
-    """Return write steps to replace the rotation in `stored` with its new state from `move`.
+    """Return write steps to save a rotation's new state.
 
-    If this ends the rotation, the records of the secret's older rotations are deleted. A revocation
-    that the rotation has not completed is saved in the secret's record, to be done later.
+    `stored` has the old state, and `move` has the new state. Pass `secret` to save a changed record
+    of the secret in the same transaction.
 
-    To save other changes to the secret in the same transaction, pass its updated record as
-    `secret`.
+    If the rotation ends, the records of the secret's older rotations are deleted. If it ends before
+    its revocation is done, that revocation is saved as pending (from store format 3 on).
     """
     before, after = stored.record, move.record
     found = view.secrets.get(before.secret_id)
@@ -332,7 +333,8 @@ def _with_listed(
 ) -> secrets.SecretRecord:
     """Return `secret` with version `number` added to its list of pending revocations.
 
-    The entry is marked as `is_by_hand`, because no rotation is responsible for it yet.
+    No rotation is responsible for the entry yet. So it gets the flag `is_by_hand`, like a version
+    that an operator has replaced manually.
     """
     return with_revocation(secret, secrets.OwedRevocation(number, hook, operation, is_by_hand=True))
 
@@ -380,13 +382,15 @@ def _revocation_of(
 
 
 def _has_usable_successor(secret: secrets.SecretRecord, owed: secrets.OwedRevocation) -> bool:
-    """Return whether a working password would remain after the revocation `owed`.
+    """Return whether a working password would remain if `owed` were carried out.
 
-    That password is the version `owed.successor`. It counts as working if it is primary. It also
-    counts if it is waiting for its own revocation, as long as that has not been attempted.
+    The remaining password is the version in `owed.successor`. It counts as working in two cases:
 
-    If `owed` undoes a failed rotation, the successor must be primary, because the hook may make it
-    the account's only password.
+    - It is the primary version.
+    - It has been replaced too, but nobody has tried to revoke it yet.
+
+    If `owed` undoes a failed rotation, only the first case counts. The hook may then remove every
+    password except the successor.
     """
     if owed.successor == secret.primary.number:
         return True

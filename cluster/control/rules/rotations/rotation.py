@@ -4,15 +4,15 @@ A password lives in two places: in the store, and at the *third party* that chec
 database. No transaction covers both, and programs must be able to log in all the time. So a *hook*
 changes the third party in steps, between which the old and the new password both work:
 
-    generate   store a new value, which no node gets yet
-    prepare    the hook makes the third party accept it too
-    push       make it the primary version, and start its rollout
-    confirm    once the nodes that are up have it, the hook checks it
+    generate   the manager stores a new value, which no node gets yet
+    prepare    the hook makes the third party accept the new value too
+    push       the new value becomes the primary version, and its rollout starts
+    confirm    the hook tests the new value, once all connected nodes have it
     retire     after the overlap, the hook revokes the old value
 
 A rotation that fails undoes what it has done:
 
-    revert     make the old version primary again, unless it is exposed
+    revert     the old version becomes primary again, unless it is exposed
     rollback   the hook revokes the new value
 
     generate --> prepare --> push --> confirm --> retire --> done
@@ -93,9 +93,9 @@ def get_latest(view: View, secret_id: SecretId) -> secrets.RotationRecord | None
 
 
 def hook_knows_version(view: View, secret: secrets.SecretRecord, number: int) -> bool:
-    """Return whether the secret's current hook is known to have handled version `number`.
+    """Return whether the latest rotation passed version `number` to the secret's current hook.
 
-    Only the old and the new version of the latest rotation count.
+    A rotation passes two versions to its hook: the old and the new.
     """
     last = get_latest(view, SecretId(secret.id))
     return (
@@ -215,7 +215,8 @@ class Facts:
     reached: bool
     """Whether the new version has reached the programs on all connected nodes.
 
-    A program that has failed with the new version also counts as reached (`version_uptake`).
+    This does not mean that they work. If the rollout has no update policy, a program counts even if
+    it has failed with the new version (see `version_uptake`).
     """
     pinned: Collection[int]
     """The versions that must not be revoked, because a service pins them."""
@@ -226,9 +227,9 @@ class Facts:
     is_stopped_by_others: bool = False
     """Whether the rollout of the new version failed because of another team's service."""
     waits_for_first_task: bool = False
-    """Whether no task has the primary version yet, so that revoking would lock them all out.
+    """Whether the revocation must wait because no task has the primary version yet.
 
-    See the function `waits_for_first_task`.
+    Revoking now would lock out every program. See the function `waits_for_first_task`.
     """
     has_failed_program: bool = False
     """Whether a restarted program has failed during a rollout that has no update policy."""
@@ -506,7 +507,9 @@ def _decide_revert(
 ) -> Move:
     """Return a failed rotation's next action in the step `revert`.
 
-    The old version becomes primary again, if that is still necessary, possible and safe.
+    Normally the old version becomes primary again. This is skipped if its value is destroyed, or if
+    the failed version is no longer primary. An exposed version returns only if an operator has used
+    `--give-up`.
     """
     previous = versions.find(secret, rotation.previous)
     if secret.primary.number != rotation.version or previous is None or previous.destroyed:
@@ -635,13 +638,13 @@ def affected_tasks(view: View, secret_id: SecretId) -> list[tuple[TaskRecord, Se
 def waits_for_first_task(
     view: View, secret: secrets.SecretRecord, rotation: secrets.RotationRecord
 ) -> bool:
-    """Return whether a rotation must delay revoking until a task has the primary version.
+    """Return whether a revocation must wait because no task has the primary version yet.
 
-    A rotation normally waits only for connected nodes. If all nodes are disconnected, it would
-    revoke the password at once, and lock out every program that is still running on them. So it
-    also waits for at least one task.
+    A rotation normally waits only for connected nodes. With all nodes disconnected, it would revoke
+    the password at once, and lock out the programs that still run there. So it also waits for at
+    least one task.
 
-    It does not wait if the rotation is urgent, or if the version to revoke is exposed.
+    There is no such wait if the rotation is urgent, or if the version to revoke is exposed.
     """
     # The version that would be revoked if the rotation went on from each step.
     revoked = {
@@ -670,14 +673,17 @@ def waits_for_first_task(
 
 
 def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> bool:
-    """Return whether version `number` must stay valid because a program fails to restart.
+    """Return whether revoking version `number` must wait because a restarted program fails.
 
-    If a program fails with the new version, the operator may want to roll back to an old version.
-    So while the rotation runs, no old version is revoked. Once it has ended, only the previous
-    primary version is protected, so that a broken program cannot block all revocations for ever.
+    The operator may then want to roll back. So no old version is revoked while the rotation runs.
+    After the rotation, only the previous primary version waits. Otherwise a broken program could
+    block all revocations forever.
 
-    An exposed version is never protected. Nor is any version in store formats before 3, which
-    cannot record a postponed revocation.
+    The result is always False in these cases:
+
+    - The version is exposed.
+    - The rollout has an update policy.
+    - The store's format is below 3, and so cannot record a postponed revocation.
     """
     rollout = find_paused_by_program(view, secret.id)
     if rollout is None or rollout.policy is not None:
@@ -690,10 +696,11 @@ def waits_for_program(view: View, secret: secrets.SecretRecord, number: int) -> 
 
 
 def undoes_stalled_rotation(view: View, secret: secrets.SecretRecord, number: int) -> bool:
-    """Return whether version `number` is the one that a stalled rotation tried to replace.
+    """Return whether a rollback to version `number` would undo a stalled rotation.
 
-    A rotation stalls when a restarted program fails with the new version. Rolling back to `number`
-    undoes that rotation: the hook then tests the old version and revokes the new version.
+    A rotation stalls when a restarted program fails with the new version. Going back to the
+    replaced version undoes the rotation. The hook then tests the old version and revokes the new
+    version.
     """
     running = get_open(view, SecretId(secret.id))
     is_way_back = running is not None and running.record.previous == number
@@ -717,8 +724,8 @@ def pinned_now(view: View, secret_id: SecretId) -> frozenset[int]:
 def pinned_against_revocation(view: View, secret: secrets.SecretRecord) -> frozenset[int]:
     """Return the versions that must not be revoked, because a service pins them.
 
-    A service of another team cannot always block a revocation in this way. Its pin is ignored if
-    the version is exposed, or if the secret's owner has turned on `owner_decides`.
+    Pins by the services of the secret's owner always count. Any other pin is ignored if the version
+    is exposed, or if the secret has the setting `owner_decides`.
     """
     ownership = Ownership(view)
     return frozenset(
@@ -751,13 +758,13 @@ def is_rolling_out(view: View, secret_id: SecretId) -> bool:
 
 
 def _has_reached(view: View, rollout: RolloutRecord) -> bool:
-    """Return whether `rollout` has delivered the new version widely enough to confirm it.
+    """Return whether `rollout` has gone far enough for the hook to test the new version.
 
-    It must have reached all connected nodes, and all nodes that are expected back after a restore.
+    The version must have reached all connected nodes, and all nodes that are expected back after a
+    restore. A rollout that has ended always qualifies.
 
-    If the rollout has no update policy, a task counts as reached even if its program then failed.
-    This lets the hook go on to test the new password. If the test fails, the old version is
-    restored.
+    Without an update policy, a failed program does not delay the test. The new password may be the
+    cause, and a failed test brings back the old version.
     """
     if rollout.finished_at is not None:
         return True
