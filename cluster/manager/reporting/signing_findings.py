@@ -50,8 +50,8 @@ def signers_who_left(view: View, principal: Principal) -> Iterator[Finding]:
 def policies_to_review(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield status findings for the image signing policies that need review.
 
-    A policy needs review if it predates a restore, or if it requires signatures from a team that
-    was removed or has signed no image.
+    A policy requires signatures from certain teams. It blocks images if such a team was removed or
+    has signed nothing. A policy from a restored backup is reported too, because it may be outdated.
     """
     policies = sorted(
         (stored.record for stored in view.signing_policies.intact()), key=lambda p: p.id

@@ -106,11 +106,12 @@ class ClusterStatus:
     async def summary(
         self, principal: policy.Principal = LOCAL_ROOT, more: Iterable[Finding] = ()
     ) -> ClusterSummary:
-        """Return a summary of the cluster's status, with the extra findings in `more` added.
+        """Return the cluster's status, with the extra findings in `more` appended.
 
-        `principal` decides which findings are visible. This method does not check that they may
-        read the status at all, so call `check` first for an operator. A field of the summary is
-        None if it depends on a damaged record.
+        Findings that `principal` is not allowed to see are left out. A field is None if it depends
+        on a damaged record.
+
+        This method does not authorise the request. For an operator, call `check` first.
         """
         engine = await self.started.engine.status()
         holders = await self._fetch_holders()
@@ -162,10 +163,10 @@ class ClusterStatus:
         return [unhealthy(Code.MANAGER_MOVED, problem, _CLUSTER, step=step)]
 
     def _withholds_records(self, principal: policy.Principal) -> bool:
-        """Return whether the status must show only this manager's own state to `principal`.
+        """Return whether to hide the cluster's data from `principal` in the status report.
 
-        A manager that cannot reach a majority does not know whether an operator has lost access. It
-        then shows the cluster's data only to root on the admin socket.
+        A manager without a majority cannot know whether an operator has just been removed. It
+        therefore shows operators only its own state. Root on the admin socket is exempt.
         """
         return self.store.majority.is_lost and principal.role is not policy.Role.LOCAL_ROOT
 
@@ -265,8 +266,8 @@ class ClusterStatus:
     ) -> Iterable[Finding]:
         """Yield all problems and warnings that the status report shows to `principal`.
 
-        `holders` lists the leased keys in the storage engine, which show the managers that are
-        running or damaged. `etcd_version` is the version of etcd's data, if known.
+        `holders` comes from `Engine.holders()`. It shows which managers are running, and which have
+        damaged records.
         """
         view = self.store.view
         if reason := self.why_unwritable():

@@ -23,8 +23,8 @@ from strongroom.cluster.store.view import View
 def find_suspect(view: View, service: ServiceRecord) -> RolloutRecord | None:
     """Return the rollout that most likely caused a problem of `service`, or None.
 
-    This is the oldest paused rollout in which the service failed, or otherwise the latest rollout
-    that affected the service.
+    Once a service fails, all its later rollouts pause too. The suspect is therefore the first
+    rollout that this service paused. If there is none, it is the service's latest rollout.
     """
     changes = [
         rollout
@@ -46,9 +46,9 @@ def list_failed_services(rollout: RolloutRecord) -> set[str]:
 
 
 def propose_undo(view: View, rollout: RolloutRecord) -> Fix | None:
-    """Return the command that undoes `rollout`.
+    """Return the command that undoes `rollout`, or None if there is no safe command.
 
-    Returns None if the rollout is already undone or superseded, or cannot be undone safely.
+    There is also none for a rollout that has already been undone or superseded.
     """
     if rollout.secret_id is not None:
         return _undo_rotation(view, rollout)
@@ -83,10 +83,10 @@ def _undo_update(view: View, rollout: RolloutRecord) -> Fix | None:
 
 
 def would_hide_failure(view: View, rollout: RolloutRecord) -> bool:
-    """Return whether undoing `rollout` would only hide a service's failure instead of fixing it.
+    """Return whether undoing `rollout` would hide a service's failure instead of fixing it.
 
-    That is the case if the rollback changes no secret file, but removes the service's health check
-    or on-change notification.
+    Suppose that an update added a health check, and changed no files. A rollback would merely
+    remove the check that reports the failure. The same applies to an on-change notification.
     """
     stored = view.services.get_intact(rollout.service_id or "")
     if stored is None:

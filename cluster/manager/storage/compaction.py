@@ -1,9 +1,10 @@
 """Discards the storage engine's old revisions, so that replaced and deleted records disappear.
 
-By itself, a storage engine retains its last 1,000 revisions, which span days in an idle cluster.
-The engine does not record when a revision was written. Each manager therefore overwrites its own
-marker key at a fixed interval, and uses that key's earlier revisions as a timeline. This works
-across restarts and does not depend on the wall clock.
+By itself, an engine retains its last 1,000 revisions, which span days in an idle cluster. This
+module adds an age limit.
+
+Revisions have no timestamps. Each manager therefore writes a marker at fixed intervals, and
+measures age by counting markers. This works across restarts and does not depend on the wall clock.
 """
 
 import asyncio
@@ -21,11 +22,10 @@ from strongroom.cluster.protocol.errors import ClusterError, Compacted
 log = structlog.get_logger(__name__)
 
 HISTORY_S: Final = 3_000.0
-"""How long old store revisions are retained, before dividing by the number of managers.
+"""How long a cluster with one manager retains the store's old revisions.
 
-Clients of the event stream may rely on 1,000 revisions of history. One busy manager makes a test
-write every 3 seconds, so it produces that many revisions in this time. N managers produce them N
-times as fast.
+Clients of the event stream may rely on 1,000 revisions of history. A busy manager needs this long
+to write that many. More managers write faster, so their retention time is proportionally shorter.
 """
 LONGEST_PERIOD_S: Final = 300.0
 
@@ -53,10 +53,9 @@ class Compaction:
                 log.info("store.not_compacted", code=error.code)
 
     async def compact(self, periods: int) -> None:
-        """Write a marker, then discard the revisions from before an earlier marker.
+        """Discard the revisions that are older than `periods` calls of this method.
 
-        Every call writes one marker, and `periods` says how many markers to go back. For example,
-        with a call every 5 minutes, `periods=10` retains 50 minutes of history.
+        For example, with a call every 5 minutes, `periods=10` retains 50 minutes of history.
         """
         request_id = self.entropy.token(REQUEST_ID_SIZE)
         outcome = await self.engine.transact(request_id, (), (Put(self.key, b"\0"),))

@@ -1,15 +1,16 @@
 """Starts a manager's storage engine, and checks that the engine is safe to use.
 
-etcd cannot read an encrypted private key. A new certificate and private key are therefore created
-at every start and passed in a memfd that only etcd inherits, so they never reach a disk. The
-certificate is signed by the engine CA, which issues no certificates to agents or services.
+etcd cannot read an encrypted private key. It therefore gets a new key and certificate at every
+start, in an in-memory file that no other process inherits. The engine CA signs the certificate, and
+signs nothing for agents or services.
 
-Before serving, a manager checks that there is a quorum, and that no quorum recovery has replaced
-its cluster. After such a recovery, the surviving manager's etcd has the same address but a new
-cluster id. A manager that returns with its old data sees the new id and refuses to serve. Otherwise
-two clusters would continue from the same data and issue the same secrets under different rules. The
-check trusts only etcd members with a certificate from the engine CA. Unreachable peers are skipped,
-but the local etcd member must respond. Source: ADR 0015.
+Before serving, a manager checks that there is a quorum. It also checks that no other manager ran a
+quorum recovery in its absence. Otherwise the old and the recovered cluster would both hand out the
+same secrets.
+
+A recovery changes etcd's cluster id, so the check compares this manager's id with its peers' ids.
+The local etcd must respond. Peers are ignored if they are unreachable or have no certificate from
+the engine CA. Source: ADR 0015.
 """
 
 import asyncio
@@ -127,7 +128,10 @@ class StartedEngine:
         return await asyncio.to_thread(fetch_view, peer_address, settings.peer_pem, authority)
 
     async def load_cluster_version(self) -> Minor | None:
-        """Return the etcd minor version stored with the data; None on SQLite or if unknown."""
+        """Return the version of etcd's data on disk, such as 3.5.
+
+        Returns None if it is unknown, and for SQLite.
+        """
         if self.member is None:
             return None
         return (await asyncio.to_thread(load_stored_cluster, self.member.settings.data_dir)).version
@@ -292,9 +296,9 @@ async def start_private(
 ) -> StartedEngine:
     """Start a separate etcd that only this manager can reach, to work on a copy of the store.
 
-    Its files are in subdirectories called `name`. If there are no data yet, etcd creates a cluster,
-    whose id it derives from `cluster_token` and its address. With `alone`, etcd forgets the other
-    members listed in existing data, so that it has a quorum by itself.
+    `name` names its data and runtime directories. Without existing data, etcd creates a cluster,
+    and `cluster_token` seeds that cluster's id. With existing data, `alone=True` drops the other
+    members, so that this etcd has a quorum by itself.
     """
     program = etcd_member.find_etcd(config.etcd)
     nowhere = Path(os.devnull)
@@ -397,11 +401,11 @@ async def wait_for_keyring(
 
 
 def open_keyring(contents: SealFileContents, wrapped: bytes) -> tuple[Keyring, SealFileContents]:
-    """Decrypt the encrypted keyring in `wrapped` with a root key from the seal file.
+    """Decrypt the keyring (`wrapped`) with the root key from the seal file (`contents`).
 
-    If the manager was killed during a root key rotation, `contents` has both the old and the new
-    root key, and both are tried. Returns the keyring, and `contents` with the working key marked as
-    current. Raises OpenFailed if decryption fails.
+    Returns `(keyring, updated contents)`. An interrupted rotation leaves two root keys in the seal
+    file. Both are tried, and the key that works becomes the current key. Raises OpenFailed if
+    decryption fails.
     """
     try:
         root_key, keyring = unwrap_with_either(contents.root_key, contents.next_root_key, wrapped)
@@ -441,9 +445,9 @@ async def _waiting(started: StartedEngine) -> str:
 async def require_not_superseded(started: StartedEngine, patience_s: float = OWN_VIEW_S) -> None:
     """Raise PermissionDenied if a quorum recovery has excluded this manager from the cluster.
 
-    A recovery is detected when another voting etcd member reports a different cluster id. The check
-    takes a few seconds if a member is unreachable. Raises Unavailable if the local etcd does not
-    return its member list within `patience_s` seconds, because the check is then impossible.
+    The sign of a recovery is that another etcd voter reports a different cluster id. An unreachable
+    voter delays the check by a few seconds. Raises Unavailable if the local etcd does not list the
+    voters within `patience_s` seconds.
     """
     if started.member is None:
         return
@@ -465,11 +469,10 @@ async def require_not_superseded(started: StartedEngine, patience_s: float = OWN
 
 
 async def look_for_successor(started: StartedEngine) -> None:
-    """Raise PermissionDenied if a recovered cluster has replaced this manager's cluster.
+    """Raise PermissionDenied if a quorum recovery has replaced this manager's cluster.
 
-    A quorum recovery on another manager creates such a successor. `require_not_superseded` makes
-    the same check, but this function skips it if the local etcd does not respond. Call it
-    repeatedly.
+    This variant of `require_not_superseded` is for polling. If the local etcd does not respond, it
+    returns without checking.
     """
     if started.member is None:
         return

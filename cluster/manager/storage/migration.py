@@ -1,9 +1,10 @@
 """Starts a new incarnation in a copy of the store, and checks a migration's files at startup.
 
-Migration, quorum recovery and restore all copy the store, and revision numbers restart in the copy.
-`NewIncarnation` therefore increases the incarnation number, after verifying the copy against its
-audit log. Agents and the command line accept a higher incarnation, but never return to a lower
-incarnation (ADR 0006). The calling code can add its own changes to the same write.
+A migration, a quorum recovery and a restore each copy the store. Revision numbers restart in the
+copy, so they cannot show that the copy is newer. A higher incarnation number shows that instead.
+Agents and the command line never go back to a lower incarnation (ADR 0006).
+
+`NewIncarnation` verifies the copy against its audit log before it raises the number.
 """
 
 import asyncio
@@ -65,11 +66,10 @@ class NewIncarnation:
     async def begin(
         self, engine: Engine, keyring: Keyring, write: Callable[[View, list[Step]], Write]
     ) -> Incarnation:
-        """Open the store's copy in `engine`, begin a new incarnation, and close it again.
+        """Begin and return a new incarnation in the copied store that `engine` holds.
 
-        Returns the incarnation. The callback `write` receives the steps that begin the incarnation.
-        It may add its own steps, and returns the `Write` to commit. Raises IntegrityError if the
-        copy does not match its audit log.
+        The callback `write` turns the required changes into the `Write` to commit, and may add
+        further changes. Raises IntegrityError if the copy does not match its audit log.
         """
         store = await self.open(engine, keyring)
         try:
@@ -80,11 +80,10 @@ class NewIncarnation:
     async def begin_in(
         self, store: SealedStore, write: Callable[[View, list[Step]], Write]
     ) -> Incarnation:
-        """Begin and return a new incarnation, in a `store` that is already open.
+        """Begin and return a new incarnation in a `store` that `self.open` returned.
 
-        Open the store with the method `open`, and make sure that it has a record for this manager.
-        The callback `write` receives the steps that begin the incarnation. It may add its own
-        steps, and returns the `Write` to commit.
+        The store must already have a record for this manager. The callback `write` turns the
+        required changes into the `Write` to commit, and may add further changes.
         """
         if not self.is_complete:
             resets = self._reset_outdated(store.view)
@@ -117,12 +116,13 @@ class NewIncarnation:
         return store
 
     def _reset_outdated(self, view: View) -> Iterator[Step]:
-        """Yield write steps that make an outdated copy of the store safe to use.
+        """Yield the changes that make an outdated copy of the store safe to use.
 
         - Each node's state is set to unknown.
         - Automatic rotations are paused, if `pauses_rotations` is set.
-        - In store format 1, each secret's version counter jumps ahead, so that the numbers of lost
-          versions are not reused. Newer formats do this with one field in the cluster's record.
+        - Each secret's next version number is raised, because nodes may have versions that the copy
+          lacks. Only store format 1 needs this. Newer formats raise the number once for the whole
+          cluster.
         """
         now_s, replaced = self.clock.now_s(), msgspec.structs.replace
         for status in list(view.node_statuses.values()):
@@ -183,10 +183,10 @@ class Tombstone(msgspec.Struct, frozen=True):
 
 
 def clean_up_migration(config: Config) -> None:
-    """Delete the temporary files of a finished or interrupted migration from SQLite to etcd.
+    """Clean up after a migration from SQLite to etcd. This call blocks.
 
-    Raises Conflict if both SQLite and etcd data exist without any sign of a migration. This call
-    blocks.
+    An unfinished copy in etcd is deleted. Raises Conflict if both engines have data and no
+    migration explains why.
     """
     mark = config.engine_dir / IMPORT_MARK
     sqlite = config.engine_dir / engine_start.SQLITE_FILE

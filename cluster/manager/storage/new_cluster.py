@@ -1,13 +1,10 @@
 """Creates a cluster for `strongroom init`, in a way that can be repeated after a crash.
 
-`Founder` creates the root key, the keyring, the authorities, the first manager's identity and the
-first operator's certificate in memory. `create_store` then starts the engine, writes the first
-records and writes the seal file, in this order.
+`Founder` generates the cluster's keys and first certificates in memory. `create_store` then starts
+the engine and writes the first records. It writes the seal file last.
 
-A marker file exists in the data directory while the cluster is being created, so that `init` can be
-repeated after an interruption but not after success. If the marker exists, no write was ever
-acknowledged to a client, so the storage engine's data may be deleted. Otherwise those data must
-never be deleted.
+A marker file exists until the cluster is complete. No client relies on the store yet, so a repeated
+`init` may delete it and start again. Without the marker, `init` must never delete a store.
 """
 
 import asyncio
@@ -94,10 +91,10 @@ class DataDirectory:
         self._mark.touch(mode=0o600)
 
     def end_founding(self) -> None:
-        """Mark the creation of the cluster as finished, by removing the marker file.
+        """Remove the marker file that flags the new cluster as unfinished.
 
-        Call this once the seal file exists. The marker declares the store to be disposable. If it
-        remained and the seal file were ever lost, `strongroom init` would delete the store.
+        Call this once the seal file exists. A leftover marker is dangerous: if the seal file were
+        lost later, `strongroom init` would delete the store as unfinished.
         """
         self._mark.unlink(missing_ok=True)
 

@@ -1,15 +1,12 @@
 """Makes a manager whose system clock is wrong use the time of the majority of managers.
 
-One manager sets the expiry times of certificates, tokens and overlaps, and another manager may
-check those times. A single wrong clock could thus produce certificates that are already expired, or
-end an overlap immediately. Each manager therefore asks the other managers for their system time,
-and reads the time only through a `ClusterClock`:
+One manager sets an expiry time, and another manager may check it. A single wrong clock could thus
+produce certificates that are already expired. The managers therefore compare their system clocks,
+and read the time only through a `ClusterClock`:
 
-    the machine's clock                     the manager uses
-    agrees with a majority                  the machine's clock
-    differs from a majority that agrees     the majority's time
-    has jumped since the last comparison    the time without the jump, until the next comparison
-    no majority agrees                      the machine's clock
+- If a majority agrees on a different time, it returns the majority's time.
+- If the system clock jumps, it ignores the jump until the next comparison.
+- Otherwise it returns the system time, even if no majority agrees.
 
 Clocks are compared by their *origin*: the time that a clock would have shown when this machine
 booted. Unlike the current time, the origin stays constant until somebody sets the clock. Source:
@@ -47,9 +44,9 @@ COMPARE_S: Final = 10.0
 RETRY_S: Final = 1.0
 """The interval between clock comparisons while no majority agrees with the local clock."""
 REMEMBER_S: Final = 900.0
-"""How long the last reading of an unreachable manager's clock remains in use.
+"""How long to remember another manager's clock after that manager becomes unreachable.
 
-This lets a manager that is restarting still count toward the majority's time.
+A manager that is merely restarting thus keeps its vote on the correct time.
 """
 START_S: Final = 15.0
 """How long a starting manager waits for a majority to agree on the time.
@@ -67,9 +64,8 @@ def agree(first_s: float, second_s: float) -> bool:
 def find_majority(origins_s: Sequence[float], managers: int) -> float | None:
     """Return the first clock reading that a majority of the managers agrees with, or None.
 
-    `origins_s` has one reading per manager whose clock is known. A reading is expressed as the time
-    at which this machine booted, according to that clock. `managers` counts all managers, including
-    those without a reading.
+    Each reading in `origins_s` is this machine's boot time according to one manager's clock.
+    `managers` is the total number of managers, including those that gave no reading.
     """
     for origin_s in origins_s:
         if 2 * sum(agree(origin_s, other_s) for other_s in origins_s) > managers:
@@ -173,18 +169,18 @@ class ClockWatch:
     def allows_duties(self) -> bool:
         """Return whether the system clock is trustworthy enough for this manager to run duties.
 
-        It is not if a majority disagrees with it, or while the comparison at startup is pending.
-        Correcting the time inside this process would not help, because the duties rely on hooks and
-        on OpenSSL, which read the system clock directly.
+        The result is False if a majority of managers has a different time. It is also False at
+        startup, while the manager waits to compare clocks. `ClusterClock` cannot compensate,
+        because hooks and OpenSSL read the system clock directly.
         """
         return not self.is_outvoted and self.clock.boottime_s() >= self._starts_until_s
 
     def wrap(self, app: ASGIApp) -> ASGIApp:
-        """Return `app` wrapped in middleware that supports the comparison of clocks.
+        """Wrap `app` in middleware that helps the managers to compare their clocks.
 
-        Responses from `/healthz` get a header with the system time, for other managers to read. Any
-        other request first waits for a new comparison if the system clock has jumped or is still
-        unverified.
+        It adds the system time to responses from `/healthz`, for other managers to read. If the
+        system clock is in doubt, for example after a jump, other requests wait for a new
+        comparison.
         """
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
@@ -232,10 +228,10 @@ class ClockWatch:
         return _Reading(time_s - at_s, at_s)
 
     async def _read(self, manager: ManagerRecord) -> _Reading | None:
-        """Ask `manager` for its time, and return the reading.
+        """Ask `manager` for its time, and return the reading or None.
 
-        If the request fails, return the previous reading, provided that it is recent and agrees
-        with the cluster's time. Otherwise return None.
+        If the request fails, a recent earlier reading is reused. That reading must agree with the
+        cluster's time.
         """
         asked_at_s = self.clock.boottime_s()
         with suppress(*time_requests.FAILURES):
