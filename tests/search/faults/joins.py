@@ -129,10 +129,11 @@ def evict_agent(nemesis: "Nemesis") -> Iterator[str]:
 
 
 def _create_own_service(nemesis: "Nemesis", node: str) -> str:
-    """Create a secret, and a service that uses it only on `node`; return the name of both.
+    """Create a secret and a service that uses it only on `node`; return their shared name.
 
-    After evicting the node, the test checks that this secret is marked as exposed. It cannot use
-    the other secrets for that, because their constant rotation soon retires any exposed version.
+    The test later checks that evicting the node marked this secret as exposed. The workload's
+    secrets cannot show that. They are rotated so often that their exposed versions are retired
+    before the check.
     """
     name = f"only-{node}"
     draft = {"name": name, "constraints": [f"node.name=={node}"], "references": [{"source": name}]}

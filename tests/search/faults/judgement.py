@@ -84,10 +84,10 @@ def client_violations(history: History) -> Iterator[str]:
 
 
 def judge_the_rest(seen: Seen, verdict: Verdict) -> None:
-    """Check the secret files, store records, etcd watches and deliveries of an idle cluster.
+    """Run the final checks, once the cluster is at rest (idle).
 
-    Violations are added to `verdict`. The clients' operations are checked separately, by
-    `client_violations`.
+    They cover, for example, the secret files, the store and the etcd watches. Violations are added
+    to `verdict`. The clients' operations are checked separately, by `client_violations`.
     """
     workload, sidecars = seen.workload, seen.sidecars
     cluster = workload.cluster
@@ -135,10 +135,10 @@ def judge_the_rest(seen: Seen, verdict: Verdict) -> None:
 def _wanted(
     timeline: Timeline, *, whole: bool
 ) -> Callable[[str, str, str], Sequence[tuple[str, int]]] | None:
-    """Return the `wanted` argument for `file_faults`, which lists a file's expected versions.
+    """Return a function that lists a file's expected versions in order, for `file_faults`.
 
-    `whole` says whether `timeline` covers every revision. If it does not, return None, which turns
-    off the check of the versions' order.
+    `whole` says whether `timeline` covers every revision. If it does not, the order is unknown and
+    the result is None.
     """
     return timeline.versions if whole else None
 
@@ -227,11 +227,11 @@ def _fetch_where_rows(workload: Workload, secret: str) -> set[tuple[int, str, st
 def certificates_at_rest(cluster: FaultCluster, report: dict[str, Any]) -> Iterator[str]:
     """Check the certificates of `HOOKED_SERVICE` once all injected faults have ended.
 
-    Each of the service's nodes must have a valid certificate that the other nodes trust. Yield a
-    message for each failure. The nodes are taken from `report`, a dump of the store.
+    Each of the service's nodes needs a valid certificate that its peers trust. Yields a message for
+    each failure. `report` is a dump of the store, which says where the service runs.
 
-    A manager with a wrong clock may have issued an invalid certificate, so renewal is awaited
-    first.
+    The check allows time for renewal, because a manager with a wrong clock may have issued an
+    invalid certificate.
     """
     places = {node for service, node, *_ in report["files"] if service == HOOKED_SERVICE}
     until = time.monotonic() + CONVERGENCE_S
@@ -291,10 +291,10 @@ def _judge_probe(
 
 
 def await_convergence(workload: Workload) -> tuple[dict[str, Any], list[str]]:
-    """Wait until the agents have the files that the store assigns, and have reported on them.
+    """Wait until every agent has the right files, and has acknowledged all deliveries.
 
-    Return a dump of the store from `store_reader`, and messages about the differences that remain.
-    There are no messages unless the wait timed out.
+    Returns a dump of the store and a list of messages. After a timeout, the messages say what is
+    still wrong. Otherwise the list is empty.
     """
     cluster = workload.cluster
     deadline = time.monotonic() + CONVERGENCE_S

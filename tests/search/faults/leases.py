@@ -1,7 +1,8 @@
 """Faults that make a manager or a node lose a lease.
 
-The manager that runs the duties loses its lease in etcd, or is killed during a rollout. A node is
-cut off from all managers until the lease on one of its files expires.
+- The manager that runs the duties loses its etcd lease, but stays alive.
+- That manager is killed during a rollout.
+- A node is cut off from all managers until a file's lease expires.
 """
 
 import contextlib
@@ -26,10 +27,7 @@ if TYPE_CHECKING:
 
 CONTROL_S: Final = 30.0
 BEYOND_S: Final = (1.2 * DUTY_TTL_S, 2.5 * DUTY_TTL_S)
-"""The (minimum, maximum) duration of a fault that must last beyond a manager's etcd lease.
-
-The manager that runs the duties is paused or isolated for this long, so that it loses them.
-"""
+"""How long to disable a manager so that its etcd lease expires, as (minimum, maximum)."""
 BETWEEN_S: Final = (0.3, 4.0)
 RELEASE_S: Final = 20.0
 """How long a rollout may take to release its next tasks."""
@@ -71,8 +69,8 @@ def _revoke_repeatedly(nemesis: "Nemesis") -> Iterator[str]:
 def _pause_holder(nemesis: "Nemesis") -> Iterator[str]:
     """Pause the manager that runs the duties until its lease expires.
 
-    The manager's etcd member keeps running. When the manager resumes, it sends its pending writes
-    to that member.
+    Its etcd member keeps running. So the manager can still send its pending writes when it resumes,
+    although it has lost the duties.
     """
     holder = _find_holder(nemesis) or nemesis.managers(1)[0]
     pid = holder.pid
@@ -127,8 +125,8 @@ def kill_at_rollout(nemesis: "Nemesis") -> Iterator[str]:
 def node_lease_lost(nemesis: "Nemesis") -> Iterator[str]:
     """Disconnect a node until a file's lease expires, and check that the file is wiped.
 
-    Sometimes the agent is also paused. It must then wipe the file when it resumes. Files without a
-    lease must stay, which is checked elsewhere.
+    Sometimes the agent is also paused while the lease expires. It must then wipe the file after it
+    resumes.
     """
     agent = nemesis.random.choice(nemesis.cluster.agents)
     had = agent.read(LEASED, *references_of(LEASED)) is not None

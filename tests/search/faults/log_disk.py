@@ -1,8 +1,9 @@
-"""Disk faults: only etcd's write-ahead log fails, or a manager's whole disk disappears.
+"""Two disk faults: a broken write-ahead log in etcd, and a disk that disappears.
 
-To break only the log, it is moved to a separate disk, and later moved back. The manager is paused
-during each move, so it notices only that etcd exited. A disk that disappears leaves an empty
-directory at its mount point.
+The first fault must spare all other files, so the log is temporarily moved to a disk of its own.
+The manager is paused during each move, and notices only that etcd exited.
+
+The second fault leaves an empty directory where the manager's disk was mounted.
 """
 
 import contextlib
@@ -63,7 +64,7 @@ class LogDisk:
     def move_back(self) -> None:
         """Move the write-ahead log from the loop device back to its original disk.
 
-        Data that would not survive a reboot is discarded.
+        The device is remounted first, so the log has only the data that would survive a reboot.
         """
         self.disk.remount()
         self._aside.mkdir(mode=0o700)

@@ -57,7 +57,7 @@ class Maintenance:
     failed: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
     _keys: list[Path] = field(default_factory=list)
-    """The key files that `key unlock add` and `rotate` wrote, even if the command failed."""
+    """The files of the unlock keys created so far, including keys from failed commands."""
     _acknowledged_key: int = 0
     """The index in `_keys` of the newest unlock key that was added or rotated successfully."""
     _stop: threading.Event = field(default_factory=threading.Event)
@@ -82,9 +82,9 @@ class Maintenance:
             finish(thread, self.failures)
 
     def has_done_each(self) -> bool:
-        """Return whether every kind of backup or rotation in `self.kinds` has succeeded once.
+        """Return whether each admin job in `self.kinds` has succeeded since the faults began.
 
-        The initial backup, which `prepare` makes before any fault, does not count.
+        A job is a backup or a rotation.
         """
         counts = {**self.done, BACKUP: len(self.backups) - 1}
         return all(counts.get(kind, 0) > 0 for kind in self.kinds)
@@ -129,10 +129,10 @@ class Maintenance:
                 left.pop()
 
     def _try_rotation(self, kind: str) -> bool:
-        """Run the command that rotates the key or CA selected by `kind`; return its success.
+        """Start the rotation named by `kind`, and return whether the command succeeded.
 
-        `self.done` counts the rotations. The command also succeeds if a rotation is already in
-        progress, but that rotation is counted only once.
+        The command also succeeds if that rotation is already in progress. In that case, `self.done`
+        does not count the rotation a second time.
         """
         if kind == UNLOCK_KEY:
             return self._count(kind, self._write_unlock_key("rotate"))
@@ -158,10 +158,11 @@ class Maintenance:
         return await_rotations(self.admin, rest) or _await_none(self._find_wrong_keys, rest)
 
     def _find_wrong_keys(self) -> Iterator[str]:
-        """Check the result of all rotations of the unlock key; yield a message if it is wrong.
+        """Yield a message if the managers accept the wrong unlock key after its rotations.
 
-        The rotations produced a series of keys. All managers must accept the same single key of
-        that series. It must come from the last rotation that reported success, or from a later one.
+        Exactly one of the keys in `_keys` must work, and it must be the same on all managers. That
+        key must not be older than the last successful rotation. It can be newer, because a command
+        that reported failure may still have taken effect.
         """
         if not self._keys:
             return

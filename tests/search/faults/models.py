@@ -1,8 +1,8 @@
 """Sequential models of secrets, services and nodes, for the linearizability checker.
 
-The state of an object is a hashable value, or None if the object does not exist. A step function
-returns the state after an operation. It returns IMPOSSIBLE if an unreplicated store could not have
-given the operation's response. This module does no I/O.
+A model says how an object behaves if its operations run one at a time. A *step function* takes the
+object's state and an operation, and returns the next state. It returns IMPOSSIBLE if the
+operation's recorded response contradicts the state. This module does no I/O.
 """
 
 from collections.abc import Callable
@@ -11,10 +11,10 @@ from typing import Final, Literal
 from tests.search.faults.history import Operation
 
 State = tuple[int, str, str] | None
-"""The modelled state of a secret, service or node, or None if the object does not exist.
+"""The state of one object in the model; None if the object does not exist.
 
-The tuple holds the version or spec number, the current content, and the content that a rollback
-would restore.
+The tuple is (version number, current content, previous content). A rollback restores the previous
+content.
 """
 IMPOSSIBLE: Final = "impossible"
 Step = Callable[[State, Operation], "State | Literal['impossible']"]

@@ -2,10 +2,10 @@
 
 Each run is compared with a *control run*, which has the same options but no planted bug.
 
-- If the run violates a guarantee and the control run does not, the bug counts as found.
-- If the cluster merely fails to become idle, a slow machine may be the cause. The bug then counts
-  as found only if the control run passes.
-- A failure of the harness itself, or an inconclusive check, never counts as finding the bug.
+- A broken guarantee counts as finding the bug, if the control run breaks none.
+- A cluster that never becomes idle counts only if the control run passes, because a slow machine
+  has the same effect.
+- A failure of the test harness never counts. Neither does an inconclusive check.
 
 The module `mutants` plants the bugs and starts the runs.
 """
@@ -32,10 +32,11 @@ BROKEN_HARNESS: Final = (" broke: ", "a sidecar broke", "nothing is proven")
 
 
 class Weight(StrEnum):
-    """How strongly a failure message of a fault run suggests a bug in the product.
+    """How strongly a failure message suggests a bug in the product.
 
-    PROMISE means that a guarantee was broken. UNREST means only that the cluster did not become
-    idle. NOTHING means that the message is no evidence of a bug.
+    - PROMISE: the product broke a guarantee.
+    - UNREST: the cluster did not become idle, perhaps because the machine is slow.
+    - NOTHING: the message is no evidence of a bug.
     """
 
     PROMISE = "breaks a promise"
@@ -112,9 +113,9 @@ class Result:
     violation: str
     weight: Weight
     control: Control | None
-    """The outcome of the same run without the planted bug.
+    """The outcome of the control run, which has no planted bug.
 
-    It is None if the run with the bug found nothing, so that no comparison was needed.
+    None if no control run was needed, because the planted bug had no visible effect.
     """
     commit: str
 
@@ -198,9 +199,10 @@ def load() -> dict[str, Mapping[str, Any]]:
 
 
 def record(path: Path) -> None:
-    """Merge the results of `make faults-mutants`, including misses, into `mutants.json`.
+    """Merge the results in `path`, written by `make faults-mutants`, into `mutants.json`.
 
-    Raises ValueError, and stores nothing, if the tested product had uncommitted changes.
+    Bugs that were not found are recorded too. If the tested code had uncommitted changes, raises
+    ValueError and stores nothing.
     """
     results = json.loads(path.read_text())
     for name, result in results.items():

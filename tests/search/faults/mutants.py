@@ -2,8 +2,10 @@
 
 The bugs resemble those that well-known systems have had. The checkout is never changed.
 
-`python -m tests.search.faults.mutants [NAME ...]` runs each bug under the faults that should expose
-it, and a control run without the bug. It exits with 1 if a bug is missed or a control fails.
+`python -m tests.search.faults.mutants [NAME ...]` tests each bug under the faults that should
+expose it. If that run fails, it is compared with a control run without the bug. The exit code is 1
+if a bug goes unnoticed or a control run fails.
+
 `--record build/faults/mutants.json` stores the results in `tests/search/faults/mutants.json`.
 """
 

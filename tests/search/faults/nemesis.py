@@ -1,7 +1,9 @@
-"""Injects faults in a seeded random order: each lasts for a while and is then healed.
+"""Injects faults in a random order that the seed determines, and heals each after a while.
 
-This runs in the main thread, because a child process is killed when the thread that started it
-ends. A fault may cause delays, but never excuses a broken guarantee.
+A fault may slow the cluster down, but all guarantees must still hold.
+
+This code must run in the main thread. It starts processes, and those are killed when the thread
+that started them ends.
 """
 
 import contextlib
@@ -31,8 +33,8 @@ SHORT_S: Final = (0.5, 6.0)
 LONG_S: Final = (11.0, 18.0)
 """The shortest and longest duration of a long fault.
 
-A long fault outlasts the etcd client's retries, so the outcome of some writes remains unknown until
-later.
+During such a fault, the etcd client runs out of retries. The outcome of some writes is then unknown
+for a while.
 """
 LONG: Final = 0.2
 """The fraction of faults whose duration is drawn from `LONG_S` instead of `SHORT_S`."""
@@ -298,8 +300,8 @@ JUMPS_S: Final = (-7_200, -3_700, -300, -30, 30, 300, 3_700, 7_200)
 def _clock_jump(nemesis: Nemesis) -> Iterator[str]:
     """Set the clock of one random manager or agent to a wrong time.
 
-    Unlike other faults, this one is usually not undone when it ends. The clock then stays wrong
-    until the next clock fault.
+    In most cases, the clock stays wrong until the next clock fault. Other faults therefore also
+    happen while a clock is wrong.
     """
     nemesis.cluster.set_clocks_right()
     managers = nemesis.random.random() < 0.75
@@ -404,8 +406,8 @@ def _kill_at_compaction(nemesis: Nemesis) -> Iterator[str]:
 def _engine_quota(nemesis: Nemesis) -> Iterator[str]:
     """Simulate that etcd's storage quota is exhausted, so that writes fail.
 
-    To end the fault, the test asks the manager to free space, and retries until that works. It
-    pauses between retries, because each one compacts all history and stops the etcd member.
+    To end the fault, the test asks the manager to free space until that works. Each attempt
+    compacts all history and stops the etcd member, so the attempts are spaced out.
     """
     struck = nemesis.managers(1)[0]
     _engine_control(struck, "fill").wait(30)

@@ -25,9 +25,9 @@ Place = tuple[str, str, str]
 
 @dataclass(frozen=True, slots=True)
 class Sight:
-    """One sighting of a changed secret file: when, where, and with which content.
+    """An observed change to a secret file on an agent.
 
-    Every test value has a unique first line, which is stored here as `mark`. The mark is "" for a
+    `mark` identifies the new content: it is the unique first line of a test value. It is "" for a
     missing file, and BROKEN for an incomplete file.
     """
 
@@ -39,10 +39,10 @@ class Sight:
 
 
 def read_in_place(place: Path, read: Callable[[], T]) -> T | None:
-    """Call `read` to read the file at `place`, and retry if the file was swapped meanwhile.
+    """Return the result of `read()`, a function that reads the file or directory at `place`.
 
-    Agents truncate the files that they remove, so a read at that moment could return empty data.
-    Returns None if the file does not exist.
+    If `place` was replaced during the call, the call is repeated. An agent empties the files that
+    it replaces, so the first result could be incomplete. Returns None if `place` does not exist.
     """
     while (before := _identity(place)) is not None:
         try:
@@ -91,7 +91,7 @@ class Removals:
         self._removed: set[tuple[int, str]] = set()
 
     def take(self, place: Path) -> bool:
-        """Return whether the file at `place` was removed since this was last asked about it.
+        """Return whether the file at `place` was removed since the last call with this path.
 
         The first call starts watching the file. Removing the file's directory also counts.
         """

@@ -3,10 +3,11 @@
 It runs as a separate process:
 `python -m tests.search.faults.probe DATA_DIR OUTPUT SEED ADDRESS ...`
 
-The fake node connects to a random manager, acknowledges every delivery as mounted, and chooses a
-manager again after a few seconds. It stays longer with a manager that has lost the majority,
-because only such a manager can send stale data. OUTPUT gets one line per message, without secret
-values.
+The fake node acknowledges every delivery as mounted. OUTPUT gets one line per message, without
+secret values.
+
+Every few seconds, the node reconnects to a random manager. It stays longer if that manager is cut
+off from the majority, because only then could it be sent stale data.
 """
 
 import asyncio
