@@ -1,15 +1,15 @@
 """Three in-memory indexes of the view, for lookups that would otherwise scan many records.
 
-`ReceiptTable` says which node was sent which version. A *receipt* records one version, service and
-node. Rotating a secret creates a receipt for each node, so many receipts are stored together in a
-`DeliveryRecord`. In store format 1, each receipt is a separate record. The table hides this
-difference and presents every receipt as a `ReceiptRecord`. Writers replace single receipts too, and
-`Steps` merges these changes into one update per `DeliveryRecord`. Source: ADR 0022.
+`ReceiptTable` says which node was sent which version. A rotation creates a receipt for every task,
+so one `DeliveryRecord` stores many receipts. (Store format 1 has a record per receipt.) The table
+hides this grouping, and presents every receipt as a `ReceiptRecord`. `Steps` hides the grouping
+from code that changes receipts. Source: ADR 0022.
 
-`RolloutHolds` says which earlier version or spec a task must stay on. A rollout with an update
-policy *releases* a change to its tasks (its *targets*) in groups, canaries first. A task that is
-placed after the rollout began is not a target, and gets the change once the canaries have passed. A
-secret or service has at most one unfinished rollout. Source: docs/how-to/grow.md#roll-out-safely.
+`RolloutHolds` says which tasks must stay on an earlier version or spec. A rollout with an update
+policy *releases* a change to one group of tasks at a time, canaries first. Its *targets* are the
+tasks that existed when it began. Newer tasks get the change once the canaries have passed. Each
+secret and each service has at most one unfinished rollout. Source:
+docs/how-to/grow.md#roll-out-safely.
 
 `ProjectUse` says how much of its quota each project has used. Every write to a project checks the
 quota, so the index has running totals, and the check does not slow down as secrets are added.
@@ -51,9 +51,8 @@ HOLDING = frozenset({RolloutState.RUNNING, RolloutState.PAUSED})
 class StoredReceipt(Stored[ReceiptRecord], frozen=True, gc=False):
     """One of the receipts inside a `DeliveryRecord`, with its position in that record.
 
-    The inherited field `mod_revision` says when this receipt last changed; changes to other
-    receipts do not count. A manager that has just started does not know this, and uses the revision
-    of the whole `DeliveryRecord`.
+    `mod_revision` tracks this receipt alone, so that reports from other nodes do not make it look
+    newer. It is tracked only in memory. After a restart, it starts at the whole record's revision.
     """
 
     delivery: str = ""
@@ -117,11 +116,10 @@ class ReceiptTable(Table[ReceiptRecord]):
             yield self._set_copy(stored)
 
     def open_copies(self, shown: Stored[ReceiptRecord]) -> Iterator[Stored[ReceiptRecord]]:
-        """Yield all copies of a receipt that must be updated when its node sends a report.
+        """Yield the receipt `shown`, and then each duplicate of it that is not marked as dropped.
 
-        `shown` is the copy that a lookup returned, and comes first. The other copies follow, unless
-        they already say that the node dropped the version. A node sends each report only once, so a
-        copy that is skipped would stay out of date.
+        A version that was sent twice has duplicate receipts. The node reports on the version only
+        once, so that report must update them all.
         """
         yield shown
         for copy in self._several.get(shown.record.id, {}).values():
@@ -129,7 +127,10 @@ class ReceiptTable(Table[ReceiptRecord]):
                 yield copy
 
     def _set_copy(self, stored: Stored[ReceiptRecord], *, removed: bool = False) -> ReceiptChange:
-        """Add, replace or remove one copy of a receipt, and select the copy that lookups return."""
+        """Put `stored` into the table, or take it out if `removed` is true.
+
+        If the receipt has duplicates, choose again which of them lookups return.
+        """
         receipt_id, source = stored.record.id, _delivery_id_of(stored)
         # Removed first, to save memory: a dict keeps its old key, which is a second copy of the id.
         before = self.rows.pop(receipt_id, None)
@@ -185,13 +186,12 @@ class Steps:
 
 
 def mounted_versions(receipts: Iterable[Stored[ReceiptRecord]]) -> tuple[MountedVersion, ...]:
-    """Return the secret versions that a task has mounted, given the task's `receipts`.
+    """Return the versions that a task has mounted, according to its acknowledged `receipts`.
 
-    A version counts as mounted if the node has acknowledged it. Using the receipts saves a write to
-    every task's status record at each rotation.
+    Computing this saves a write to every task's status record at each rotation.
 
-    Store format 1 has no `DeliveryRecord`s. If no acknowledged receipt comes from such a record,
-    the result is empty, and the caller must read the task's status record instead.
+    It works only if some acknowledged receipt is in a `DeliveryRecord`, which store format 1 lacks.
+    Otherwise the result is empty, and the caller must use the status record.
     """
     acked = [stored for stored in receipts if stored.record.acked_at is not None]
     if not any(isinstance(stored, StoredReceipt) for stored in acked):
@@ -283,13 +283,12 @@ def includes_new_tasks(rollout: RolloutRecord) -> bool:
 
 
 def earlier_number_of(rollout: RolloutRecord, target: RolloutTarget | None) -> int | None:
-    """Return which old version a task must use until its turn in `rollout` comes.
+    """Return the number of the old version that a task keeps while it waits in `rollout`.
 
-    The result is a version number if the rollout changes a secret, and a spec number if it changes
-    a service. It is None if the task need not wait.
+    If the rollout changes a service's settings, this is a spec number instead. The result is None
+    if the task is not waiting.
 
-    `target` is the task's entry in the rollout. Pass None for a task that was placed after the
-    rollout began.
+    `target` is the task's entry in the rollout. Pass None if the task is newer than the rollout.
     """
     good = rollout.before_version or rollout.before_spec_number
     if target is None:
@@ -317,7 +316,7 @@ class RolloutHolds:
         self._of_secret: dict[SecretId, _OpenRollout] = {}
         self._of_service: dict[ServiceId, _OpenRollout] = {}
         self._holding = defaultdict[SecretId, set[ServiceId]](set)
-        """For each secret, the services that still use it in their settings from before a rollout.
+        """For each secret, the services with an unfinished rollout whose old specs use it.
 
         Without this index, listing the secrets would scan all rollouts for each secret.
         """
@@ -413,11 +412,8 @@ def nodes_moved(
 ) -> tuple[frozenset[NodeId], bool]:
     """Return which nodes need an update when a rollout changes from `before` to `after`.
 
-    The result is a pair:
-
-    - The nodes with a task that now moves to another version or spec. This covers only the tasks
-      that the rollout lists.
-    - Whether the unlisted tasks move too. Those were placed after the rollout began.
+    The result is (nodes, flag). Each of the nodes has a target whose version or spec changes. Tasks
+    placed after the rollout began are not targets. The flag says whether those tasks change.
     """
     before = before if before is not None and is_holding(before) else None
     after = after if after is not None and is_holding(after) else None
@@ -430,10 +426,10 @@ def nodes_moved(
 def _find_changed_targets(
     before: RolloutRecord | None, after: RolloutRecord | None
 ) -> tuple[Sequence[RolloutTarget], Sequence[RolloutTarget]]:
-    """Return the old and the new task entries (`targets`) of a rollout that has changed.
+    """Return the targets of `before` and of `after` that need to be compared.
 
-    If `after` is the same rollout as `before` and has made progress, unchanged entries are left
-    out. Otherwise both lists are complete.
+    If `after` is a later state of the same rollout, these are only the changed targets. Otherwise
+    all targets are returned.
     """
     old, new = () if before is None else before.targets, () if after is None else after.targets
     if before is None or after is None or before.steps >= after.steps or before.id != after.id:
@@ -445,9 +441,9 @@ def _find_changed_targets(
 def _earlier_numbers_of(
     rollout: RolloutRecord | None, targets: Iterable[RolloutTarget]
 ) -> dict[tuple[ServiceId, NodeId], int]:
-    """Return the old version or spec number of each task that waits for its turn in `rollout`.
+    """Return `earlier_number_of` for each waiting task in `targets`.
 
-    Only the tasks in `targets` are considered. A task is identified by (service id, node id).
+    The keys are (service id, node id).
     """
     return {
         (target.service_id, target.node_id): number
@@ -457,9 +453,9 @@ def _earlier_numbers_of(
 
 
 def _number_for_new_tasks(rollout: RolloutRecord | None) -> int | None:
-    """Return the number of the earlier version or spec that a newly placed task must get.
+    """Return `earlier_number_of` for tasks that were placed after `rollout` began.
 
-    Returns None if new tasks get the current version or spec.
+    None means that such tasks get the change at once.
     """
     if rollout is None or not is_holding(rollout):
         return None

@@ -5,13 +5,14 @@ move it to another engine key, or restore an old copy. So a record enters the vi
 checks:
 
 1. The record decrypts, which also proves that it was sealed for its engine key (`open_record`).
-2. The engine key that is computed from the record's id is the key where the record was found.
+2. The id inside the record matches that engine key.
 3. The record is not older than a copy that this manager has seen before (`history`).
 
-A record that fails a check is never just skipped, because the view would keep the old content, and
-the missed change might be a revocation. Instead the record is marked as damaged
-(`View.report_fault`), and every read that depends on it raises IntegrityError. Secret values enter
-the view still encrypted, and get the first two checks when they are decrypted.
+Skipping a bad record would leave its old content in the view, and could hide a revocation. So the
+record is marked as damaged (`View.report_fault`). Every read that depends on it then raises
+IntegrityError.
+
+Secret values stay encrypted in the view. Checks 1 and 2 happen when a value is decrypted.
 
 At startup, a manager reads all records at one revision (`load`), and then watches the engine for
 later changes (`follow`). If the manager falls so far behind that the engine has discarded the
@@ -51,9 +52,10 @@ A request fetches fewer if the records are large.
 YIELD_RECORDS: Final = 1_000
 """How many records are loaded from the storage engine before yielding to the event loop."""
 FREEZE_RECORDS: Final = 10_000
-"""If at least this many records are loaded, `gc.freeze` hides them from the garbage collector.
+"""The number of loaded records from which `gc.freeze` is called.
 
-Records contain no reference cycles, and each full collection would pause the process to scan them.
+Otherwise every full garbage collection would pause the process to scan the records. That scan is
+useless, because records contain no reference cycles.
 """
 
 
@@ -125,11 +127,9 @@ class Ingest:
                 await asyncio.sleep(RETRY_S)
 
     def end(self) -> None:
-        """Let the garbage collector free the store. Call this when the store is closed.
+        """Undo the `gc.freeze` that loading a large store causes. Call this on closing the store.
 
-        Loading a large store calls `gc.freeze`, which hides all existing objects from the
-        collector. This undoes it. The store is in a reference cycle, so only the collector can free
-        it.
+        The store is part of a reference cycle, so it could never be freed while frozen.
         """
         gc.unfreeze()
 
@@ -251,8 +251,8 @@ class Ingest:
 
         `after` is the last key of the previous page, or None for the first page.
 
-        The engine can stall for so long that its client gives up. This method then retries the same
-        page. Starting again from the first page each time might never finish.
+        If the engine is unavailable, the page is tried up to `PAGE_ATTEMPTS` times. Otherwise every
+        stall would restart the whole load, which might then never finish.
         """
         list_page = self._engine.list_page
         for _ in range(PAGE_ATTEMPTS - 1):

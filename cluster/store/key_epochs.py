@@ -11,9 +11,9 @@ key exists. So `strongroom key rotate` replaces the key, in three steps:
 2. `reseal` re-encrypts every older record, in batches that can be interrupted and resumed.
 3. When nothing uses an old epoch any more, `drop_epoch` destroys the key of that epoch.
 
-A manager that has not seen step 1 yet could seal a record with the old key, and step 3 would make
-that record unreadable. So every transaction of the batcher fails if the stored keyring has changed
-since the transaction's records were sealed (`KeyringCell.compare`).
+A manager that has not seen step 1 yet still seals records with the old key. Step 3 would make those
+records unreadable. To prevent that, each of the batcher's transactions checks that it used the
+latest keyring (`KeyringCell.compare`).
 
 Source: docs/design/keys.md, ADR 0004, ADR 0021.
 """
@@ -51,11 +51,10 @@ BATCH: Final = 40
 
 
 class KeyringCell:
-    """A shared reference to the current keyring, so that the whole store sees a new one at once.
+    """Holds the current keyring, so that all parts of the store switch keyrings together.
 
-    `ingest` updates it when the stored keyring changes. The cell also has the root key, which
-    decrypts the stored keyring. While the root key is being rotated, it has both the old and the
-    new key.
+    `ingest` updates the cell when the stored keyring changes. The cell also has the root key, in
+    order to decrypt the new keyring. During a root key rotation, it has both root keys.
     """
 
     def __init__(
@@ -104,9 +103,8 @@ class KeyringCell:
         Raises OpenFailed if decryption fails, and StoreRolledBack if that keyring is older than the
         current keyring.
 
-        If the constructor got no root key, nothing can be decrypted. The first call then assumes
-        that `entry` matches the keyring given to the constructor. A later call raises Locked if the
-        entry has changed.
+        A cell without a root key cannot decrypt. It assumes that the first entry contains the
+        keyring that it already has. For any later change, it raises Locked.
         """
         if entry.mod_revision == self.revision:
             return
@@ -127,8 +125,7 @@ class KeyringCell:
     async def wait_changed(self, compare: interface.Compare, timeout_s: float) -> None:
         """Wait until the keyring has been replaced. Raises Unavailable on timeout.
 
-        `compare` identifies the old keyring: read the property `compare` while that keyring is
-        current, and pass the value here.
+        `compare` is the value that `self.compare` had for the old keyring.
         """
         try:
             async with asyncio.timeout(timeout_s):
@@ -248,8 +245,8 @@ def _list_epochs(view: View) -> Iterator[int]:
 async def drop_epoch(store: "SealedStore", epoch: int, audit: tuple[AuditEntry, ...] = ()) -> int:
     """Remove the encryption key of `epoch` from the keyring, and return the write's revision.
 
-    Raises Conflict if stored data still uses that key. No manager can start using the key after
-    this check, because a transaction that was sealed with an outdated keyring fails.
+    Raises Conflict if stored data still uses that key. This check has no race: a new write succeeds
+    only if it uses the newest key.
     """
     await store.barrier()
     if epoch in await epochs_in_use(store):

@@ -5,9 +5,9 @@ with an unknown outcome, and agents would stay connected to a manager that has n
 So `MajorityWatch` asks the majority to confirm a read every second. It records the result in
 `Majority`, which the store checks before each write.
 
-The manager counts as cut off after 10 s without a confirmed read. Such reads also time out on slow
-disks, so the limit is 30 s while the manager's etcd member still knows a leader. After one
-confirmed read, the manager counts as connected again.
+The manager counts as cut off after 10 s without a confirmed read. But if its etcd still has a
+leader, the cause may be just a slow disk, so the limit is 30 s. A single confirmed read makes the
+manager count as connected again.
 
 Time is measured by counting timer ticks, not by reading a clock. A process that was stalled has
 attempted no reads, and so must not conclude that it was cut off.
@@ -29,8 +29,7 @@ TICK_S: Final = 1.0
 CUT_OFF_S: Final = 10.0
 """A manager counts as cut off after this many seconds without a response from the majority.
 
-Its etcd must also have had no leader for `LEADERLESS_S` seconds. Otherwise the limit is
-`CUT_OFF_WITH_LEADER_S`.
+This short limit applies only once etcd has had no leader for `LEADERLESS_S` seconds.
 """
 LEADERLESS_S: Final = 5.0
 CUT_OFF_WITH_LEADER_S: Final = 30.0

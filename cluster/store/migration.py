@@ -3,11 +3,11 @@
 For a migration or a quorum recovery, the source is an engine that nobody writes to. For a restore,
 the source is a backup.
 
-The copy gets a new keyring. Its *index key*, from which engine keys are computed, stays the same.
-Its only encryption key is new, so no ciphertext of the source can be decrypted in the copy. Ids,
-generations and the contents of audit records do not change. Audit records are written one per
-transaction in their original order, because their revisions define their order. Finally the copy is
-read back and verified against a digest of the written data.
+The copy gets a new encryption key, and none of the old ones. So it cannot decrypt any ciphertext
+from the source. Engine keys, ids, generations and the contents of audit records stay the same.
+
+The audit log is ordered by revision. To preserve that order, each audit record is copied in its own
+transaction. Finally the copy is read back, and compared with a digest of what was written.
 """
 
 import asyncio

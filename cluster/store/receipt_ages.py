@@ -4,9 +4,12 @@ A receipt records that a node was sent a version of a secret. When the secret no
 version, the cleanup marks the receipt as *orphaned* (`orphaned_at`), and much later deletes the
 receipt. Scanning all receipts for this would get slower as the cluster ages.
 
-An unmarked receipt needs checking only after the receipt or its secret has changed, so unmarked
-receipts are grouped by secret. A marked receipt needs checking only when its mark is old, so marked
-receipts are grouped by the hour of the mark. This module does no I/O.
+So the index groups them in two ways:
+
+- Unmarked receipts are grouped by secret. A group is checked only after it or its secret changes.
+- Marked receipts are grouped by the hour of marking. A group is checked only when it is old.
+
+This module does no I/O.
 """
 
 from collections import defaultdict
@@ -64,7 +67,7 @@ class ReceiptAges:
     def to_mark(
         self, versions_of: Callable[[SecretId], frozenset[VersionNumber]]
     ) -> Iterator[Stored[Record]]:
-        """Yield the records with a receipt that should be marked as orphaned, but is not yet.
+        """Yield the records that contain a receipt which still has to be marked as orphaned.
 
         A receipt is orphaned when its version no longer exists. `versions_of` returns the existing
         versions of a secret.
@@ -88,9 +91,9 @@ class ReceiptAges:
                 del self._unchecked[secret_id]
 
     def marked_until(self, at: float) -> Iterator[Stored[Record]]:
-        """Yield the records with a receipt that was marked as orphaned before the time `at`.
+        """Yield the records that contain a receipt whose `orphaned_at` is `at` or earlier.
 
-        The index is exact only to the hour, so marks from later in the same hour are included. A
+        The index works in whole hours, so it can also yield receipts marked up to an hour later. A
         record may be yielded more than once. Do not use the iterator after any record has changed.
         """
         for hour, group in self._marked.items():

@@ -54,18 +54,20 @@ class AuditEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     request_id: str = ""
     """The id of the request that caused the audited action.
 
-    It is empty for refused requests and for most automatic actions. A secret's rotation is the
-    exception: all its entries have the id of the request that started it. A scheduled rotation has
-    no request, and uses its own id.
+    Empty for refused requests and for most automatic actions.
+
+    All entries of a secret's rotation share one id. That is the id of the starting request, or the
+    rotation's own id if a schedule started it.
     """
     node: str = ""
     """The name of the receiving node, if this entry records a delivery. Added in store format 3."""
     delivered: tuple[str, ...] = ()
     """The secrets and configs sent to a node, if this entry records a delivery.
 
-    Each item is `secret/NAME` or `config/NAME`. The field `detail` lists their ids in the same
-    order. This field and `node` need store format 3, because an older release would drop them and
-    then compute a wrong digest of the audit record.
+    Each item is `secret/NAME` or `config/NAME`. `detail` lists their ids in the same order.
+
+    `delivered` and `node` are written only from store format 3 on. An older release would drop
+    these unknown fields, and so compute a wrong digest for the audit record.
     """
     writes: tuple[tuple[bytes, int], ...] = ()
     """The engine key and generation (write counter) of each record that the action changed.
@@ -127,10 +129,9 @@ class TrimmedHead(msgspec.Struct, frozen=True):
     digest: bytes
     """The SHA-256 of the last audit record that was trimmed from the chain."""
     since: int
-    """The number of the checkpoint in which this audit chain first appeared.
+    """The number of the first checkpoint that listed this audit chain.
 
-    If a manager has several chains, a higher number means a newer chain. A manager begins new
-    chains each time it starts.
+    It shows which of a manager's chains are newer, and so whether the manager has restarted.
     """
     finished: bool = False
     """Whether the audit chain will never grow again, so its `AuditStreamRecord` can be deleted."""
