@@ -1,8 +1,8 @@
 """Evaluates the test logins by which a database hook verifies a password change.
 
-A refused login alone proves little, because the server may refuse all of the account's logins from
-the manager's address. So the test login is compared with a *control* login, which uses a password
-that is known to be in use.
+A refused login does not prove that the password is wrong. The server might refuse the account
+whenever it connects from the manager's address. So the hook also makes a *control* login with a
+password that is known to be in use, and compares the two.
 """
 
 from dataclasses import dataclass
@@ -66,9 +66,9 @@ def judge_new_login(control: Login, new: Login, advice: str = "") -> HookResult:
     `new` is a login with the new password. `control` is a login with the current password, for
     comparison. If the two logins are inconclusive, the result is marked as not checked.
 
-    Raises CredentialRefused if the server rejects the new password; the message ends with `advice`.
-    Raises HookFailed if the server accepts both passwords, but opens a session only for the current
-    password.
+    Raises CredentialRefused if the server rejects the new password, with `advice` added to the
+    message. Raises HookFailed if the new login authenticates but gets no session, while the control
+    login works.
     """
     if new.is_accepted:
         return HookResult()

@@ -1,9 +1,11 @@
 """Finds and revokes PostgreSQL roles whose secret versions were lost in a restore.
 
-A `postgresql` hook creates a role for each version of a secret, and marks these roles so that they
-can be listed. A marked role that matches no stored version may belong to a lost version. But if the
-restore is only a drill, the production cluster may still use that role. So a role is revoked only
-if an operator names it, and only after a new version of the secret has been delivered.
+A `postgresql` hook creates a role for each version of a secret, and marks the role as its own.
+After a restore, the database may have roles for versions that are newer than the backup.
+
+Such a role may still be in use. For example, the restore may be only a drill, while the production
+cluster keeps running. So a role is revoked only when an operator names it, and only after a new
+version of the secret has been delivered.
 """
 
 import asyncio
@@ -83,9 +85,9 @@ class LostCredentials:
         return {**row, "detail": "revoked", "open_sessions": sessions}
 
     def _find_unusable(self) -> Iterator[api.LostCredential]:
-        """Yield a report row for each hook that a secret uses, but that this manager cannot run.
+        """Yield a report row for each hook that is in use but cannot run on this manager.
 
-        The row tells the operator that the hook's database was not checked for leftover roles.
+        The row warns that the hook's database was not searched for the roles of lost versions.
         """
         secrets = (stored.record for stored in self.requests.store.view.secrets.intact())
         users = {hook_of(secret): secret.name for secret in secrets if hook_of(secret)}
@@ -115,9 +117,9 @@ class LostCredentials:
         )
 
     def _find_stored_roles(self, server: RoleServer) -> Iterator[str]:
-        """Yield the PostgreSQL role name of every stored secret version for `server.account`.
+        """Yield the names of the PostgreSQL roles whose secret versions are still in the store.
 
-        If several secrets use that database account, the versions of all of them are included.
+        All secrets that use the database account `server.account` are searched.
         """
         store = self.requests.store
         for other in self.hooks.find_role_servers().values():
@@ -136,10 +138,10 @@ class LostCredentials:
                     value.wipe()
 
     def _find_obstacle(self, view: View, name: str) -> str:
-        """Return why it is not yet safe to revoke the roles of a secret's lost versions, or "".
+        """Return why the roles of a secret's lost versions may still be in use, or "".
 
-        `name` is the secret's name. For example, a task that has not received a new version may
-        still log in with such a role.
+        `name` is the secret's name. For example, a task may not have received a new version yet.
+        The roles must not be revoked while there is such a reason.
         """
         if restored.may_be_drill(view):
             return "no node of the backup is admitted, so it may be the running cluster's"
@@ -181,9 +183,9 @@ class LostCredentials:
         await self.requests.store.update(decide)
 
     async def _discard_lost_versions(self, principal: Principal, name: str) -> None:
-        """Record that a secret's lost versions are given up, after all their roles were revoked.
+        """Mark the lost versions of the secret called `name` as discarded.
 
-        `name` is the secret's name.
+        Call this after all their PostgreSQL roles have been revoked.
         """
         stored = self.requests.store.view.secret_by_name(name)
         secret_id = stored.record.id if stored is not None else ""

@@ -1,11 +1,11 @@
 """The hook that changes passwords in MariaDB, where an account can have several passwords.
 
-The hook reads the account's authentication rules from mysql.global_priv. If it lacks the privilege
-for that, it logs in as the account to read them. It then adds or removes one password, and
-preserves all other rules.
+Each password is one of the account's authentication *rules*. The hook reads the rules, adds or
+removes one password, and writes them back. It reads them from mysql.global_priv. Without access to
+that table, it logs in as the account to read them.
 
-If the rules cannot be read either way, the hook replaces them with the passwords of the secret's
-valid versions, and reports the change as not checked.
+If both ways fail, the hook cannot preserve unknown rules. It then sets only the passwords of the
+secret's valid versions, and reports the change as not checked.
 """
 
 from collections.abc import Sequence
@@ -53,7 +53,7 @@ _COMPATIBLE: Final = frozenset({NATIVE, "unix_socket", "named_pipe", "gssapi"})
 """The supported authentication plugins: `mysql_native_password`, and passwordless plugins."""
 _BUILT_IN: Final = _COMPATIBLE | {"mysql_old_password"}
 _MOST_FAILED_LOGINS: Final = 16
-"""The maximum number of consecutive test logins that can fail during a rotation.
+"""The maximum number of failed logins in a row that the hook's own tests can cause.
 
 MariaDB can block an account after too many failed logins. If the server's limit is below this
 number, the hook skips its test logins.
@@ -154,8 +154,8 @@ async def test(server: Server, call: HookCall, timeout_s: float) -> HookResult:
 async def _inspect(server: Server, timeout_s: float, passwords: Sequence[str]) -> _Inspection:
     """Read the server's settings and the state of the account whose password is rotated.
 
-    Also logs in with each of `passwords` until one is accepted. The last attempt is saved as
-    `control`, so that later test logins can be compared with it.
+    Also tries to log in with each of `passwords`, until one is accepted. The result's `control` has
+    the last attempt, as a baseline for later test logins.
     """
     found = _Inspection(server, timeout_s)
     found.settings = await found.execute(_SETTINGS) or []
@@ -177,7 +177,10 @@ async def _inspect(server: Server, timeout_s: float, passwords: Sequence[str]) -
 
 
 def _check_setup(found: _Inspection, call: HookCall) -> None:
-    """Raise CredentialRefused if a rotation would fail, or lock out the clients or the hook."""
+    """Raise CredentialRefused if the account's setup makes a rotation impossible or unsafe.
+
+    A rotation is unsafe if it would lock out the clients or the hook itself.
+    """
     account = found.server.account
     if _is_own_account(found):
         raise CredentialRefused(explain_own_account(account))
@@ -230,11 +233,10 @@ def _check_no_hidden_plugin(found: _Inspection) -> None:
 
 
 def _find_other_entry(found: _Inspection, call: HookCall) -> str:
-    """Return another account that the clients may be using instead of the rotated account.
+    """Return a second account with the same user name that clients may be using, or "".
 
-    In MariaDB, `app@localhost` and `app@%` are separate accounts. If the hook changes one while the
-    clients use the other, the new password will not work for them. Returns "" if there is no sign
-    of this.
+    In MariaDB, `app@localhost` and `app@%` are separate accounts. The hook changes only one of
+    them. Clients of the second account could not log in with the new password.
     """
     if found.control.is_accepted and _entry_of(found.control) != found.entry:
         return _entry_of(found.control)
@@ -289,9 +291,10 @@ async def _revoke(server: Server, call: HookCall, timeout_s: float) -> HookResul
 
 
 def _was_refused_unchanged(found: _Inspection, call: HookCall) -> bool:
-    """Return whether the rotation failed its initial checks, and so left the account unchanged.
+    """Return whether the rotation was refused before it could change the account.
 
-    The checks are run again to find out. If they fail, there is nothing to roll back.
+    In that case, there is nothing to roll back. The account's rules cannot be read here, so this
+    function finds out by repeating the rotation's initial checks.
     """
     try:
         _check_setup(found, call)
@@ -342,10 +345,9 @@ def _is_own_account(found: _Inspection) -> bool:
 
 
 def _is_first_generated_version(call: HookCall) -> bool:
-    """Return whether this rotation replaces version 1, and that version looks generated.
+    """Return whether the old password seems to be a value generated at the secret's creation.
 
-    Strongroom probably generated that value when the secret was created. If so, the database has
-    never had this password.
+    Such a value is version 1, and has never been set in the database.
     """
     return call.previous.version == 1 and any(
         map(GENERATED.fullmatch, passwords_of([call.previous]))

@@ -1,8 +1,8 @@
 """The hooks that change passwords in PostgreSQL, using psql.
 
 A PostgreSQL role can have only one password. So the hook type `postgresql` creates a separate role
-for each version of a secret, as a member of the application's role. The first characters of the
-secret's value are the suffix of the new role's name, and the remaining characters are the password.
+for each version of a secret. That role is a member of the application's role. The secret's value
+has two parts: first a suffix for the role's name, and then the password.
 
 The hook type `postgresql-one-role` is for clients with a fixed user name. It replaces the password
 of a single role.
@@ -93,9 +93,9 @@ async def change(server: Server, call: contract.HookCall, timeout_s: float) -> c
 async def test(server: Server, call: contract.HookCall, timeout_s: float) -> contract.HookResult:
     """Check that a rotation would work, without changing any existing password.
 
-    The SQL statements run in a transaction that is rolled back. A login is tested too. If the hook
-    creates a role for each version, that login uses a temporary role, which must be committed and
-    is dropped afterwards. Raises HookFailed.
+    The SQL statements are tried in a transaction that is rolled back. A login is tested too. For
+    that, the hook type `postgresql` creates a real, temporary role, because an uncommitted role
+    cannot log in. Raises HookFailed.
     """
     found = await _inspect(server, timeout_s)
     if server.type == ONE_ROLE:
@@ -194,11 +194,11 @@ async def _add_role(found: _Inspection, call: contract.HookCall) -> contract.Hoo
 
 
 async def _check_not_ordinary_password(found: _Inspection, current: contract.Credential) -> None:
-    """Raise CredentialRefused if the secret's current value is an ordinary role password.
+    """Raise CredentialRefused if the clients appear to log in with a fixed user name.
 
-    This hook type gives each version its own role, and so its own user name. If `current` is simply
-    the password of `server.account`, the clients evidently use that fixed user name. A rotation
-    would lock them out.
+    The hook type `postgresql` gives each version a new user name, so a rotation would lock such
+    clients out. They are recognised by the secret's `current` value being the password of
+    `server.account` itself.
     """
     account = found.server.account
     for password in passwords_of([current]):
@@ -249,11 +249,10 @@ async def _revoke_role(found: _Inspection, call: contract.HookCall) -> contract.
 async def _check_not_account_password(
     found: _Inspection, revoked: contract.Credential, value: str
 ) -> contract.HookResult:
-    """Check that a revoked version cannot still log in as the application's role.
+    """Raise HookFailed if the revoked `value` is the password of the application's own role.
 
-    A version that an operator set by hand has no role of its own that the hook could revoke. Its
-    `value` might instead be the password of `server.account`, which this hook does not change.
-    Raises HookFailed if so.
+    This can happen if an operator set the value by hand. The hook revokes only the roles that it
+    created for versions, so this password would keep working.
     """
     account = found.server.account
     login = await found.log_in(account, value)
@@ -278,9 +277,10 @@ def _name_other_logins(found: _Inspection, valid_roles: set[str]) -> tuple[str, 
 
 
 async def _log_in_as_version(found: _Inspection, values: list[str]) -> Login:
-    """Log in with the first secret value in `values` that has its own PostgreSQL role.
+    """Log in with the PostgreSQL role that the hook created for a secret's version.
 
-    Returns `NO_CREDENTIAL` if none of the values has a role.
+    `values` has the values of several versions. The first version whose role exists is used.
+    Returns `NO_CREDENTIAL` if there is no such version.
     """
     for value in values:
         if (role := _role_of(found.server, value)) in found.version_roles:

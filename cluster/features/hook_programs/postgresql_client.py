@@ -74,8 +74,8 @@ async def execute(server: Server, script: str, timeout_s: float) -> list[list[st
 async def probe(server: Server, database: str, role: str, timeout_s: float) -> Login:
     """Find out whether `role` needs a password, by trying to connect without one.
 
-    If the server asks for a password, the outcome is WRONG_PASSWORD. If the server needs none, the
-    result is `ANY_PASSWORD`.
+    The outcome WRONG_PASSWORD means that the server asked for a password. The result `ANY_PASSWORD`
+    means that the server needs none. Any other result describes a refusal for another reason.
     """
     status, output = await _run(server, {"user": role, "dbname": database}, None, "", timeout_s)
     if status == 0:

@@ -111,7 +111,7 @@ async def _fetch_state(server: Server) -> _State:
 
 
 def _check_setup(server: Server, call: HookCall, state: _State) -> None:
-    """Raise CredentialRefused if a rotation would lock out the clients or the hook."""
+    """Raise CredentialRefused if the clients or the hook could not log in after a rotation."""
     if state.info.get("role") == "slave" and "replica" not in server.allowed:
         raise CredentialRefused(
             "the hook's address is a replica, whose users the primary does not get; name the "
@@ -210,9 +210,9 @@ def _was_rotated(call: HookCall, state: _State) -> bool:
 
 
 def _own_digest(server: Server) -> str:
-    """Return the SHA-256 digest of the password with which the hook itself logs in.
+    """Return the SHA-256 digest of the hook's own password, if it belongs to the rotated user.
 
-    Returns "" if the hook has no password, or logs in as a different user than the user it rotates.
+    Returns "" if the hook logs in as another user, or without a password.
     """
     if server.user != server.account or server.password is None:
         return ""

@@ -42,21 +42,21 @@ _Directives: TypeAlias = list[tuple[str, str]]
 async def save_users(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> None:
     """Make Redis save its users to disk. Raises CredentialRefused if that fails or is unsafe.
 
-    `info` has the fields from Redis's INFO command. `was_rotated` says whether the password has
-    been rotated before, which means that the users have been saved before too.
+    `info` has the fields from Redis's INFO command. `was_rotated` is true if an earlier rotation
+    has already saved the users in the same way.
     """
     command, _file = await _choose_command(server, info, was_rotated=was_rotated)
     await _save(server, command)
 
 
 async def check_saving(server: Server, info: Mapping[str, str], *, was_rotated: bool) -> str:
-    """Test whether `save_users` would work. The parameters and errors are the same.
+    """Test whether `save_users` would work, and return a warning or "".
 
-    If saving could prevent Redis from restarting, returns a warning and saves nothing. Otherwise
-    returns "".
+    The parameters and errors are those of `save_users`. Redis has no dry run, so the test really
+    saves the users, except in two cases:
 
-    Redis has no dry run. So the test really saves the users, unless Redis runs on this machine and
-    its permissions show that saving would work.
+    - Saving could prevent Redis from restarting. The warning says so.
+    - Redis runs on this machine, and its permissions show that saving would work.
     """
     command, file = await _choose_command(server, info, was_rotated=was_rotated)
     is_allowed = command == _REWRITE and "config_rewrite" in server.allowed
@@ -74,9 +74,9 @@ async def check_saving(server: Server, info: Mapping[str, str], *, was_rotated: 
 
 
 def _can_replace(process_id: str, file: Path) -> bool:
-    """Return whether the local Redis process `process_id` has permission to replace `file`.
+    """Return whether the local Redis process `process_id` is known to be able to replace `file`.
 
-    The result is False if Redis sees other mounts than this process, as in a container.
+    The result is False for a Redis in a container, because the path may mean another file there.
     """
     with suppress(OSError, ValueError):
         process = Path("/proc", str(int(process_id)))
@@ -173,11 +173,11 @@ async def _explain_harm(
 async def _count_modules_of_start(server: Server, info: Mapping[str, str]) -> int:
     """Count the modules that Redis loaded at startup, apart from its built-in modules.
 
-    If the main configuration file has fewer `loadmodule` lines, some modules come from elsewhere,
-    and CONFIG REWRITE would define them twice. Only the counts can be compared, because INFO does
-    not show the modules' paths.
+    The caller compares this number with the `loadmodule` lines of the main configuration file. A
+    surplus means that some modules are defined elsewhere. The modules cannot be matched one by one,
+    because INFO does not show their paths.
 
-    Returns 0 for Redis 6, whose CONFIG REWRITE saves no modules.
+    Returns 0 for Redis 6, where modules are no risk: its CONFIG REWRITE does not save them.
     """
     if info.get("redis_version", "").startswith("6."):
         return 0  # it saves none
@@ -223,12 +223,13 @@ def _includes_users(directives: _Directives, depth: int) -> bool:
 
 
 async def _has_users_from_elsewhere(server: Server, in_file: set[str]) -> bool:
-    """Return whether Redis has users from an included file or from its command line.
+    """Return whether some Redis users must come from an included file or the command line.
 
-    The command line cannot be inspected, because Redis overwrites it. So this function counts the
-    users that are not in `in_file`, the users of the main configuration file. Some may have been
-    created at runtime, but at most one for each ACL SETUSER call in Redis's statistics. If there
-    are more, the result is true.
+    `in_file` lists the users in the main configuration file. Further users may have been created at
+    runtime with ACL SETUSER. The result is true if Redis has counted too few of those calls to
+    explain them all.
+
+    The test is indirect because Redis overwrites its command line.
     """
     users, requirepass, statistics = await redis_client.execute(
         server, ("ACL", "LIST"), ("CONFIG", "GET", "requirepass"), ("INFO", "commandstats")

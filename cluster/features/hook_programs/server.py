@@ -187,8 +187,7 @@ def text_of(credential: Credential) -> str:
 def first_line(output: str) -> str:
     """Return the first line of a database client's output, to explain a failed connection.
 
-    Use this only if no SQL statement was sent, because the output could otherwise quote the
-    statement.
+    Do not use this after an SQL statement was sent, because the output could quote the statement.
     """
     line = next((line for line in output.splitlines() if line.strip()), "no reason given")
     return "".join(part for part in line if part.isprintable())[:_LINE]
@@ -221,8 +220,9 @@ def _password(directory: Path, fields: dict[str, str]) -> SecretBytes | None:
 def _read_authorities(description: Path, fields: dict[str, str], host: str) -> str | None:
     """Read the CA certificates that the hook's `ca_file` setting names, and return them as PEM.
 
-    Returns None if the hook should connect without TLS. For a remote `host`, the operator must
-    request that by setting `ca_file` to "". Merely omitting the setting raises HookFailed.
+    Returns None if the hook should connect without TLS. That is the default only for a local
+    `host`. For a remote host, a missing `ca_file` raises HookFailed, and `ca_file = ""` turns TLS
+    off.
     """
     if fields.get("ca_file"):
         return read_ca_file(description.parent / fields["ca_file"])
