@@ -106,7 +106,11 @@ def hook_knows_version(view: View, secret: secrets.SecretRecord, number: int) ->
 
 
 def needed_by_rotations(view: View, secret_id: SecretId) -> frozenset[int]:
-    """Return the versions that a rotation may restore or must pass to its hook."""
+    """Return the versions that the secret's running rotation still needs.
+
+    In the steps `confirm` and `revert`, these are the old and the new version. In any other step,
+    the result is empty.
+    """
     running = get_open(view, secret_id)
     if running is None or running.record.step not in _NEEDING_BOTH:
         return frozenset()
