@@ -59,9 +59,9 @@ def code_of(refusal: str) -> int:
 
 
 def print_result(text: str) -> int:
-    """Print `text` and flush; return 0, or 1 with an error message if it could not be printed.
+    """Print `text` to standard output, and return an exit code: 0 for success, 1 for failure.
 
-    There is no message if the reader has closed the pipe, as in `| head`.
+    A failure is explained on standard error. A broken pipe, as with `| head`, fails silently.
     """
     if sys.stdout is None:
         return fail("standard output is closed")

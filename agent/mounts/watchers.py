@@ -1,13 +1,12 @@
 """Triggers inotify events so that programs notice when a secret file has been replaced.
 
-An inotify watch is attached to an inode (inotify(7)), and replacing a file by a rename does not
-modify the old inode. After each update, the agent therefore triggers events on the old file.
+An inotify watch is attached to an inode (inotify(7)). Replacing a file does not modify the old
+inode, so the agent must trigger the events there itself.
 
-A single notification is not enough. The file's name and the `..data` symlink cannot be replaced in
-one step, so the first event arrives while one of these two paths still leads to the old value. A
-program could read the old value, and then miss the other events while it renews its watch. The
-agent therefore triggers one more event a little later, which the code calls a *reminder*. Source:
-docs/design/mounts.md#replacing.
+A program can reach a file by its name or through the `..data` symlink. These two paths cannot
+switch at the same instant. A program that reacts to the first event could therefore read the old
+value. It could then miss the next event while it renews its watch. So the agent triggers one more
+event a little later, called a *reminder*. Source: docs/design/mounts.md#replacing.
 """
 
 import os
@@ -42,7 +41,7 @@ class Watchers:
     def wake(self, superseded: str, targets: Iterable[str]) -> None:
         """Trigger inotify events on replaced files, now and again after `REMINDER_S` seconds.
 
-        `targets` names the files, and `superseded` names their subdirectory.
+        `targets` are the files' names. `superseded` is the subdirectory that holds the old copies.
         """
         for target in targets:
             path = f"{superseded}/{target}"
@@ -61,7 +60,7 @@ class Watchers:
         return bool(paths)
 
     def hold(self, path: str) -> None:
-        """Open a file before it is deleted, so that its delayed inotify event can still be sent.
+        """Keep a file open while it is deleted, so that its reminder event can still be sent.
 
         Without that event, a program could keep watching the deleted file, and miss later changes.
         """

@@ -1,8 +1,8 @@
 """Gives a service's uid a user name, a group and a home directory inside the program's sandbox.
 
-Programs such as ssh and initdb refuse to run under a uid that has no account. Copies of /etc/passwd
-and /etc/group, each with one extra line, are therefore mounted over the originals in the program's
-mount namespace. Standard library only. Source: docs/design/exec.md.
+Programs such as ssh and initdb refuse to run under a uid that has no account. So this module copies
+/etc/passwd and /etc/group, and adds a line to each. It mounts the copies over the originals, in the
+program's mount namespace only. Standard library only. Source: docs/design/exec.md.
 """
 
 import os
@@ -21,9 +21,9 @@ _ID_FIELD: Final = 2
 
 
 def choose_user_name(service: str, uid: int) -> str:
-    """Return a user name for `uid`: the service's name, or `strongroom-UID` if that is taken.
+    """Choose a user name for a service's `uid`. Return "" if the uid already has an account.
 
-    Returns an empty string if `uid` already has an entry in /etc/passwd.
+    The name is normally `service`. If a local user or group has that name, it is `strongroom-UID`.
     """
     accounts, groups = _read(_PASSWD), _read(_GROUP)
     if str(uid) in _column(accounts, _ID_FIELD):
@@ -35,9 +35,9 @@ def choose_user_name(service: str, uid: int) -> str:
 class AccountEntries:
     """Maintains a service's entries in /etc/passwd and /etc/group inside the program's sandbox.
 
-    The entries are in copies that are mounted over both files. When a tool such as `useradd`
-    replaces the originals, the kernel removes those mounts (mount_namespaces(7)), so the entries
-    are added again.
+    The sandbox sees edited copies, mounted over the host's files. The kernel removes those mounts
+    whenever a tool such as `useradd` replaces the host's files (mount_namespaces(7)). This class
+    then mounts new copies.
     """
 
     period_s = 2.0
@@ -58,10 +58,10 @@ class AccountEntries:
         self._add_missing()
 
     def look(self, _child: int, /) -> None:
-        """Look at /etc/passwd and /etc/group, and add the service's entries again if missing.
+        """Put the service's entries back into /etc/passwd and /etc/group if they are missing.
 
-        This is called repeatedly while the program runs. Errors are ignored. They can occur if the
-        program has filled the tmpfs that holds its home directory.
+        This can fail if the program has filled the sandbox's private tmpfs. Errors are ignored,
+        because the method is called again periodically.
         """
         with suppress(OSError):
             self._add_missing()

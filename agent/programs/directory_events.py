@@ -1,10 +1,12 @@
 """Signals `strongroom-agent exec` when a service's files may have changed, to avoid polling.
 
-The notifications come from the kernel, so they work with every release of the agent, and across
-agent restarts. F_NOTIFY of fcntl(2) is used instead of inotify for two reasons. First, root is
-often limited to 128 inotify instances, which a node's `exec` processes would exhaust. Second,
-inotify needs a path, but `exec` can reach the files only through a file descriptor. Standard
-library only. Source: docs/design/exec.md#idle-programs.
+The notifications come from the kernel, so they do not depend on the agent. F_NOTIFY of fcntl(2) is
+used instead of inotify for two reasons:
+
+- Root is often limited to 128 inotify instances, and each `exec` process would need one.
+- inotify needs a path, but `exec` can reach the files only through a file descriptor.
+
+Standard library only. Source: docs/design/exec.md#idle-programs.
 """
 
 import fcntl

@@ -1,10 +1,9 @@
 """Remembers, on disk, which services crashed when they were restarted with new secrets.
 
-After such a crash, the old password must stay valid for a rollback. If the crash were forgotten
-when `strongroom-agent exec` exits or the machine reboots, the rotation would look successful. A
-rotation hook would then revoke the old password.
+After such a crash, the old password must stay valid for a rollback. So the record must survive even
+a reboot. Otherwise the rotation would look successful, and a hook would revoke the old password.
 
-The record is cleared once a program of the service runs successfully. Source:
+The record is cleared when the service recovers (see `FailedRestarts.follow`). Source:
 docs/design/internals.md#restarts.
 """
 
@@ -24,7 +23,7 @@ from strongroom.cluster.protocol.wire import ServiceAssignment
 
 @dataclass(slots=True)
 class _Seen:
-    """What the agent has seen of a service since its restart failed, used to detect recovery.
+    """The observations that show whether a service has recovered from a failed restart.
 
     All times are CLOCK_BOOTTIME seconds.
     """
@@ -44,10 +43,10 @@ class FailedRestarts:
         self._file = file
         self._now_s = now_s
         self._failed = load_state(file, dict[str, str]) or {}
-        """For each failed service's id, a hash of the secret version numbers that it had then.
+        """Maps each failed service's id to a hash of the secret versions with which it failed.
 
-        The hash shows whether the service has received new versions since. No secret value is
-        hashed.
+        A different hash means that the service has received new versions. Only the versions'
+        identifiers are hashed, never their values.
         """
         self._seen: defaultdict[str, _Seen] = defaultdict(_Seen)
 
@@ -68,10 +67,10 @@ class FailedRestarts:
             save_state(self._file, self._failed)
 
     def add_crash(self, service: ServiceAssignment, mounted: Collection[str]) -> None:
-        """Record that a service whose restart failed earlier has crashed again.
+        """Record another crash of a service that is already marked as failed.
 
-        A crash of any other service is ignored. `mounted` has the ids of all services on this node;
-        records of services that are gone can be dropped.
+        Does nothing if `service` is not marked. `mounted` is passed on to `add`, and has the ids of
+        all services on this node.
         """
         if service.service_id in self._failed:
             self.add(service, mounted)
@@ -87,8 +86,8 @@ class FailedRestarts:
         The service has recovered in either of these cases:
 
         - Its programs have run without interruption for `PROOF_S` seconds.
-        - It got new secrets, and did not crash in the next `PROBATION_S` seconds. That wait gives
-          systemd time to start the program with the new secrets.
+        - It got new secrets, and then did not crash for `PROBATION_S` seconds. That is enough time
+          for systemd to start the program again.
         """
         service_id, now_s = service.service_id, self._now_s()
         seen = self._seen[service_id]

@@ -26,10 +26,11 @@ from strongroom.cluster.protocol.printable import printable
 _FIRST_SOCKET = 3
 _LONGEST_FIRST_LINE = 256
 _NO_ACCOUNT_TO_USE = (0, 65534)
-"""The uids under which an error message must never advise running a service.
+"""The uids that error messages never suggest for a service.
 
-If a service cannot enter a directory, the usual advice is to run it as the directory's owner. That
-is bad advice for root, and for 65534, which a user namespace shows for any unmapped owner.
+If a service cannot enter a directory, the message suggests running it as the directory's owner. But
+a service should not run as root (0). And 65534 is only a placeholder for owners that a user
+namespace cannot map.
 """
 _INSTALL = "install it where every account may read it, such as in /opt"
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -67,9 +68,8 @@ def replace_process(
 ) -> int:
     """Replace this process with the program in `launch`. Return an exit code if that fails.
 
-    `files` is the directory with the service's secrets. If the service could not enter the user's
-    working directory, pass that directory as `refused_cwd`. It helps to explain why the program was
-    not found.
+    `files` is the directory with the service's secrets. `refused_cwd` is only for error messages:
+    it names the user's working directory if the service could not enter it.
     """
     argv, service = launch.argv, launch.mount_path.name
     try:
@@ -118,9 +118,10 @@ def _explain_not_found(
 
 
 def _explain_denied(name: str, environment: Mapping[str, str], service: str) -> str:
-    """Return text to append to "Permission denied" that says why program `name` cannot run.
+    """Explain why running the program `name` failed with "Permission denied".
 
-    For a script, the interpreter is checked too. The result is empty if no cause is found.
+    The result is a suffix for that error message, or "" if no cause is found. For a script, the
+    interpreter is checked too.
     """
     places = [""] if "/" in name else os.get_exec_path(environment)
     candidates = [Path(place, name) for place in places]

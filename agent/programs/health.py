@@ -1,13 +1,10 @@
 """Schedules health checks and derives each service's health from the results.
 
-Theory of operation
--------------------
-Every mounted service with a health check has a health state, which starts as unknown. The state is
-reset to unknown whenever the service's settings, secret versions or health check change. A result
-therefore applies only to the secret versions that were tested.
+A service's health is *unknown* at first. One successful check makes it *healthy*. It becomes
+*unhealthy* when the number of failures in a row reaches the check's `retries` setting.
 
-    unknown    --success-->  healthy      --`retries` failures in a row-->  unhealthy
-    unknown    --`retries` failures in a row-->  unhealthy                  --success-->  healthy
+A result applies only to what was tested. So the health is reset to unknown whenever the service's
+settings, secret versions or health check change.
 
 The first check runs one interval after a reset, because an earlier check could pass with the
 service's old credential. The next check starts one interval after the previous one has ended. A

@@ -104,11 +104,11 @@ class HealthChecks:
     ) -> None:
         """Set up the health checks.
 
-        - `commands` runs commands as a service. It is None with `--mounts given`, where that is
-          impossible.
-        - `path_of` maps a service id to the directory of its files, and raises KeyError if the
+        - `commands` runs commands with a service's rights. It is None if the agent cannot do that
+          (`--mounts given`).
+        - `path_of` maps a service id to the directory of its files. It raises KeyError if the
           service is not mounted.
-        - `finds_programs` is False if the agent cannot tell which process belongs to which service.
+        - `finds_programs` says whether the agent can tell which process belongs to which service.
         """
         self._finds_programs = finds_programs
         self._commands = commands
@@ -176,8 +176,8 @@ class HealthChecks:
     ) -> Finding | None:
         """Run the health check command in `basis`, and return the result.
 
-        Only a limited number of commands can run on a node at once. Returns None if this command
-        was stopped because of that limit, which says nothing about the service's health.
+        Returns None if the command was stopped to make room for other commands. That does not count
+        as a failed check.
         """
         # The time limit starts with its turn: waiting for slow checks of other services is no
         # failure.

@@ -19,9 +19,10 @@ _SUBORDINATE: Final = {"uid": Path("/etc/subuid"), "gid": Path("/etc/subgid")}
 
 
 def owners_of(name: str, number: int) -> Iterator[str]:
-    """Describe each account, group or subordinate id range that uses the id `number`.
+    """Yield a description of each owner of a uid or gid, such as "the account postgres".
 
-    `name` is the type of the id: "uid" or "gid".
+    `name` is the type of the id ("uid" or "gid"), and `number` is its value. The ranges in
+    /etc/subuid and /etc/subgid count too.
     """
     with suppress(KeyError):
         if name == "uid":

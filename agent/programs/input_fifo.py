@@ -98,8 +98,8 @@ def _find_rights(fifo: int, launch: Launch) -> int:
 def _locked(fifo: int) -> Iterator[None]:
     """Lock `fifo` with flock(2), so that concurrent ACL updates do not overwrite each other.
 
-    After about a second, the block runs without the lock, because any user of the FIFO could hold
-    the lock forever.
+    Any user of the FIFO could hold the lock forever. So after waiting about a second, the `with`
+    block runs without the lock.
     """
     for _ in range(_LOCK_TRIES):
         with suppress(BlockingIOError):

@@ -28,7 +28,7 @@ class Watch(Protocol):
 
     @property
     def is_idle(self) -> bool:
-        """Whether this check needs no periodic calls to `look` for now.
+        """Whether `exec` can pause its periodic calls to `look`.
 
         The calls resume when `exec` receives a signal, or when a mount changes.
         """
@@ -73,10 +73,10 @@ class Launch(NamedTuple):
     None means only PATH, HOME and the locale, because root's environment may contain credentials.
     """
     confirm: Callable[[], None] = lambda: None
-    """A callback that raises an error if the service was replaced while the sandbox was set up.
+    """A callback that checks, before the program starts, that the sandbox has the right files.
 
-    A new service with the same name has the same paths, so the sandbox could have the wrong files.
-    The callback runs before the program starts.
+    While the sandbox was set up, the service could have been replaced by another with the same
+    name. The callback raises an error in that case.
     """
     restrict: Callable[[], None] = lambda: None
     """A callback that sets the program's resource limits.
@@ -95,15 +95,14 @@ class Launch(NamedTuple):
     Their file descriptors start at 3.
     """
     beside: int | None = None
-    """A process to run beside, in the same pid namespace, given as a pidfd.
+    """A pidfd of the process whose pid namespace the command joins, or None for a new one.
 
-    This lets an on-change command signal the service's program. With None, the command gets a new
-    pid namespace.
+    Joining the namespace lets an on-change command signal the service's program.
     """
     watches: tuple[Watch, ...] = ()
-    """Extra checks to repeat while the program runs. The code that creates them must close them.
+    """Extra checks to repeat while the program runs. The caller must close them afterwards.
 
-    The check on the service's tmpfs always runs, and is not listed here.
+    The check for a replaced tmpfs (`MountWatch`) is added automatically.
     """
     is_restartable: bool = False
     """Whether `exec` may start the program again after it has ended."""
@@ -115,11 +114,14 @@ class Launch(NamedTuple):
     It is called after privileges are dropped, with the directory of the service's files.
     """
     is_job: bool = False
-    """Whether `--job` was given. A job is ended if its output cannot be written."""
-    note_loss: Callable[[int], None] = lambda _code: None
-    """A callback that is told when some of the program's output was lost, as on a full disk.
+    """Whether the program is a one-off command (`--job`), as opposed to a server.
 
-    The argument is an exit code. `exec` should exit with that code instead of 0.
+    A job is ended if its output cannot be written.
+    """
+    note_loss: Callable[[int], None] = lambda _code: None
+    """A callback for reporting that some of the program's output was lost, as on a full disk.
+
+    Its argument is the exit code that `exec` should use even if the program succeeds.
     """
 
 
