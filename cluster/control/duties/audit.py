@@ -124,10 +124,9 @@ class AuditDuty:
         )
 
     def _find_resealed_epochs(self) -> frozenset[int]:
-        """Return the old encryption keys whose records have all been re-encrypted ("resealed").
+        """Return the epochs (numbers) of old encryption keys that only the audit log may still use.
 
-        Each key is identified by its number, the epoch. Audit records are not considered, and may
-        still use these keys.
+        All other records have been re-encrypted ("resealed") with a newer key.
         """
         old = self._store.old_key_epochs
         return old - record_epochs(self._store.view) if old else old

@@ -42,9 +42,9 @@ class AuthorityDuty:
             holder.store.view, reconcile_loop.changes_of(*_CONCERNED), self._reconcile
         )
         self._renewed: dict[str, float] = {}
-        """When the last certificate was renewed in each step of a CA rotation, in monotonic time.
+        """For each step of a CA rotation, the monotonic time at which all renewals were done.
 
-        From that time, applications get a grace period to reload their certificates.
+        The next step waits a while from then, so that applications can reload their certificates.
         """
 
     async def run(self) -> None:

@@ -54,11 +54,10 @@ class HookCaller:
     async def call(self, secret: SecretRecord, request: CallRequest) -> CallOutcome:
         """Call a secret's hook, and return the outcome.
 
-        Raises HookFailed, or IntegrityError if a stored value is damaged.
+        A revocation is skipped if a version in use has the same value, because both versions would
+        stop working. That can happen if an operator stores an old password again.
 
-        A call that revokes a version is skipped if another version with the same value is still in
-        use. That can happen if an operator has stored an old password again. The hook revokes the
-        password itself, so both versions would stop working.
+        Raises HookFailed if the call fails, and IntegrityError if a stored value is damaged.
         """
         call = self._build_call(secret, request)
         try:

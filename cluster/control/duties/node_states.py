@@ -1,14 +1,13 @@
 """Decides whether task placement treats a node as ready, unknown or down.
 
-Normally, the manager to which a node was connected marks the node as down if it does not reconnect.
-A node whose state is uncertain counts as unknown: it keeps its tasks, but gets no new tasks. This
-happens in three cases:
+Normally, a node's own manager marks the node as down when it fails to reconnect. A node whose state
+is uncertain counts as unknown: it keeps its tasks, but gets no new tasks. After `DOWN_AFTER_S`, it
+counts as down. For example, the state is uncertain in these cases:
 
-- The node's manager has failed. The node counts as unknown for `DOWN_AFTER_S`, and then as down.
-- This manager has just taken over the placement duty. For the first `DOWN_AFTER_S`, even nodes that
-  are recorded as down count as unknown.
-- The node waits for admission after a restore. Its `DOWN_AFTER_S` timeout starts only when it is
-  admitted.
+- The node's manager has failed.
+- This manager has just taken over the placement duty. Even nodes recorded as down then get time to
+  reconnect.
+- The node waits for admission after a restore. Its timeout starts only when it is admitted.
 """
 
 from collections.abc import Collection, Iterable
@@ -55,10 +54,7 @@ class NodeStates:
         return judged
 
     def counting(self) -> set[str]:
-        """Return the ids of the nodes for which the `DOWN_AFTER_S` timeout has started counting.
-
-        These nodes are out of contact. They count as down once that time has passed.
-        """
+        """Return the ids of the unreachable nodes whose timeout has started."""
         return set(self._silent_since)
 
     def forget(self, node_ids: Iterable[str]) -> None:

@@ -46,17 +46,17 @@ T = TypeVar("T")
 DEBOUNCE_S: Final = 0.01
 """How long the placement duty waits after a store change, to handle a burst of changes at once."""
 DEBOUNCE_PER_TARGET_S: Final = 0.0001
-"""The delay that is added to `DEBOUNCE_S` for each task in an unfinished rollout.
+"""The extra delay between two rounds, for each task in an unfinished rollout.
 
-A rollout may be stored as one large record, which is expensive to rewrite. A longer delay lets each
-write combine more updates. From store format 3 on, a rollout can be split into several records;
-such a rollout adds no delay.
+A rollout with many tasks is a large record, which is expensive to rewrite. A longer delay lets each
+write combine more updates. A rollout that is split into several records (store format 3) adds no
+delay.
 """
 PAUSE_PER_ROUND: Final = 4.0
 """How many seconds the placement duty sleeps for each second that it has spent computing.
 
-The factor applies separately to planning tasks and to evaluating rollouts. So each of these takes
-at most a fifth of a manager's time.
+This leaves most of the manager's time for other work. Planning tasks and evaluating rollouts are
+each limited separately.
 """
 BACK_OFF_S: Final = 0.2
 HEARTBEAT_PERIOD: Final = timedelta(minutes=5)
@@ -66,9 +66,8 @@ TASKS_PER_WRITE: Final = 30
 PAUSE_PER_WRITE: Final = 3.0
 """The pause after writing a batch of tasks, as a multiple of the time that the write took.
 
-This provides backpressure, because delivering tasks to nodes takes far longer than storing them.
-When deliveries keep the managers busy, writes take longer and placement slows down. Secret
-rotations therefore do not queue behind a backlog of deliveries.
+Delivering tasks to nodes takes far longer than storing them. Without the pause, deliveries would
+pile up and delay secret rotations. Busy managers write more slowly, so they also pause longer.
 """
 LONGEST_PAUSE_S: Final = 0.5
 
@@ -189,7 +188,7 @@ class PlacementDuty:
     async def _write(self, changes: Changes) -> None:
         """Store the planned task changes in batches.
 
-        After every batch but the first, advance the rollouts and pause briefly.
+        If there are many batches, pause between them and let the rollouts advance.
         """
         for number, (steps, word) in enumerate(self._writes(changes)):
             started_s = self._clock.monotonic_s()
@@ -230,10 +229,10 @@ class PlacementDuty:
         self._advance_after_s = self._clock.monotonic_s() + _pause_after_s(self._rollouts.judging_s)
 
     async def _mark_overdue_nodes(self, down: Sequence[str]) -> None:
-        """Store the state "down" for nodes that did not reconnect in time, as after a restore.
+        """Store the state "down" for nodes that did not reconnect in time.
 
-        `down` holds the ids of the nodes that the planner already treats as down. Once the state is
-        stored, the rest of the manager stops waiting for these nodes too.
+        `down` holds the ids of the nodes that the planner already treats as down. Storing the state
+        makes the rest of the cluster stop waiting for them too.
         """
         view = self._store.view
         for node_ids in _split_into_batches(down, TASKS_PER_WRITE):

@@ -1,18 +1,16 @@
 """Plans task placement incrementally, so that the cost of a plan depends on what changed.
 
-The rules in `rules.placement` can evaluate the whole cluster, but with thousands of nodes that is
-too slow to repeat whenever a node joins. So the planner caches the nodes and services, tracks
-changes to the store, and evaluates only the part of the cluster that a change can affect. For that
-part, the result is the same as in a full evaluation:
+The rules in `rules.placement` can evaluate the whole cluster. With thousands of nodes, that is too
+slow to repeat whenever a node joins. So the planner evaluates only what a change can affect, with
+the same result:
 
-    changed                           is evaluated
-    a node, its state or its tasks    the node's tasks, and services that may need a task there
-    a service                         that service and all services with the same uid, on all nodes
-    a signing policy, a confinement   everything
+- If a node or its tasks change, it evaluates those tasks and the services that may need the node.
+- If a service changes, it evaluates that service and all services with the same uid.
+- If a signing policy or a confinement changes, it evaluates everything.
 
-When a service loses a task, the replacement normally goes to the suitable node with the least load.
-If the service has a placement preference, or shares its uid with another service, the choice also
-depends on the service's other tasks. The plan is then repeated with those tasks included.
+A replacement for a lost task normally goes to the suitable node with the least load. A placement
+preference or a shared uid makes the choice depend on the service's other tasks too. The plan is
+then repeated with those tasks included.
 
 The whole cluster is also evaluated every `FULL_PERIOD_S`, and in every plan while a record is
 damaged. Long computations yield to the event loop regularly.
@@ -131,10 +129,10 @@ class Planner:
         self._changed.everything = True
 
     def get_placed_generation(self, service_id: str) -> int | None:
-        """Return the generation of a service's record, once all of the service's tasks are placed.
+        """Return a service's generation if all its tasks are placed, or else None.
 
-        The generation is the record's write counter, so it identifies the settings for which
-        placement is complete. Returns None if placement is still incomplete.
+        The generation counts the writes to the service's record. It shows for which settings the
+        tasks were placed.
         """
         stored = self._view.services.get(service_id)
         if stored is None or service_id in self._pending_services or service_id in self._short:
@@ -143,11 +141,10 @@ class Planner:
         return stored.generation if is_judged and not self._awaits_node(stored.record) else None
 
     def _awaits_node(self, service: ServiceRecord) -> bool:
-        """Return whether a global service still lacks a task on a node that is out of contact.
+        """Return whether a global service is waiting for a node whose manager has just failed.
 
-        A global service runs on every suitable node. But a node gets no new tasks just after the
-        manager that it was connected to has failed. The wait is short: the node soon connects to
-        another manager, or else counts as down.
+        A global service needs a task on every suitable node, but this node cannot get a task now.
+        The wait is short: the node soon connects to another manager, or else counts as down.
         """
         if service.spec.replicas is not None:
             return False
@@ -256,11 +253,10 @@ class Planner:
     def _refresh_nodes(self, node_ids: set[str]) -> set[str]:
         """Update the cached records and states of the nodes in `node_ids`.
 
-        Other nodes may have changed state too, for example by timing out. They are added to
-        `node_ids` and updated as well.
+        Any other node whose state has changed, for example by a timeout, is added to `node_ids`.
 
-        Returns the ids of the services that had too few replicas, but may have enough now because a
-        node that was down has come back.
+        Returns the ids of the services that may have all their replicas again, because a node has
+        come back.
         """
         view, known = self._view, self._nodes.states
         judged = node_ids | self.node_states.counting()
@@ -298,9 +294,9 @@ class Planner:
         }
 
     def _plan_for(self, scope: _Changed) -> Plan:
-        """Prepare a `Plan` for the nodes and services in `scope`, and for any that they affect.
+        """Return a `Plan` that covers everything that the changes in `scope` can affect.
 
-        The plan only gets its input here. The calling code must run it.
+        The plan has not been run yet.
         """
         view, nodes = self._view, self._nodes
         groups = [view.tasks_of_service(ServiceId(service_id)) for service_id in scope.services]
@@ -342,13 +338,10 @@ class Planner:
         }
 
     def _remember_result(self, generations: Mapping[str, int | None], changes: Changes) -> None:
-        """Update the planner's notes on which services are fully placed, after a plan has run.
+        """Remember which services still wait for placement, and log each new reason for waiting.
 
-        `changes` is the plan's result. If a service cannot be placed for a new reason, that reason
-        is logged.
-
-        `generations` has an entry for each service that the plan evaluated on all nodes. It maps
-        the service's id to the write counter of its record, or to None if the service was removed.
+        `changes` is the result of the latest plan. `generations` maps each fully evaluated service
+        to the generation that the plan saw. None means that the service was removed.
         """
         self._pending_services = changes.pending_services()
         reasons = {str(skipped.service_id): skipped.reason for skipped in changes.skipped}
@@ -428,12 +421,10 @@ class _Services:
     def refresh(self, view: View, service_ids: Iterable[str]) -> set[str]:
         """Reload the services in `service_ids`, and return the ids of all services to plan again.
 
-        Two services with the same uid can keep each other off a node. If one changes, the other may
-        now fit there. So the result also includes every service that shared a uid with a reloaded
-        service.
+        Services with the same uid keep each other off a node. So the result includes those that
+        shared a uid with a reloaded service: a node may be free for them now.
 
-        During a rollout, some tasks may still run with their service's previous uid. A service is
-        also reloaded when such a uid comes into use or goes out of use.
+        A service is also reloaded if a rollout has changed which uids its tasks use.
         """
         earlier_uids = view.holds.earlier_uids()
         changed = {
@@ -456,10 +447,9 @@ class _Services:
         return any(len(self._by_uid[uid]) > 1 for uid in self._uids.get(service_id, ()))
 
     def with_same_uids(self, service_ids: Iterable[str]) -> set[str]:
-        """Return the ids in `service_ids`, plus those of all services that share a uid with them.
+        """Return `service_ids` together with all services that share a uid with them.
 
-        A service can have two uids during a rollout. So if A shares a uid with B, and B shares
-        another uid with C, then the result for A includes C.
+        The search is transitive, because a service can have two uids during a rollout.
         """
         related, seen = set(service_ids), set[int]()
         unread = list(related)

@@ -1,13 +1,11 @@
-"""The code that all duties share: a reconciliation loop, conditional writes, and clocks for delays.
+"""The code that all duties share: a reconciliation loop, conditional writes, and clocks.
 
-Every pass of the loop compares the stored state with the desired state. A missed change or a failed
-write is therefore repaired by the next pass.
+Every pass of the loop compares the stored state with the desired state. So the next pass repairs a
+missed change or a failed write.
 
-Delays are measured from wall-clock timestamps in records, so that another manager can take over. If
-a clock was ahead when it wrote a timestamp, and was corrected later, the delay would last too long.
-So a record with a future timestamp gets its own clock, which starts at that timestamp and advances
-with the monotonic clock. A delay is then never too short. At worst, the delay starts again when
-another manager takes over the duty.
+Delays are measured from wall-clock timestamps in records, so that another manager can take over. A
+timestamp from a clock that was ahead would make a delay too long. `RecordClocks` prevents that, and
+never makes a delay too short. At worst, the delay starts again when another manager takes over.
 """
 
 import asyncio
@@ -97,9 +95,9 @@ def changes_of(*kinds: Kind) -> Callable[[ViewChange], bool]:
 
 @dataclass(frozen=True, slots=True)
 class DutyHolder:
-    """The manager that has been elected to run the duties, as each duty sees it.
+    """Gives the duties what they need from the manager that was elected to run them.
 
-    It gives a duty the store, the clock, and the manager's identity for the audit log.
+    That includes the store, the clock, and the manager's identity for the audit log.
     """
 
     store: SealedStore
@@ -148,9 +146,8 @@ class RecordClocks:
     def now_s(self, record_id: str, newest_s: float | None) -> float:
         """Return the current Unix time, for comparison with the timestamps in a record.
 
-        `newest_s` is the record's newest timestamp. Normally it is in the past, and the result is
-        the wall-clock time. If it is in the future, the result is `newest_s` on the first call, and
-        advances at normal speed from there.
+        This is normally the wall-clock time. But if the record's newest timestamp (`newest_s`) is
+        in the future, the record gets its own clock, which starts at that timestamp.
         """
         calendar_s, monotonic_s = self.clock.now_s(), self.clock.monotonic_s()
         if newest_s is None or newest_s <= calendar_s:

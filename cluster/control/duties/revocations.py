@@ -1,4 +1,4 @@
-"""Calls hooks to revoke old secret versions that no running rotation is responsible for.
+"""Calls hooks to revoke old secret versions, unless a running rotation will do that.
 
 Each hook call is recorded before it is made, and is retried with the same operation id until it
 succeeds. `rules.rotations.revocations` decides when a revocation is due. Source:

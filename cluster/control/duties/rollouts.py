@@ -63,10 +63,9 @@ class RolloutDuty:
     commit: Commit
     is_due: bool = True
     open_targets: int = 0
-    """The number of tasks ("targets") in unfinished rollouts, as a measure of update cost.
+    """The number of tasks in unfinished rollouts, used to estimate the cost of writing them.
 
-    Only rollouts that are stored as a single record count, because each update rewrites all their
-    tasks.
+    A rollout that is split into several records is not counted, because it is cheap to update.
     """
     judging_s: float = 0.0
     """The seconds that the last evaluation of rollouts took.
@@ -216,10 +215,10 @@ class RolloutDuty:
         _log_state(stored.record, after)
 
     def _schedule_round(self, due_at: float | None, now_s: float) -> None:
-        """Make sure that the rollouts are checked again within `due_at - now_s` seconds.
+        """Make sure that the rollouts are checked again by the time `due_at`, unless it is None.
 
-        Does nothing if `due_at` is None. Both times must come from the same clock, because each
-        rollout can have its own (see `RecordClocks`).
+        `now_s` is the current time on the same clock as `due_at`. Each rollout can have its own
+        clock (see `RecordClocks`).
         """
         if due_at is not None:
             at_s = self.clock.monotonic_s() + due_at - now_s
