@@ -35,10 +35,10 @@ from strongroom.cluster.store.sealed_store import SealedStore
 
 @dataclass(frozen=True, slots=True)
 class UseCases:
-    """The objects that implement the operations requested by operators, agents and managers.
+    """The objects that implement the manager's API operations.
 
-    An operation class that depends only on the `requests` attribute is usually not listed here, but
-    instantiated in the module that defines its routes.
+    The list is not complete. Simple objects that need only `requests` are usually created next to
+    their routes.
     """
 
     manager_id: ManagerId

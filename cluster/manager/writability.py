@@ -1,14 +1,13 @@
 """Checks every few seconds whether this manager can write to the store.
 
-A read is not a sufficient check, because reads still work when the disk is full. A check therefore
-commits a small test write and waits until the view is up to date, just as every delivery of a
-secret does. Frequent writes would wear out flash storage such as an SD card. An idle manager
-therefore skips most test writes, as long as reads succeed, the disk has free space, and the
-previous check succeeded quickly.
+Reads still work on a full disk, so the check makes a small test write. It then waits for the view
+to catch up, as a delivery of a secret would.
 
-The manager's readiness reflects the latest result immediately. The manager gives up the duties only
-after several seconds of failure, so that a short delay does not move the duties to another manager.
-A slow test write gets more time while the storage engine has a leader.
+Frequent writes would wear out flash storage such as an SD card. A manager that is idle and shows no
+sign of trouble therefore skips most test writes.
+
+After a failed check, the manager immediately reports that it is not ready. It gives up the duties
+only after several seconds of failure, so that a brief delay does not move them.
 """
 
 import asyncio
@@ -33,15 +32,15 @@ log = structlog.get_logger(__name__)
 WRITE_TEST_S: Final = 3.0
 """The interval between checks that the store is writable.
 
-It is also the timeout of a check while the storage engine has no leader.
+If etcd has no leader, a check also gives up after this long.
 """
 IDLE_WRITE_S: Final = 120.0
 """The interval between test writes to the store while the manager is idle."""
 TESTS_PER_FILLER: Final = 2.4
-"""How many skipped test writes add one piece of padding ("filler") to the next write.
+"""The number of skipped test writes that one unit of padding ("filler") makes up for.
 
-Old ciphertext leaves etcd's log only when new entries push it out. The padding keeps the log
-growing even though an idle manager skips most test writes.
+An idle manager writes rarely, so it pads its writes. Otherwise old ciphertext would linger in
+etcd's log, because only new data push it out.
 """
 SLOW_TEST_S: Final = 15.0
 """The timeout of a test write to the store while the storage engine has a leader."""
@@ -77,9 +76,9 @@ class Writability:
     _key: bytes = field(init=False)
     _write_due_s: float = -math.inf
     _moment: int = 0
-    """The value of `store.moment()` at the last test write, used to detect idleness.
+    """The store's transaction counter, `store.moment()`, at the last test write.
 
-    That counter changes with every attempted transaction. If it is unchanged, the manager is idle.
+    If the counter has not changed since then, the manager is idle.
     """
     _left_out: int = 0
     """The number of test writes skipped since a test write was last sent to the store."""
@@ -167,11 +166,10 @@ class Writability:
         return ""
 
     def _take_filler(self) -> list[interface.Absent]:
-        """Return padding for the next test write, to make up for the skipped ones.
+        """Return padding that makes up for the test writes that an idle manager has skipped.
 
-        Old ciphertext stays in etcd's write-ahead log until newer entries push it out, so the log
-        must keep growing. The padding consists of dummy transaction conditions, which etcd writes
-        to the log but not to the database.
+        Old ciphertext stays in etcd's log until new data push it out, and the padding supplies such
+        data. It takes the form of dummy transaction conditions, which use no space in the database.
         """
         count, self._left_out = math.ceil(self._left_out / TESTS_PER_FILLER), 0
         return [interface.Absent(self._key.ljust(interface.MAX_KEY_BYTES, b"\0"))] * min(

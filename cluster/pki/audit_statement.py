@@ -1,12 +1,12 @@
 """Creates and verifies signed audit checkpoint files.
 
-A checkpoint identifies the last record of every audit chain at one revision. `strongroom audit
-verify` compares a checkpoint with the current chains.
+A checkpoint records where the audit log ended at one revision. `strongroom audit verify` compares
+it with the current log. Checking its signature needs only the public certificates of the cluster's
+control authorities.
 
-The file is a DSSE (Dead Simple Signing Envelope). The signature covers the exact payload bytes, so
-verification needs no re-encoding. The signature also covers the payload's type, so a signature that
-a manager makes for TLS cannot pass as a checkpoint. Verification needs only the public certificates
-of the cluster's control authorities. Source: DSSE 1.0.2 (secure-systems-lab), ADR 0011.
+The file is a DSSE (Dead Simple Signing Envelope), which signs the exact bytes of the payload
+together with a type name. A manager uses the same key for TLS. The type name prevents a TLS
+signature from passing as a checkpoint. Source: DSSE 1.0.2 (secure-systems-lab), ADR 0011.
 """
 
 from collections.abc import Iterable
@@ -99,11 +99,11 @@ def sign(statement: AuditStatement, key_pem: bytes, chain_pem: bytes, root_der: 
 
 
 def verify_statement(file: bytes, control: Iterable[bytes], trust_domain: str) -> AuditStatement:
-    """Verify that a manager of this cluster signed the checkpoint `file`, and return its content.
+    """Verify that a manager of this cluster signed a checkpoint, and return its content.
 
-    `control` contains the DER certificates of the trusted control authorities. CA certificates
-    inside the file are ignored. The signer's certificate only has to have been valid at the
-    checkpoint's time, because checkpoints are used long after certificates expire.
+    Only the CA certificates in `control` (DER) are trusted; those inside `file` are ignored. A
+    checkpoint outlives its signer's certificate, so that certificate is checked as of the signing
+    time.
 
     Raises InvalidRequest if the file is malformed, and PermissionDenied if verification fails.
     """

@@ -1,9 +1,8 @@
 """Reads CA files, and builds TLS client contexts that verify servers outside the cluster.
 
-Connections to LDAP servers, identity providers and the servers of hooks all use this module. As in
-curl, every certificate in a CA file is a trust anchor, even an intermediate CA whose root is
-missing. Host names and validity dates are always checked. Only certificates are extracted from a
-file, so any private key in the file is discarded. Source: RFC 7468, RFC 2315.
+Examples are LDAP servers, identity providers and hook endpoints. As in curl, every certificate in a
+CA file is trusted, even if it is not a root. Host names and validity dates are always checked. Any
+private key in the file is discarded. Source: RFC 7468, RFC 2315.
 """
 
 import codecs
@@ -87,10 +86,9 @@ def tls_context(authorities: str) -> ssl.SSLContext:
 def mark_trust_anchors(authorities: str) -> bytes:
     """Return the PEM certificates in `authorities` as a CA file for programs such as psql.
 
-    These programs use OpenSSL, which rejects an intermediate CA whose issuer is not in the file,
-    unless the CA has the PEM label TRUSTED CERTIFICATE. So the result starts with a labelled copy
-    of each such CA, followed by all of `authorities`. OpenSSL finds the copies first, and other TLS
-    libraries skip them.
+    OpenSSL normally rejects a CA whose issuer is missing from the file. The PEM label TRUSTED
+    CERTIFICATE overrides that, but other TLS libraries skip blocks with this label. Such a CA
+    therefore appears twice. The labelled copy comes first, because OpenSSL uses the first copy.
     """
     context = tls_context(authorities)
     try:

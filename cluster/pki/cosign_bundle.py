@@ -1,10 +1,11 @@
 """Verifies image signatures made by `cosign sign --key KEY --bundle FILE` (cosign 3 or later).
 
-The bundle file contains an in-toto statement in a signed DSSE envelope. `cosign attest` uses the
-same format and key for statements that do not approve an image, such as a report of a failed scan.
-Only the statement's predicate type distinguishes the two cases. Timestamps and transparency log
-entries in a bundle are ignored. Source: Sigstore's bundle format 0.3, DSSE 1.0.2, in-toto's
-Statement v1.
+A bundle contains a signed JSON statement about an image. Not every statement is an approval. For
+example, `cosign attest` can sign a report of a failed scan with the same key. This module therefore
+also checks the statement's type (its "predicate type").
+
+Timestamps and transparency log entries are ignored. Source: Sigstore's bundle format 0.3, DSSE
+1.0.2, in-toto's Statement v1.
 """
 
 import base64
@@ -79,7 +80,7 @@ class _Statement(msgspec.Struct, frozen=True, rename="camel"):
 def verify_cosign_bundle(
     document: bytes, keys: Iterable[SigningKey]
 ) -> tuple[SigningKey, list[str]]:
-    """Verify a cosign bundle; return which of `keys` signed it, and its image digests.
+    """Verify a cosign bundle, and return `(key that signed it, signed image digests)`.
 
     Raises MalformedSignature if the bundle is invalid, and ForeignSignature if none of `keys`
     signed it.

@@ -1,20 +1,18 @@
 """Generates private keys, and creates and verifies certificate signing requests (CSRs).
 
-A private key should never leave the machine that uses it. To get a certificate, the machine sends a
-CSR, which contains the public key and is signed with the private key. The issuer uses only the
-public key, and ignores the CSR's names, extensions and attributes. Before storing the new
-certificate, the machine checks that the certificate matches its key and was issued by its cluster.
+A private key should never leave its machine, so the machine requests a certificate with a CSR. The
+issuer uses only the CSR's public key, and ignores any requested names or extensions. The machine
+checks the new certificate before storing it.
 
-A node that was switched off for a long time has an expired certificate, which TLS no longer
-accepts. To *return* to the cluster, the node sends the expired certificate in the body of an HTTP
-request, with a new CSR signed by the old key. Do not trust that certificate until
-`OldLeaf.signed_by` has verified it. The calling code decides which nodes may return. Source: RFC
-2986, ADR 0007.
+A node's certificate can expire while the node is switched off. TLS then rejects the certificate. To
+*return* to the cluster, the node sends it in a request body instead, together with a new CSR. The
+node signs that CSR with its old key. Do not trust the old certificate until `OldLeaf.signed_by` has
+verified it. The calling code decides which nodes may return. Source: RFC 2986, ADR 0007.
 
-`rsa_key` and `ed25519_key` generate keys that users store as secrets. The cluster itself does not
-use those keys. RSA keys have 2048 to 4096 bits and exponent 65537 (FIPS 186-5, A.1.1). Ed25519 keys
-follow RFC 8032. Both types are encoded as PKCS#8 (RFC 5958) in PEM (RFC 7468), without a passphrase
-because the store encrypts them.
+`rsa_key` and `ed25519_key` only generate keys for users to store as secrets. These keys have no
+passphrase, because the store encrypts them. They are encoded as PKCS#8 (RFC 5958) in PEM (RFC
+7468). RSA keys have 2048 to 4096 bits and exponent 65537 (FIPS 186-5, A.1.1). Ed25519 keys follow
+RFC 8032.
 """
 
 import hashlib
@@ -147,11 +145,10 @@ def sign_return_request(old_key: ec.EllipticCurvePrivateKey, csr_der: bytes) -> 
 def verify_return_request(
     old_public_key: ec.EllipticCurvePublicKey, csr_der: bytes, signature: bytes
 ) -> None:
-    """Verify the request of a node that returns to the cluster with an expired certificate.
+    """Verify that a returning node signed its new CSR with its expired certificate's key.
 
-    `old_public_key` comes from the expired certificate. Raises PermissionDenied unless `signature`
-    is that key's signature of `csr_der`. The signed bytes start with a fixed prefix, so a signature
-    made for another purpose, such as a TLS handshake, is not accepted.
+    Raises PermissionDenied if `signature` is invalid. A fixed prefix is signed together with the
+    CSR, so that a signature from a TLS handshake cannot be reused here.
     """
     try:
         old_public_key.verify(signature, _RETURN_DOMAIN + csr_der, ec.ECDSA(hashes.SHA256()))
@@ -223,11 +220,11 @@ class ReceivedLeaf:
 def check_received(
     chain_der: Sequence[bytes], key_pem: bytes, control_der: Iterable[bytes]
 ) -> ReceivedLeaf:
-    """Verify a new certificate from a manager, and return its identity and validity period.
+    """Verify a newly received certificate, and return its identity and validity period.
 
-    The certificate is the first item of `chain_der`. It must match the private key in `key_pem`,
-    and its issuer must be among the control authorities in `control_der`. Raises PermissionDenied
-    otherwise, or MalformedMessage if the certificate cannot be parsed.
+    The certificate is `chain_der[0]`. It must match the private key in `key_pem`, and be signed by
+    a CA in `control_der`. A failed check raises PermissionDenied. An unreadable certificate raises
+    MalformedMessage.
     """
     try:
         leaf = x509.load_der_x509_certificate(chain_der[0])

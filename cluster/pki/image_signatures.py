@@ -42,11 +42,13 @@ def check_document(content: bytes) -> None:
 
 
 def verify_signature(document: str | bytes, keys: Iterable[SigningKey]) -> VerifiedSignature:
-    """Verify the image signature `document`, and return its signing key and signed digests.
+    """Verify an image signature file, and return which key signed which images.
 
-    `document` is a cosign bundle, or a list of image digests followed by an SSH signature. Raises
-    MalformedSignature if the document is invalid or was modified, and ForeignSignature if none of
-    `keys` signed it.
+    Two formats are accepted: a cosign bundle, and an SSH-signed list of image digests. A file can
+    cover at most `MAX_DIGESTS` images.
+
+    Raises MalformedSignature if the file is invalid. Raises ForeignSignature if none of `keys`
+    signed it.
     """
     content = document.encode(errors="replace") if isinstance(document, str) else document
     check_document(content)

@@ -1,24 +1,21 @@
 """Encrypts secret values for the receiving agent, as a second layer inside TLS.
 
-TLS protects a value only in transit. Without this layer, the plaintext would sit in buffers and
-queues at both ends until the agent writes the value's file. A manager therefore encrypts each value
-for a public key from the agent's `Hello` message, and the agent decrypts the value only when
-writing the file.
+With TLS alone, the plaintext would sit in buffers and queues at both ends. With this layer, a value
+stays encrypted until the agent writes its file:
 
-    manager   Recipient.choose(keys in the Hello).seal(values)   gives a Values message
-    agent     staged(message)                                    gives the still encrypted values
-              NodeKeys.opening()                                 decrypts those values
+1. The agent sends its public keys in its `Hello` message.
+2. The manager picks a key (`Recipient.choose`), and encrypts the values (`Recipient.seal`).
+3. The agent sets them aside (`staged`), and decrypts each when needed (`NodeKeys.opening`).
 
-The values in each message are encrypted with AES-256-GCM under a new random *message key*. The
-message key is encrypted with the agent's public key (HPKE). The node id and session id are
-authenticated together with the message key, and the secret id and version number together with each
-value. A captured message therefore cannot be decrypted by another node, replayed in another
-session, or passed off as another version.
+Each message has a new random *message key*, which encrypts the values (AES-256-GCM). The agent's
+public key encrypts the message key (HPKE). The ciphertext is bound to one node, session, secret and
+version, so it cannot be replayed for another.
 
-The agent creates the key pairs at its start and keeps them in memory only, so recorded messages
-cannot be opened after the process ends. HPKE (base mode) does not authenticate the sender; the
-session's mutual TLS does. Never store or log a key. Sources: RFC 9180, draft-ietf-hpke-pq
-(ML-KEM-768 with X25519), NIST SP 800-38D, ADR 0012.
+The agent creates its key pairs at startup and holds them only in memory. Recorded messages are
+therefore useless once it exits. Never store or log a key. HPKE (base mode) does not authenticate
+the sender; the session's mutual TLS does.
+
+Sources: RFC 9180, draft-ietf-hpke-pq (ML-KEM-768 with X25519), NIST SP 800-38D, ADR 0012.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -40,10 +37,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 from strongroom.cluster.protocol.wire import EnvelopeKey, Value, Values, VersionKey
 
 ISSUE: Final = "issue"
-"""The session id to use when a node fetches values with `POST /v1/issue`.
+"""The placeholder session id for values that a node fetches with `POST /v1/issue`.
 
-Encryption always needs a session id, but this HTTP request belongs to no session. It has no `Hello`
-message either, so it carries its own single-use public keys.
+Encryption needs a session id, but this request belongs to no session. Each such request carries its
+own single-use public keys.
 """
 _LABEL: Final = "strongroom node envelope 1"
 _KEY_SIZE: Final = 32
@@ -91,10 +88,10 @@ class SealedValue:
 
 
 def staged(message: Values, suite: str, session_id: str) -> dict[VersionKey, SealedValue]:
-    """Split `message` into values that the agent can set aside (stage) and decrypt later.
+    """Split `message` into its encrypted values, keyed by secret id and version.
 
-    The result is indexed by secret id and version. `suite` names the `EnvelopeSuite` that the
-    manager used, and `session_id` identifies the session in which the message arrived.
+    The agent sets the values aside (stages them) and decrypts them later. For that purpose, each
+    value records the cipher suite and the session id.
     """
     return {
         VersionKey(value.secret_id, value.version): SealedValue(

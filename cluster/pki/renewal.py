@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 EARLIEST, LATEST = 0.5, 0.8
 """The earliest and latest time to renew a certificate, as fractions of its lifetime.
 
-Renewing late keeps renewals rare. The rest of the lifetime is a margin for a cluster outage.
+Renewing earlier would mean more renewals. Renewing later would risk expiry during an outage.
 """
 
 RETURN_GRACE = timedelta(days=7)
@@ -32,9 +32,9 @@ def return_deadline(
 ) -> datetime:
     """Return the deadline for a node to come back and renew its expired certificate.
 
-    The deadline is normally `expired_at + grace`. If the certificate expired during a cluster
-    outage, the grace period starts at the end of the outage instead. `outages` has the (start, end)
-    of each outage. An outage is recorded when a manager is unlocked.
+    The grace period normally starts when the certificate expires. If the cluster was down at that
+    time, it starts when the outage ended. `outages` holds the `(start, end)` pairs that managers
+    record when they are unlocked.
     """
     ends = [end for start, end in outages if start <= expired_at <= end]
     return max([expired_at, *ends]) + grace
@@ -48,8 +48,9 @@ def may_return(
 ) -> bool:
     """Return whether a node with an expired certificate has come back in time to renew it.
 
-    This compares `now` with `return_deadline`, which explains the other parameters. The calling
-    code must also check that the node is active, and that the certificate is one of the node's two
-    most recent certificates.
+    `outage_windows` lists when the cluster was down, which can delay the start of the grace period.
+
+    Only the time is checked. The caller must check that the node is active, and that the
+    certificate is one of its latest two.
     """
     return now <= return_deadline(expired_at, outage_windows, grace)
