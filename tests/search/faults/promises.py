@@ -35,8 +35,8 @@ def record_faults(
 ) -> Iterator[str]:
     """Replay the store's history in `events`, and yield a message for each broken guarantee.
 
-    `timeline` says which files each task should have had. `refused` lists the (secret name,
-    version) pairs that the test wrote in order to fail a health check.
+    `timeline` says which files each task should have had. `refused` lists the versions that are
+    meant to fail their health check, as (secret name, version).
     """
     records = Records()
     for revision, _, changes in events:
@@ -135,11 +135,10 @@ def is_paused_by_exposure(rollout: Body) -> bool:
 
 
 def _check_exposed_rollback(change: Change, secret: Body) -> Iterator[str]:
-    """Check that a failed rollout of `secret` never goes back to a stolen version by itself.
+    """Check that a failed rollout never rolls `secret` back to an exposed version by itself.
 
-    A failed rollout can roll back automatically. It must pause instead if the old version is
-    exposed, meaning that an evicted node had it. Yield a message if the rollout rolls back to an
-    exposed version, or pauses because of an exposure that does not exist.
+    A version is exposed if an evicted node had it. The rollout must then pause instead. It must not
+    pause for this reason if the version is safe. Yields a message for either mistake.
     """
     body, number = change.body, change.body["before_version"]
     if is_paused_by_exposure(body) and not _is_exposed(secret, number):
@@ -212,14 +211,13 @@ _JUDGES: Final[Mapping[str, Judge]] = {
 def manifest_faults(
     messages: Sequence[Mapping[str, Any]], node_id: str, timeline: Timeline, last: int
 ) -> Iterator[str]:
-    """Check that a node was sent exactly the files that the store assigned to it.
+    """Yield a message wherever a node was sent different files than the store assigned.
 
-    `messages` is the log of the node `node_id`. Each manifest in it is compared with `timeline` at
-    the manifest's revision, and each difference is yielded. `timeline` ends at revision `last`, so
-    later manifests are skipped.
+    `messages` are the messages that the node received. `timeline` has the expected files up to
+    revision `last`. Later messages are skipped.
 
-    A manager cannot send a file before its receipt is stored. A service therefore keeps its old
-    files in a delta until all its new files have receipts
+    There is one exception, because a file cannot be sent before its receipt is stored. In a delta,
+    a service keeps its old files until all its new files have receipts
     (docs/design/internals.md#order-of-deliveries).
     """
     before: set[tuple[str, str, int]] = set()
@@ -249,10 +247,10 @@ def manifest_faults(
 def exposure_faults(
     store: Mapping[str, Any], receipts: Iterable[tuple[str, int, str]]
 ) -> Iterator[str]:
-    """Check that every secret version that an evicted node received is marked as exposed.
+    """Yield a message for each version that should be marked as exposed, but is not.
 
-    Yield a message for each unmarked version, unless it is retired. `store` is a dump of the store,
-    and `receipts` lists the deliveries as (secret id, version, node id).
+    A version needs the mark if an evicted node received it, unless the version is retired. `store`
+    is a dump of the store. `receipts` lists the deliveries as (secret id, version, node id).
     """
     unmarked = {(secret_id, version) for secret_id, version in store["unmarked"]}
     for secret_id, version, node_id in receipts:

@@ -22,8 +22,8 @@ AFTER_STEP_S: Final = (0.0, 0.8)
 def lose_managers(cluster: FaultCluster, replaced: int) -> None:
     """Kill all managers, and delete their data.
 
-    `replaced` is the number of managers to reuse for the restored cluster. The other managers are
-    removed from `cluster`.
+    `replaced` says how many managers the restored cluster will have. That many stay in `cluster`,
+    stopped and empty.
     """
     for manager in cluster.fault_managers():
         manager.wanted = False
@@ -41,9 +41,10 @@ def lose_managers(cluster: FaultCluster, replaced: int) -> None:
 def restore(nemesis: Nemesis, admin: AdminShell, backup: Backup) -> list[str]:
     """Restore `backup` on the first manager, and make the other managers join it.
 
-    The test kills the manager during the first few attempts. A restore must be atomic: after each
-    kill, the manager must be either empty or fully restored. Returns a description of each
-    attempt's outcome.
+    To check that a restore is atomic, the test kills the manager during the first attempts. After
+    each kill, the manager must be either empty or fully restored.
+
+    Returns a description of each attempt's outcome.
     """
     cluster = nemesis.cluster
     first, *others = cluster.fault_managers()

@@ -1,10 +1,10 @@
-"""Two seeded random clients: one tests staged rollouts, the other tests rotation hooks.
+"""Two test clients that rotate secrets at random: one tests rollouts, the other hooks.
 
 The first client rotates the secret `GATED`, whose rollouts must pass a health check. Some values
 fail that check on purpose, and their rollouts must roll back.
 
-The second client has the cluster rotate the secret `HOOKED` through a hook. It also requests the
-value as a node would. The test later checks that the third party accepted each value received.
+The second client tells the cluster to rotate the secret `HOOKED` through a hook. It also poses as a
+node to fetch that secret. The third party must accept every value that the client fetches.
 """
 
 import threading
@@ -28,9 +28,9 @@ HOOKED_SERVICE: Final = "y0"
 """The service that uses the secret `HOOKED`; it also gets a certificate."""
 FIRST_CREDENTIAL: Final = b"the first credential"
 REFUSED: Final = "-no"
-"""A marker in a value of the secret `GATED` that makes the health check refuse the value.
+"""The text that marks a value of the secret `GATED` as unhealthy.
 
-The check accepts only the secret's name, a hyphen, and hexadecimal digits.
+The health check expects hexadecimal digits after the hyphen, so it rejects this text.
 """
 EVERY_S: Final = 60.0
 OVERLAP_S: Final = 5.0
@@ -222,9 +222,11 @@ class Rotations:
     def come_to_rest(self) -> list[str]:
         """Bring all rollouts to an end after the test; return a message for each that is stuck.
 
-        Paused rollouts are resumed. A rollout cannot end if its new version is unhealthy and its
-        old version is exposed. As an operator would, this method then rotates the secret to a
-        healthy value. `promises.py` checks that the old version really was exposed.
+        Paused rollouts are resumed. But a failed rollout stays paused if rolling back would deliver
+        an exposed version. This method then rotates the secret to a healthy value, as an operator
+        would.
+
+        `promises.py` checks that the version really was exposed.
         """
         cluster = self.workload.cluster
         cluster.ok("DELETE", f"/v1/secrets/{HOOKED}/schedule")

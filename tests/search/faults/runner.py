@@ -30,17 +30,18 @@ from tests.search.faults.workload import Workload
 PAUSE_S = (0.5, 3.0)
 """The shortest and longest pause between two faults."""
 RESOLVE_EVERY_S = 180.0
-"""How often the test resends its writes of unknown outcome, to learn whether they succeeded.
+"""How often the test resends writes whose outcome is unknown.
 
-A manager recognises a resent write by its request id, but only for ten minutes. This interval must
-therefore be shorter than that.
+The interval must be below ten minutes. After that time, the managers forget a write's request id,
+and would treat the write as new.
 """
 LEAST_FAULTS = 6
 """The minimum number of faults; on a slow machine, the run continues until it has that many."""
 OVERTIME_S = 900.0
-"""How long a run may continue after `--minutes` has elapsed, before it fails.
+"""The extra time that a run gets after `--minutes` has elapsed.
 
-A run goes into overtime if an admin task, such as a backup, has not yet succeeded once.
+Each admin job, such as a backup, must succeed at least once. The run fails if this extra time is
+not enough for that.
 """
 SPARE_MANAGERS = 2
 SPARE_AGENTS = 3

@@ -88,9 +88,10 @@ class Sidecars:
         return broken
 
     def watched(self) -> list[Watched]:
-        """Parse the log of the `watcher` process, and return one item for each etcd watch.
+        """Return the changes that each etcd watch received, according to the watcher's log.
 
-        If a watch missed revisions because etcd compacted them, a new item starts after the gap.
+        A watch can miss revisions that etcd has compacted. The part after such a gap is returned as
+        a separate watch.
         """
         found: dict[tuple[str, int], Watched] = {}
         for line in self.watch_log.read_text().splitlines():
@@ -144,8 +145,8 @@ def _run(module: str, words: Sequence[str], cluster: FaultCluster) -> bytes:
 def read_store(cluster: FaultCluster, manager: FaultManager, at: int = 0) -> dict[str, Any]:
     """Return a dump of the store of `manager`, made by running `store_reader`.
 
-    The dump includes a digest of every etcd value, for comparing managers. `at` is the revision at
-    which these digests are taken; 0 means now.
+    So that managers can be compared, the dump includes a digest of every etcd value at revision
+    `at`. If `at` is 0, the current revision is used.
     """
     words = [str(manager.engine_socket), str(manager.seal_file), str(at)]
     parsed: dict[str, Any] = json.loads(_run("tests.search.faults.store_reader", words, cluster))

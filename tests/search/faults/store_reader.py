@@ -36,9 +36,10 @@ PATIENCE_S: Final = 180.0
 
 
 async def read_store(socket: Path, seal_file: Path, unlock_key: str, at: int) -> dict[str, Any]:
-    """Decrypt the store in the etcd at `socket`, and return its contents and inconsistencies.
+    """Decrypt a manager's store, and return a summary that includes any inconsistencies.
 
-    The result also has a digest of every etcd value at revision `at`, where 0 means now.
+    `socket` belongs to the manager's etcd. The summary also has a digest of every etcd value at
+    revision `at`. If `at` is 0, the current revision is used.
     """
     key = UnlockKey.parse(SecretBytes(unlock_key.encode()))
     contents, _ = open_seal_file(seal_file, key)

@@ -153,7 +153,8 @@ def test_the_smallest_failing_history_is_short() -> None:
 def explained(operations: Sequence[Operation]) -> bool:
     """Decide by brute force whether `operations` are linearizable.
 
-    Every order is tried, with and without each operation whose outcome is unknown.
+    Every order is tried. An operation with an unknown outcome might never have happened, so orders
+    without it are tried too.
     """
     known = [operation for operation in operations if operation.outcome != "unknown"]
     unknown = [operation for operation in operations if operation.outcome == "unknown"]

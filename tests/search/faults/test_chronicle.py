@@ -74,10 +74,9 @@ def test_epochs_that_a_new_root_key_destroyed_are_found_again() -> None:
 
 
 def test_what_is_done_under_the_duty_is_told_with_its_holder() -> None:
-    """The decrypted history names the manager that holds the duties, and what it did for them.
+    """The decrypted history shows who was elected for the duties, and who performed them.
 
-    The test covers a special case: an audit chain is created in the same revision as its first
-    record.
+    This must work even if an audit chain and its first record are created in the same revision.
     """
     entropy = SeededEntropy(2)
     keyring = new_keyring(entropy)
@@ -138,7 +137,7 @@ def test_every_field_of_a_record_becomes_plain() -> None:
 def test_a_second_fault_is_of_another_sort() -> None:
     """Simultaneous faults differ in category, so that healing one cannot heal the other.
 
-    A fault that waits for the cluster to respond is never combined with a second fault.
+    Some faults need the cluster to respond. Those are never combined with a second fault.
     """
     nemesis = Nemesis.__new__(Nemesis)
     nemesis.random = random.Random(1)

@@ -29,9 +29,10 @@ class Set:
         self.generations.publish([file], b"", os.getgid(), 0o750)
 
     def read_while(self, *changes: Callable[[], None]) -> Callable[[], bytes]:
-        """Return a function that reads the secret file, but is disturbed by a concurrent change.
+        """Return a function that reads the secret file while the file is being changed.
 
-        The function opens the file, calls the next function in `changes`, and only then reads.
+        `changes` are functions that change the file. Each read calls the next of them, between
+        opening the file and reading it.
         """
         waiting = iter(changes)
 

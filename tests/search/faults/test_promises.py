@@ -221,8 +221,8 @@ def test_two_rotations_of_one_secret_are_found() -> None:
 def sent(revision: int, *versions: int) -> list[str]:
     """Pretend that node n2 was sent `versions` of a secret, and return the violations found.
 
-    The message is a snapshot at `revision`. It is checked against a fixed history, in which version
-    2 is rolled out and n2 is not a canary.
+    The versions arrive in a snapshot at `revision`. The store's history is always the same: version
+    2 is rolled out, and n2 is not a canary.
     """
     retired = secret(version(1, "retired", 1), version(2, "primary"))
     every = [*BEGUN, HELD, at(7, "rollout", "r", rollout("finished", finished_at=1.0))]

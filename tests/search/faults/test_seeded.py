@@ -17,7 +17,8 @@ FAULTS = {
 }  # fmt: skip
 """The faults to inject.
 
-There must be no more than `runner.LEAST_FAULTS`, so that even a slow run injects every fault.
+A slow run may stop after `runner.LEAST_FAULTS` faults. This set must not be larger, or some of its
+faults would never be injected.
 """
 TASKS = {"backup", "rotate-record-key", "rotate-root-key"}
 

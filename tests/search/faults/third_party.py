@@ -1,11 +1,13 @@
 """A fake third party, and the hook that changes its credentials.
 
-The third party consists of a file of accepted credentials and a log of hook calls. Initially it
-accepts only the credential that the first rotation replaces.
+The third party is just two files: the accepted credentials, and a log of hook calls. At first, it
+accepts only the secret's current value.
 
 The hook is a standalone program that imports nothing from this project. Repeating a call with the
-same operation id has no further effect. To simulate errors, the hook always refuses certain
-operations, and sometimes reports failure for a first attempt that took effect.
+same operation id has no further effect.
+
+The hook simulates two kinds of error. Some operations fail on every attempt. Others take effect,
+but report a failure the first time.
 """
 
 import hashlib
@@ -133,12 +135,12 @@ def party_faults(
 ) -> Iterator[str]:
     """Check that the cluster only handed out credentials that the third party accepted.
 
-    Yield a message for each breach of these rules:
+    Yields a message for each breach of these rules:
 
-    - The hook prepares a version before that version becomes primary. `pushed` lists the new
-      primary versions as (version, time first seen).
-    - A credential that a node receives is valid at some moment during the node's request. `issued`
-      lists these credentials.
+    - The hook must prepare a version before it becomes primary. `pushed` lists each new primary
+      version, with the time when it was first seen.
+    - Each credential in `issued` must be valid at some moment while the node was requesting it.
+      Requests before the first hook call are not checked.
     """
     for version, at in pushed:
         ready = (

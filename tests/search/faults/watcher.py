@@ -2,13 +2,14 @@
 
 It runs as a separate process: `python -m tests.search.faults.watcher OUTPUT SEALED NAME=SOCKET ...`
 
-Each line of the file OUTPUT is [time, name, segment, revision, [[key, digest], ...]]. The number
-`segment` increases whenever a watch misses revisions because etcd has compacted them. The file
-SEALED has one line per revision, with the encrypted values:
-[time, revision, [[key, base64 or null], ...]].
+Each line of OUTPUT is `[time, name, segment, revision, [[key, digest], ...]]`. A watch that falls
+behind can miss revisions that etcd has compacted. `segment` increases after each such gap.
 
-The store's records and the election for the duties are logged. Request ids, the keys that show
-which managers are alive, and the election for membership changes are not logged.
+SEALED gets the encrypted values, one line per revision: `[time, revision, [[key, base64 or null],
+...]]`.
+
+The logs cover the store's records and the election for the duties. They leave out other
+bookkeeping, such as request ids.
 """
 
 import asyncio

@@ -27,7 +27,7 @@ CHURN_SERVICES: Final = ("w0", "w1")
 EVERYWHERE: Final = "g0"
 """The name of a service that runs on all nodes except drained nodes."""
 BOTH: Final = "s0"
-"""The secret that the service `EVERYWHERE` gets in both its primary and its previous version."""
+"""The secret of which the service `EVERYWHERE` gets two versions: primary and previous."""
 LASTING: Final = "k0"
 """The name of a service whose files must never disappear, because its node is never drained."""
 LEASED: Final = "d0"
@@ -115,10 +115,10 @@ class Workload:
             user.create_service(service)
 
     def start(self) -> None:
-        """Start the client threads, plus a read-only thread that requests secrets as a node does.
+        """Start the client threads, and one extra thread that only fetches secrets as a node.
 
-        The read-only thread can catch an isolated manager serving stale data. An ordinary client
-        rarely can, because it gets stuck as soon as it tries to write to that manager.
+        The extra thread looks for stale data from a manager that is cut off. Ordinary clients
+        rarely read from such a manager, because their first write to it hangs.
         """
         plans = [(f"client{number}", Actions.act, PAUSE_S) for number in range(self.clients)]
         for plan in (*plans, ("issuer", Actions.issue_any, ISSUER_PAUSE_S)):
@@ -135,8 +135,9 @@ class Workload:
     def resolve(self, quiet_s: float) -> None:
         """Resend each write whose outcome is unknown, to find out whether it took effect.
 
-        A write is resent only if its last attempt is more than `quiet_s` seconds old. This must be
-        long enough for that attempt to have ended. Call this only while no fault is active.
+        Call this only while no fault is active. Writes sent within the last `quiet_s` seconds are
+        skipped, because they might still be in progress. So `quiet_s` must exceed the longest time
+        that a write can take.
         """
         client = self.client("settler", gives_up=0)
         until = time.monotonic() + RESOLVING_S
@@ -312,7 +313,7 @@ class Actions:
         self.issue(self.client.random.choice((*FIXED_SERVICES, EVERYWHERE, EVERYWHERE)))
 
     def issue(self, service: str) -> None:
-        """Request one of the secrets of `service` with the certificate of a random node.
+        """Pose as a random node, and request one of the secrets of `service`.
 
         The node does not necessarily run `service`.
         """

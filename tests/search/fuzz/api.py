@@ -1,8 +1,11 @@
 """Fuzzes a real manager's API with schemathesis: `python -m tests.search.fuzz.api --examples 40`.
 
-Requests are generated from the OpenAPI document of port 7443, using the names of existing objects,
-and are sent as an admin. The exit code is 1 if a response is a server error or violates its schema.
-It is also 1 if an error message quotes the request's query or body.
+The requests are generated from the OpenAPI document of the main API (port 7443). They are sent as
+an admin, and some name existing objects. The exit code is 1 in any of these cases:
+
+- A response is a server error.
+- A response violates its schema.
+- An error message quotes the request's query or body.
 """
 
 import argparse
@@ -51,9 +54,9 @@ def describe_api() -> dict[str, Any]:
 
 
 def texts(value: object) -> Iterator[str]:
-    """Yield the strings nested in the JSON `value` that have at least `SHORTEST` characters.
+    """Yield the strings in `value`, a JSON request, that an error response must not quote.
 
-    The test searches error responses for these strings, to detect a quoted request.
+    Strings shorter than `SHORTEST` are left out, because they could match by chance.
     """
     if isinstance(value, dict):
         for key, inner in value.items():
@@ -78,8 +81,7 @@ class Judge:
         self._described = json.dumps(described)
         """The API's OpenAPI document as JSON text.
 
-        An error may repeat a string from the request if that string also occurs in this public
-        document.
+        Its strings are public, so an error message is allowed to quote them.
         """
         assert running.operator is not None
         self._context = running.operator.context()
