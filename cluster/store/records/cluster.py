@@ -4,9 +4,10 @@ A key rotation takes several steps, and the manager that started it may stop hal
 step is stored in these records, and any manager can continue the rotation.
 
 An *incarnation* is one unbroken history of the store. A restore, a migration or a quorum recovery
-starts a new incarnation. After a restore, keys and settings that give access are disabled (they
-*wait*) until an operator admits them, because they may have been removed since the backup.
-docs/design/keys.md explains each key.
+starts a new incarnation.
+
+A backup can contain access that was removed later. So a restore disables keys and settings that
+give access. They *wait* until an operator admits them. docs/design/keys.md explains each key.
 """
 
 from enum import StrEnum
@@ -63,10 +64,9 @@ class RootKeyRotation(msgspec.Struct, frozen=True, kw_only=True):
     key_id: str = ""
     """The id of the new root key; empty until a manager has made it."""
     epoch: int = 0
-    """The epoch (serial number) of the key that this rotation added to the keyring.
+    """The number of the first keyring key that the old root key cannot decrypt.
 
-    All records are re-encrypted with that key, and only the new root key gives access to it. The
-    field is 0 during the `SHARE` step, when the key does not exist yet.
+    The rotation adds this key, and re-encrypts all records with it. Until then, the field is 0.
     """
 
 
@@ -90,11 +90,11 @@ class FormerAuthorities(msgspec.Struct, frozen=True, kw_only=True):
     """The certificates of the replaced control authorities, without their private keys."""
     root_key_ids: tuple[str, ...]
     index_key: SecretBytes
-    """The old key for digests of secret values; empty if no stored digest still needs it.
+    """The HMAC key that the restore replaced, if it is still needed; otherwise empty.
 
-    When a value is exposed, the cluster stores a keyed digest of it, to notice if someone uses the
-    value again. The restore replaces the key and recomputes these digests. But it cannot recompute
-    the digest of a value that no longer exists. So values are checked with the old key too.
+    The cluster stores an HMAC of each exposed value, to notice if someone reuses the value. The
+    restore recomputes these HMACs with the new key. That is impossible for a destroyed value, so
+    only the old key can recognise such a value.
     """
 
 
@@ -127,16 +127,16 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     first_service_id: int = FIRST
     last_service_id: int = LAST
     first_version: int = 1
-    """The minimum number for the next version of any secret that is rotated.
+    """The lowest number that a rotation may give to a new version of any secret.
 
-    A restore raises it. For example, the backup may end at version 4 while a node already has
-    version 5. The next rotation must not create a different version 5.
+    A restore raises it, so that lost version numbers are not reused. For example, a node might have
+    version 5 although the backup ends at version 4.
     """
     unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     """The cluster's unlock keys.
 
-    In an upgraded cluster, the tuple is empty until `strongroom upgrade finish` has run and a
-    manager has recorded its own unlock key.
+    Old releases did not store this list, so it starts empty in an upgraded cluster. After
+    `strongroom upgrade finish`, a manager adds its own unlock key.
     """
     previous_incarnation: str = ""
     """The store's incarnation before the last restore, migration or quorum recovery.
@@ -147,10 +147,10 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     root_key_at: float = 0.0
     """When the last rotation of the root key ended."""
     root_key_since: int = 0
-    """The revision at which the last root key rotation finished re-encrypting the records.
+    """A revision from which on the current root key is enough to read the store.
 
-    Reading the store at an earlier revision may need the old root key. The field is 0 if this
-    incarnation has had no such rotation.
+    Earlier revisions may need the previous root key. The field is 0 if the root key has not been
+    rotated in this incarnation.
     """
     backed_up_keys: dict[str, str] = msgspec.field(default_factory=dict)
     """Records which keys the cluster had at its last backup: one digest per type of key.
@@ -158,10 +158,10 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     If the keys have changed since then, a new backup is due (see `cluster.backup.due`).
     """
     root_key_fresh: bool = False
-    """True if no key, operator or manager was removed since the last root key rotation began.
+    """Whether nobody has lost access since the last root key rotation began.
 
-    Someone who was removed may still know the root key of that time. False if there has been no
-    rotation. Added in store format 3.
+    Starting a rotation sets the field. Removing a key, an operator or a manager clears it, because
+    whoever lost access might know the root key. Added in store format 3.
     """
     waiting_unlock_keys: tuple[UnlockKeyEntry, ...] = ()
     """The unlock keys that are disabled after a restore, until an operator admits them.
@@ -170,10 +170,10 @@ class ClusterRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """
     former_authorities: tuple[FormerAuthorities, ...] = ()
     longer_certificates_end_at: float = 0.0
-    """When all service certificates issued before `service_ttl_s` was reduced will have expired.
+    """When the last service certificate with an earlier, longer lifetime expires.
 
-    Reducing that lifetime affects only new certificates. Existing certificates keep their longer
-    lifetime. Added in store format 6.
+    This is set when `service_ttl_s` is reduced, because existing certificates are not shortened.
+    Added in store format 6.
     """
 
     @property
@@ -202,8 +202,8 @@ class AuthorityStep(StrEnum):
 class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """A certificate authority with its private key.
 
-    The id is `<role>-<serial>`, with the serial number of this CA's certificate or of its root CA's
-    certificate.
+    The id is `<role>-<serial>`. The serial number comes from the CA's own certificate in some
+    records, and from the root certificate in others.
     """
 
     kind = Kind.AUTHORITY
@@ -215,10 +215,10 @@ class AuthorityRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     active: bool = True
     """Whether this CA signs new certificates. An inactive CA is still trusted."""
     anchor: bytes = b""
-    """The self-signed certificate that services trust; set only for a workload authority.
+    """A self-signed certificate for the workload authority; empty for other authorities.
 
-    The certificate has this authority's name and key. If services trusted the root CA instead, they
-    would also accept certificates of the control authority.
+    Services trust this certificate instead of the root CA. Trusting the root would make them accept
+    the control authority's certificates too.
     """
     step: AuthorityStep = AuthorityStep.NONE
     """The current step of the CA rotation in which this authority replaces its predecessor."""
@@ -259,8 +259,9 @@ class RootKeyRecord(Record, frozen=True, kw_only=True):
 class RootKeyShare(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Passes the new root key to one manager during a root key rotation.
 
-    The manager requests the key by setting `public_key`. Another manager puts the encrypted root
-    key in `sealed`. The first manager saves the key, and confirms this in `key_id`.
+    1. The manager requests the key by setting `public_key`.
+    2. A manager that has the key encrypts it into `sealed`.
+    3. The requester saves the key, and confirms by setting `key_id`.
     """
 
     public_key: bytes = b""
@@ -301,8 +302,8 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     device_codes: bool = False
     """Whether people may log in by entering a code on another device (the OAuth device flow).
 
-    This is less safe, because the resulting ID token is not tied to the key of the client that logs
-    in.
+    This is less safe. An ID token normally works only with the key of the client that requested it.
+    A token from the device flow works with any key.
     """
     port: int = 0
     """The loopback port to which the provider redirects the browser; 0 for any port."""
@@ -318,10 +319,9 @@ class SignOnRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     If empty, they are chosen from the scopes that the identity provider supports.
     """
     client_secret: SecretText | None = None
-    """The OAuth client secret, which is never shown.
+    """The OAuth client secret, if any. It is never shown.
 
-    If it is set, requests to the token endpoint come from the managers, not from the users'
-    machines.
+    Users' machines must not learn it. So if it is set, the managers request tokens for them.
     """
     directory: Directory | None = None
     """The LDAP settings, or None if people sign on at an OpenID Connect provider."""
@@ -395,10 +395,9 @@ class ManagerRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The serial numbers, in hex, of the manager's two newest certificates."""
     pending: PendingJoin | None = None
     renewed_in: str = ""
-    """The step that a CA rotation was in when the manager last got a certificate.
+    """The step of a CA rotation during which the manager got its certificate, or empty.
 
-    It is empty if no rotation was running. The manager compares it with the current step to see
-    whether it must renew its certificate.
+    The manager compares it with the current step, to decide whether it needs a new certificate.
     """
     backup: BackupStatus | None = None
     """The result of the manager's scheduled backups; None if it has no schedule."""

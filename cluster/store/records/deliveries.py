@@ -61,9 +61,9 @@ class ReceiptRecord(Record, frozen=True, kw_only=True, gc=False):
     error: str = ""
     """The agent's last error, for `service ps`."""
     first_issued_at: float | None = None
-    """When the node was first sent the version, if this receipt is for a repeated delivery.
+    """When the version was first sent, if the node removed it and later got it again.
 
-    That happens if a node removes a version and later needs it again. Otherwise the field is None.
+    None for a first delivery.
     """
     secret_name: str = ""
     node_name: str = ""
@@ -138,9 +138,10 @@ class DeliveryState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """One record with the receipts of many nodes that got the same versions for one service.
+    """A group of receipts, stored together to save records.
 
-    The id is random. If a version is sent to a node again, the new receipt goes into a new record.
+    All its nodes got the same versions for the same service. The id is random. If a version is sent
+    to a node again, the new receipt goes into a new record.
     """
 
     kind = Kind.DELIVERY
@@ -193,10 +194,10 @@ class DeliveryRecord(Record, frozen=True, kw_only=True, omit_defaults=True, gc=F
         return msgspec.structs.replace(self, states=tuple(states))
 
     def with_versions(self, retained: Mapping[int, DeliveredVersion]) -> "DeliveryRecord | None":
-        """Return a copy of this record that has only some of its versions and their receipts.
+        """Return a copy of this record with only the `retained` versions and their receipts.
 
-        `retained` maps a position in `versions` to the entry that the copy should have. All other
-        versions are left out. Returns None if no version would remain.
+        The keys of `retained` are indexes into `versions`. Its values replace those entries.
+        Returns None if `retained` is empty.
         """
         if not retained:
             return None
@@ -297,16 +298,15 @@ class RolloutTarget(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
     released_at: float | None = None
     """When the rollout allowed the task to get the change; None if it has not done so yet."""
     before: int | None = None
-    """The number of the version or spec that the task uses until it gets the change.
+    """The old version that the task keeps until its turn; for a service update, the old spec.
 
-    None means the rollout's `before_version` or `before_spec_number`.
+    If None, the default in the `RolloutRecord` applies (`before_version`, `before_spec_number`).
     """
     healthy_since: float | None = None
-    """When the task became healthy with the new version or spec; None if it is not healthy.
+    """When the task became healthy after it got the change; None if it is not healthy.
 
-    The field has another meaning in a rollout without an update policy, which ignores health. There
-    it is the time when the rollout began to wait for the task's programs to be restarted or
-    notified.
+    A rollout without an update policy ignores health, and reuses this field. It stores when it
+    began to wait for the task's programs to pick up the new files.
     """
 
 
@@ -344,7 +344,7 @@ class RolloutRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     before_version: VersionNumber | None = None
     """In the rollout of a new secret version, the last version that was known to work."""
     before_spec_number: int | None = None
-    """In the rollout of a service update, the number of the last spec that was known to work.
+    """The number of the service's last working spec, if this rollout updates a service.
 
     That spec is stored in `held_specs`.
     """

@@ -27,11 +27,10 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Further attempts are not passed on to the LDAP server.
     """
     full_schema: bool = False
-    """Whether LDAP searches recognise additional ways of storing accounts and groups.
+    """Whether LDAP searches also support POSIX and 389 Directory Server accounts.
 
-    If so, they also find POSIX accounts and accounts of 389 Directory Server. A person's groups
-    then include their primary group, and groups that list them in `memberUid`. Added in store
-    format 4.
+    If true, a person's primary group and `memberUid` memberships count too. Added in store format
+    4.
     """
     person_filter: str = ""
     """The LDAP filter that selects people; empty to use the object classes of `preset`.
@@ -49,10 +48,9 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     A manager periodically checks that the operators' LDAP accounts are still valid.
     """
     doubts: tuple[str, ...] = ()
-    """Warnings from the last time that a manager checked the operators' LDAP accounts.
+    """Warnings from the last periodic check of the operators' LDAP accounts.
 
-    A warning says that the check could not tell whether an account is still valid, or that the LDAP
-    settings have a problem.
+    They name accounts whose validity was unclear, and problems with the LDAP settings.
     """
 
     @property
@@ -62,9 +60,10 @@ class Directory(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class FailedLoginsRecord(Record, frozen=True, kw_only=True):
-    """The times of recent failed or unfinished logins of one client address or LDAP account.
+    """The times of recent login attempts that have not succeeded.
 
-    `sign_on.ldap.failures` builds the id. Added in store format 3.
+    Client addresses and LDAP accounts have separate records. `sign_on.ldap.failures` builds the id.
+    Added in store format 3.
     """
 
     kind = Kind.FAILED_LOGINS

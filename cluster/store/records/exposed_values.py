@@ -1,4 +1,4 @@
-"""The digest of a value that an evicted node had, to recognise that value if it is reused."""
+"""A record that lets the cluster notice when someone reuses an exposed secret value."""
 
 from strongroom.cluster.protocol.ids import SecretId, VersionNumber
 from strongroom.cluster.store.records.kinds import Kind, Record
@@ -18,8 +18,8 @@ class ExposedValueRecord(Record, frozen=True, kw_only=True):
     labels: dict[str, str]
     """A copy of the secret's labels, for access checks after the secret is removed.
 
-    Suppose that an operator later submits the same value. A warning that it is exposed would reveal
-    the old secret's value. So these labels and `has_hook` decide which operators may be warned.
+    An operator who submits an exposed value gets a warning. But that warning could confirm a guess
+    of the removed secret's value. So these labels and `has_hook` limit who gets it.
     """
     has_hook: bool
     exposed_at: float
