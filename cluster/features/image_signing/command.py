@@ -163,9 +163,9 @@ def _submit(args: Namespace, connection: Connection, document: str) -> int:
 
 
 def _find_digests(images: Sequence[str]) -> list[str]:
-    """Return the digests of the one image that the command-line arguments in `images` identify.
+    """Return the digests of the image that the user named on the command line.
 
-    The user gives either the digests themselves, or a single name, which is looked up in Docker.
+    `images` contains either the digests themselves, or one image name to look up in Docker.
     """
     digests = [digest for digest in map(digest_of, images) if digest]
     if len(digests) == len(images):

@@ -21,11 +21,10 @@ def read_public_key(file: str) -> SigningKey:
 def read_signature(file: str) -> str:
     """Read an image's signature from `file`, and return it as text to send to a manager.
 
-    ssh-keygen writes the signature of FILE to a separate FILE.sig. Given such a file, this function
-    returns the content of both.
+    A FILE.sig from ssh-keygen does not contain the text that was signed. So the content of FILE is
+    prepended, if that file exists.
 
-    The signature is not verified here. The manager does that, and records a failure in the audit
-    log.
+    Verification is left to the manager, so that a bad signature is recorded in the audit log.
     """
     content = _read_file(file, "signature")
     signed = file.removesuffix(".sig")
@@ -43,10 +42,10 @@ def read_signature(file: str) -> str:
 def _read_file(file: str, what: str) -> bytes:
     """Return the content of a key or signature file. `-` means standard input.
 
-    At most `MAX_SIGNATURE_BYTES + 1` bytes are read, which is enough to detect an oversized file.
+    Reading stops as soon as the content exceeds `MAX_SIGNATURE_BYTES`.
 
-    Error messages describe the file by `what`, such as "signature". They never quote `file`,
-    because the user may have pasted a private key instead of a path.
+    `what` is the word for the file in error messages, such as "signature". The messages never quote
+    `file`, because the user may have pasted a private key instead of a path.
     """
     if file == "-":
         return sys.stdin.buffer.read(MAX_SIGNATURE_BYTES + 1)

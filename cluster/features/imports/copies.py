@@ -17,19 +17,19 @@ The limit is needed because every pair of entries is compared. URLs are shorter 
 """
 _SHORTEST: Final = 4
 _UNIQUE_LENGTH: Final = 12
-"""The length from which a password is unlikely to occur in another value by chance.
+"""The minimum length at which any occurrence of a password counts as a copy.
 
-A shorter password might also be a user or host name. It is treated as a copy only where a password
-is expected, for example after `password=`.
+A shorter password might equal a user or host name by chance. It counts as a copy only where a
+password is expected, for example after `password=`.
 """
 
 
 def find_copies(entries: Sequence[Entry], attached: Collection[str]) -> Iterator[tuple[Entry, str]]:
-    """Yield (entry, variable name) whenever an entry contains a secret variable's value.
+    """Yield (entry, variable name) for each secret variable that is copied into an entry.
 
-    For example, the entry DATABASE_URL may contain the value of DB_PASSWORD. That variable is
-    either among `entries` too, or in `attached`: the variables that earlier imports gave to the
-    service.
+    For example, DATABASE_URL may contain the value of DB_PASSWORD. The copied variable is usually
+    among `entries`. It can also be in `attached`, which lists the service's variables from earlier
+    imports.
     """
     texts = {
         entry.key: _read_start(entry) for entry in entries if not is_part_of(entry.key, entry.field)
@@ -61,10 +61,10 @@ def _read_start(entry: Entry) -> str:
 
 
 def _find_expanded(entry: Entry, text: str) -> Iterator[str]:
-    """Yield the names of the secret variables that an entry refers to, as in `${DB_PASSWORD}`.
+    """Yield the names of the secret variables that `entry` includes with `${NAME}`.
 
-    `text` is the beginning of the entry's expanded value. A variable counts as secret if it looks
-    like a credential, or if it is in a password's position, for example in a URL.
+    A variable is secret if it looks like a credential, or if the entry uses it as a password, as in
+    a URL. `text` is the beginning of the entry's final value.
     """
     if not entry.expansions:
         return

@@ -77,8 +77,8 @@ def find_whole_encryption(content: bytes) -> Encryption | None:
 def _is_binary_pgp_message(content: bytes) -> bool:
     """Return whether `content` is an encrypted OpenPGP message in binary form.
 
-    The format has no magic number (RFC 9580 §4.2). To avoid mistaking random bytes for a message,
-    two packets must match: an encrypted session key, then another session key or encrypted data.
+    The format has no magic number (RFC 9580 §4.2), and random bytes can look like one valid packet.
+    So the first two packets are checked.
     """
     first, end = _read_packet(content)
     if first not in _SESSION_KEYS:

@@ -50,7 +50,7 @@ class Entry(NamedTuple):
     expansions: tuple[Expansion, ...] = ()
     """The places in the value where a reference such as `${NAME}` was replaced, left to right.
 
-    If an inserted variable itself refers to other variables, the outer variable is listed first.
+    References can be nested. If `${URL}` itself contains `${PASSWORD}`, URL is listed first.
     """
     ambiguity: str = ""
     """The part of this value that `.env` parsers disagree on, such as "a backslash", if any."""

@@ -18,9 +18,10 @@ from strongroom.cluster.protocol.secret_bytes import SecretBytes
 
 
 def read_export_stream(start: bytes, rest: BinaryIO, keys: Collection[str] = ()) -> list[Entry]:
-    """Read the secrets in `keys`, or all if `keys` is empty, from a `backup export` stream.
+    """Read secrets from the output of `backup export`.
 
-    `start` contains the bytes that were already read from the stream `rest`.
+    `start` has the bytes that were already read, and `rest` is the remaining stream. If `keys` is
+    not empty, only the secrets with these names are returned.
     """
     return [
         _entry(number, secret, SecretBytes(secret.value))
@@ -30,7 +31,10 @@ def read_export_stream(start: bytes, rest: BinaryIO, keys: Collection[str] = ())
 
 
 def read_export_folder(folder: Path, keys: Collection[str] = ()) -> list[Entry]:
-    """Read the secrets in `keys`, or all if `keys` is empty, from a `backup export` directory."""
+    """Read secrets from a directory that `backup export` wrote.
+
+    If `keys` is not empty, only the secrets with these names are read.
+    """
     entries = []
     with open_secret_file(str(folder / export_format.INDEX), "index of the export") as index:
         listed = list(export_format.decode_batches(_read_lines(b"", index)))

@@ -3,8 +3,8 @@
 This module detects the format, and refuses encrypted input and unsupported formats. Only the
 entries that the user has selected are validated.
 
-Error messages never quote the input. Even an apparent variable name could be one line of a private
-key that lacks its quotes.
+Error messages never quote the input, not even variable names. What looks like a name could be a
+line of an unquoted private key.
 """
 
 import re
@@ -72,8 +72,9 @@ def read_entries(source: str, form: str | None, keys: Collection[str] = ()) -> l
     `keys` selects entries by name; if it is empty, all are read. `form` is a format in `READERS`,
     or None to detect the format.
 
-    Raises InvalidRequest if the input is malformed, is too large, or has too many entries. The
-    output of `backup export` may be of any length, because only its individual lines are limited.
+    Raises InvalidRequest if the input is malformed or too large. The output of `backup export` has
+    no total size limit, only a limit for each line.
+
     Error messages never quote `source`, because the user may have typed a secret value instead of a
     file name.
     """
@@ -123,10 +124,10 @@ def _read_rest(start: bytes, file: BinaryIO) -> SecretBytes:
 def read_content(
     content: SecretBytes, form: str | None, keys: Collection[str] = (), suffix: str = ""
 ) -> Iterator[Entry]:
-    """Parse a file's `content`, and yield the entries in `keys`, or all if `keys` is empty.
+    """Parse a file's `content`, and yield its entries. `content` is wiped.
 
-    `form` is a format in `READERS`, or None to detect the format. `suffix` is the file name's
-    extension, by which unsupported formats are recognised.
+    `form` and `keys` are the same as for `read_entries`. `suffix` is the file's extension, which
+    helps to recognise unsupported formats.
     """
     raw = content.reveal()
     content.wipe()

@@ -2,9 +2,9 @@
 
 Other Kubernetes objects are ignored.
 
-The input is parsed into YAML nodes instead of Python objects, because nodes have line numbers, and
-aliases are not copied. Following an alias still costs time and memory, so every visited node counts
-against a size limit.
+The input is parsed into YAML nodes instead of Python objects. Nodes provide line numbers, and avoid
+a copy for each alias. A file with many aliases could still exhaust time and memory, so each visit
+to a node counts towards a size limit.
 """
 
 import json
@@ -39,9 +39,9 @@ _TEXT: Final = "tag:yaml.org,2002:str"
 _NULL: Final = "tag:yaml.org,2002:null"
 _MERGE: Final = "tag:yaml.org,2002:merge"
 _NODE_COST: Final = 16
-"""The fixed number of bytes that each visited YAML node adds to the file's expanded size.
+"""The bytes counted towards `EXPANDED_LIMIT` for each visited YAML node, besides its text.
 
-Even a huge number of empty nodes therefore reaches `EXPANDED_LIMIT`.
+Without this overhead, empty nodes would not count at all.
 """
 _ITEM_KINDS: Final = {"SecretList": "Secret", "SealedSecretList": "SealedSecret"}
 """Maps the `kind` of a Kubernetes list to the `kind` of its items, which the API omits."""
@@ -64,9 +64,10 @@ def read_kubernetes(text: str, keys: Collection[str] = ()) -> Iterator[Entry]:
 
 
 def _split_documents(text: str) -> Iterator[tuple[str, int]]:
-    """Yield each JSON document as YAML text, with the number of its first line.
+    """Split `text` into pieces for the YAML parser, and yield (piece, first line number).
 
-    Input that is not JSON is yielded whole.
+    If `text` is a series of JSON documents, each document becomes one piece. Any other text is
+    yielded whole.
     """
     try:
         places = [place for _, place in islice(read_json_documents(text), NODES_LIMIT)]
@@ -183,8 +184,8 @@ class _Reader:
     ) -> dict[str, yaml.Node]:
         """Return the fields of a YAML mapping by name, including fields merged in with `<<`.
 
-        `prefix` is prepended to each name. If `keys` is not empty, it selects the fields by these
-        prefixed names. The result is empty if `node` is not a mapping.
+        Each name in the result starts with `prefix`. If `keys` is not empty, the result has only
+        the names in `keys`. The result is empty if `node` is not a mapping.
         """
         fields: dict[str, yaml.Node] = {}
         pending = [node]

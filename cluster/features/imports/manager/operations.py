@@ -111,11 +111,11 @@ class Imports:
     ) -> Result[api.MarksCompared]:
         """Find out which secrets already have the values that the client wants to import.
 
-        The client does not send the values. Instead, `marks` pairs each secret's name with a
-        *mark*, which is a keyed digest of the value. The manager compares it with the mark that was
-        stored with the primary version.
+        The client sends a *mark*, a keyed digest, instead of each value. `marks` has (secret name,
+        mark) pairs. Each mark is compared with the stored mark of the secret's primary version.
 
-        A secret is skipped if it does not exist, or if the operator is not allowed to compare it.
+        The response omits secrets that do not exist, and secrets that the operator has no right to
+        compare.
         """
         principal = context.principal
         self.requests.check(principal, Action.SECRET_COMPARE, _ALL_SECRETS)
