@@ -130,8 +130,8 @@ class Ring:
 MAX_RESPONSE_BYTES: Final = 1_000_000
 """The maximum size of the JSON response in which the log keeper returns log lines.
 
-The agent forwards only a limited amount of text to a manager at a time. That amount fits within
-this limit, even if JSON needs a six-byte escape for every character.
+The limit leaves room for all the text that the agent sends to a manager at once, even if every
+character needs a JSON escape.
 """
 _STREAMS: Final = {1: "stdout", 2: "stderr"}
 _CLIENT_TIMEOUT_S: Final = 1.0
@@ -219,9 +219,10 @@ class Keeper:
                 connection.sendall(json.dumps(header).encode() + b"\n" + body)
 
     def _encode_lines(self, after_s: float, *, last: bool) -> bytes:
-        """Return the log lines newer than `after_s` as JSON, within `MAX_RESPONSE_BYTES`.
+        """Return the lines logged after the time `after_s`, as JSON.
 
-        If not all lines fit, the oldest are returned, or the newest if `last` is true.
+        Lines are left out to stay within `MAX_RESPONSE_BYTES`. With `last`, the newest lines are
+        preferred. Otherwise the oldest are.
         """
         lines = self._ring.after(after_s)
         rows: list[bytes] = []
@@ -269,8 +270,8 @@ The limit bounds the time spent searching each line of output.
 FORMER_VALUES: Final = 4
 """How many of a secret's previous values are still redacted from logs after rotations.
 
-There is a limit because each line of output must be searched for each value. In addition, the value
-that the secret had at the program's start is always redacted.
+The number is limited because every value slows down the search. The value with which the program
+started is always redacted, regardless of this limit.
 """
 _MAX_VALUE: Final = 1_048_576
 _FRAME: Final = b"-----"
@@ -284,12 +285,12 @@ class Redactor:
     read a file once at startup, or reload it on every change. So each file's first value and its
     most recent values are remembered.
 
-    If the program could know a value that this class has not read, no output is logged. That
-    happens in three cases:
+    An unknown value cannot be redacted. So all output is withheld from the log while the program
+    might know such a value:
 
     - All of the service's files were wiped.
     - A file cannot be read, because a program has locked it with F_SETLEASE.
-    - This class missed an update, and a file was removed before it could be read again.
+    - A file was removed, and its last value may have been missed.
     """
 
     def __init__(self, mount: Path) -> None:
@@ -378,8 +379,8 @@ def _list_encodings(value: bytes) -> set[bytes]:
 def _identify_generation(mount: Path) -> tuple[int, int] | None:
     """Return a value that changes with every update of the files in `mount`.
 
-    The value is the number in the target of the `..data` symlink, and the symlink's inode. The
-    result is None if the symlink is missing.
+    The value is the generation number and the inode of the `..data` symlink. The result is None if
+    there is no such symlink.
     """
     link = mount / "..data"
     try:

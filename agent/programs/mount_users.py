@@ -1,8 +1,7 @@
 """Scans /proc once to find the processes that use each service's tmpfs.
 
-`exec`, systemd and container engines bind-mount a service's tmpfs at a different path, in a
-separate mount namespace. The scan ignores the namespaces of jobs, such as `exec --job` (see
-`agent.programs.processes`). Source: proc_pid_mountinfo(5).
+Programs usually see the tmpfs through a bind mount in their own mount namespace. One-off jobs, such
+as `exec --job`, are ignored (see `agent.programs.processes`). Source: proc_pid_mountinfo(5).
 """
 
 import os
@@ -17,9 +16,9 @@ from strongroom.agent.programs.processes import is_job
 
 @dataclass(frozen=True, slots=True)
 class MountUser:
-    """A process outside the agent's mount namespace, and one mount that the process uses.
+    """A mount in a namespace other than the agent's, and a process that sees the mount.
 
-    Many processes can share a namespace. The one with the lowest pid represents them all.
+    If the namespace has several processes, `process` is the one with the lowest pid.
     """
 
     process: Path
@@ -62,9 +61,10 @@ class MountUsers:
                     self._by_device[mount.device].append(MountUser(process, mount))
 
     def of(self, device: int) -> list[MountUser]:
-        """Return the users of the tmpfs with the device number `device` in other namespaces.
+        """Return who sees a tmpfs from outside the agent's mount namespace.
 
-        This includes namespaces that merely inherited the mount from the host.
+        `device` is the device number of the tmpfs. Namespaces that merely inherited the mount from
+        the host are included.
         """
         return self._by_device.get(device, [])
 

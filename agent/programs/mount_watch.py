@@ -1,9 +1,8 @@
 """Terminates a program when its service's tmpfs has been replaced by a new mount.
 
-A program keeps the mount that it started with. The agent creates a new mount after `node drain` and
-`node activate`, after scaling to 0 replicas and up again, and after a change of the service's uid
-or gid. The old mount then stays empty for ever. So the program is terminated, and a service manager
-such as systemd starts it again. Source: docs/how-to/services.md.
+The agent creates a new mount when a service leaves the node and comes back, or changes its uid or
+gid. A running program still sees the old mount, which stays empty for ever. So the program is
+terminated, and a service manager such as systemd starts it again. Source: docs/how-to/services.md.
 """
 
 import os
@@ -45,9 +44,9 @@ class MountWatch:
         """
         self._known = {path.stat().st_dev, os.fstat(self._parent).st_dev}
         self._looks = 0
-        """Counts the calls to `look` from the moment SIGTERM is sent, to time the SIGKILL.
+        """The number of polls since the program was sent SIGTERM, or 0 before that.
 
-        It is 0 as long as no SIGTERM has been sent.
+        When the count gets too high, the program is sent SIGKILL.
         """
 
     @property

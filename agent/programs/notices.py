@@ -1,10 +1,11 @@
 """Tells the managers why a service's programs do not use the current files yet.
 
 A *notice* is a text that gives the reason, for example that a program is still restarting. An empty
-notice means that nothing is pending. Notices are derived from pending notifications
-(`agent.programs.on_change`) and from the records of program starts (`agent.programs.starts`). Each
-ack includes the notices, so a manager never learns of delivered files without their notice. Source:
-docs/design/internals.md#notifications.
+notice means that nothing is pending. Notices come from `agent.programs.on_change`,
+`agent.programs.starts` and the Docker plugin.
+
+The agent sends the notices with each ack. So a manager never assumes too early that delivered files
+are in use. Source: docs/design/internals.md#notifications.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -25,10 +26,10 @@ from strongroom.cluster.protocol.wire import OnChangeResult, ServiceAssignment, 
 
 _PERIOD_S: Final = 0.25
 _REPEAT_S: Final = 30.0
-"""The interval for resending the list of programs that never get new secret values.
+"""How often the agent repeats which programs have their secrets in environment variables.
 
-These programs have their secrets in environment variables. The list must be resent because managers
-discard it while the cluster is being upgraded.
+Such programs never get new values. The report is repeated because managers discard it while the
+cluster is being upgraded.
 """
 
 
@@ -61,17 +62,17 @@ class Notices:
         self._on_change = on_change
         self._of_starts: dict[str, str] = {}
         self._fixed: dict[str, dict[str, tuple[str, ...]]] = {}
-        """The programs whose secrets are fixed in environment variables, keyed by service id.
+        """The programs that never get new secret values, keyed by service id.
 
-        They are not restarted on a change, so they never get new values. Managers are told about
-        them in `ServiceResult.fixed_programs`, but a rollout does not wait for them.
+        They have their secrets in environment variables, and are not restarted on a change. They
+        are reported to the managers, but a rollout does not wait for them.
         """
         self._look_at_s = self._repeat_at_s = 0.0
         self._reported: dict[str, tuple[int, int, OnChangeResult] | None] = {}
         """The last notice sent for each service id, as (connection id, spec number, report).
 
-        The notice must be sent again if the connection or the service's settings (spec) change,
-        because the manager then forgets it.
+        A manager forgets a notice when the agent reconnects, and when the service's settings (spec)
+        change. The notice is then sent again.
         """
 
     @property
@@ -105,7 +106,7 @@ class Notices:
                 self._follow_failure(service, starts.get(service_id, []))
 
     def _follow_failure(self, service: ServiceAssignment, starts: list[Start]) -> None:
-        """Keep reporting a service's failed restart until a new program of the service runs.
+        """Keep reporting that a service failed to restart, until the service recovers.
 
         `starts` has the records that `exec` wrote when it started the service's programs.
         """
@@ -147,10 +148,9 @@ class Notices:
         return self.restarting != before
 
     def add_to(self, results: Iterable[ServiceResult]) -> tuple[ServiceResult, ...]:
-        """Add each service's notice to `results`, the entries of an acknowledgement to a manager.
+        """Return copies of `results` with the fields `notice` and `fixed_programs` filled in.
 
-        Returns modified copies. The copies also list the programs that never get new secret values
-        (`fixed_programs`).
+        `results` are the entries of an ack to a manager, one for each service.
         """
         completed = []
         for result in results:
@@ -166,8 +166,8 @@ class Notices:
     def results(self, connection_id: int, *, failures_only: bool) -> tuple[OnChangeResult, ...]:
         """Return the notices that must be sent on `connection_id`, and mark them as sent.
 
-        Some notices describe a failure, and others only a delay. Managers of older releases would
-        show both kinds as failures, so pass `failures_only=True` for such a manager.
+        Pass `failures_only=True` for a manager of an older release. It would show every notice as a
+        failure, even one that only reports a delay.
         """
         news = []
         known = {*self._reported, *self._of_starts, *self._of_containers, *self._on_change.owed}

@@ -65,9 +65,8 @@ class NotifyRelay:
     def relay(self) -> None:
         """Relay the program's queued sd_notify messages to systemd.
 
-        File descriptors that are attached to a message are closed instead of relayed. This also
-        makes sd_notify_barrier(3) work: it sends a descriptor, and waits until the receiver closes
-        it.
+        File descriptors in a message are closed instead of relayed. That is also the response that
+        sd_notify_barrier(3) waits for.
         """
         with suppress(OSError):
             for _ in range(_BATCH):

@@ -1,9 +1,8 @@
 """Notifies a service that its files changed, by sending a signal or running a command.
 
-The command runs with the service's rights. A notification stays pending (the code calls it a
-*debt*) until it is delivered, or until all programs that ran when the files changed have been
-replaced. Pending notifications are retried, and are saved so that they survive a restart of the
-agent.
+The command runs with the service's rights. A pending notification is called a *debt*. It is retried
+until it is delivered, even across restarts of the agent. It is no longer needed once all of the
+service's programs have restarted with the new files.
 
 This works only for kernel mounts. With given volumes, the agent has no rights in the service's
 container. Source: docs/design/internals.md#notifications.
@@ -87,7 +86,7 @@ class OnChange:
         self._services = {i: service for i, service in in_place().items() if i in saved}
         """The services that must still be notified, keyed by service id.
 
-        These are snapshots, with which `follow` detects that a service has been changed since.
+        Each value is the service as last seen. `follow` compares it with the current service.
         """
         self._debts = {i: saved[i] for i in self._services}
         self._saved = msgspec.json.encode(saved)
@@ -212,11 +211,11 @@ class OnChange:
     ) -> None:
         """Send the service's on-change signal to the programs in `debt` that still need it.
 
-        HUP, USR1 and USR2 would kill a program that has no handler, such as a backup or a shell. So
-        they are sent only if `handles(program, signal)` is true. It is enough if one of the
-        service's programs handles the signal.
+        TERM, INT and QUIT are meant to end programs, so they are always sent.
 
-        TERM, INT and QUIT are meant to end programs, so they go to every program.
+        HUP, USR1 and USR2 are sent only if `handles(program, signal)` is true. They would kill a
+        program that has no handler, such as a backup script. Skipping a program is no error, as
+        long as another program handles the signal.
         """
         number = signal.Signals[_signal_name(service)]
         waiting = set()

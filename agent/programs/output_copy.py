@@ -2,10 +2,11 @@
 
     program --pipe--> copier --> the standard output and error of `exec`
 
-The program's writes succeed as long as the pipe has room, so it never learns of a full disk or a
-closed reader. The copier therefore reports its first error to the supervisor, and `exec` fails in
-the program's place. Under `exec --job`, the copier also closes the pipe, so that the program gets
-SIGPIPE. Any other program continues, because a server must not exit when its log fails.
+The program writes only to the pipe, so it never learns of errors such as a full disk. The copier
+therefore reports its first error to `exec`, which fails in the program's place.
+
+After an error, a job (`exec --job`) gets SIGPIPE. Any other program continues, because a server
+must not exit when its log fails.
 
 The copier runs as root, and outlives the program. Standard library only. Source:
 docs/design/exec.md#standard-streams.
@@ -63,10 +64,10 @@ class Copier:
     ) -> None:
         """Copy the program's output until all pipes are closed.
 
-        `observe(stream, data)` is called for each chunk of output, and with empty data when a
-        stream ends. `readers` maps additional file descriptors to callbacks, which run when the
-        descriptor is readable. If `tick` is given, it is called before each poll, and each poll
-        waits at most one second.
+        - `observe(stream, data)` is called for each chunk of output. Empty data means that the
+          stream has ended.
+        - `readers` maps extra file descriptors to callbacks, which run when there is input.
+        - `tick` is called on each pass of the loop, and once a second while there is no output.
         """
         readers = readers or {}
         while self._targets:
@@ -94,7 +95,8 @@ class Copier:
     def _poll(self, readers: Mapping[int, object], timeout_ms: int | None) -> set[int]:
         """Wait for input, and return the file descriptors that are readable.
 
-        Under `exec --job`, also return the output streams whose reading end was closed.
+        A job (`exec --job`) must stop when nobody reads its output. So for a job, the result also
+        includes the output streams that have lost their reader.
         """
         poller = select.poll()
         for descriptor in (*self._targets, *readers):
@@ -146,9 +148,9 @@ class Captured:
 
         Return 0, or a non-zero exit code if output was lost.
 
-        The wait has a timeout, except under `exec --job`, where a slow reader such as `less` may
-        still want the output. If a signal killed the program (`was_signalled`), there is always a
-        timeout.
+        The wait normally has a timeout. A job (`exec --job`) has none, because a slow reader such
+        as `less` may still want the output. `was_signalled` means that a signal killed the program;
+        then even a job has the timeout.
         """
         for number, original in self._originals.items():
             os.dup2(original, number)
@@ -167,10 +169,11 @@ class Captured:
         return OUTPUT_LOST
 
     def _await_result(self, *, is_limited: bool) -> int | None:
-        """Wait for the copying process, and return the errno that it reports, or 0 for success.
+        """Wait for the copying process to finish; return 0 for success, or else an errno.
 
-        Return None if the process died, or was killed after a timeout. The result comes through a
-        pipe instead of the exit status, because the supervisor may already have reaped the process.
+        If `is_limited` is true, the process is killed after a timeout. Returns None if it ended
+        without a result. Its exit status cannot be used, because the process may already have been
+        reaped.
         """
         clock = Clock()
         until_s = clock.monotonic_s() + FINISH_S

@@ -44,9 +44,9 @@ _KILLED_FIRST: Final = "1000"
 def restriction(uid: int) -> Callable[[], None]:
     """Return a function that sets the resource limits of a health check or on-change command.
 
-    Call `restriction` itself in the host's pid namespace, where it can count the existing processes
-    of `uid`. Call the returned function in the command's process, before that switches to `uid`.
-    Child processes inherit the limits.
+    Call `restriction` in the host's pid namespace, because it must count the processes of `uid`.
+    Call the returned function in the command's process, before dropping privileges. Child processes
+    inherit the limits.
     """
     # The kernel counts all processes of a uid, including the service's own.
     processes = _count_processes(uid) + PROCESSES

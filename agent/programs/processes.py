@@ -20,7 +20,7 @@ from strongroom.agent import linux
 from strongroom.cluster.host.system_calls import open_pidfd
 
 _FIRST_PID: Final = "2"
-"""The program's pid in its namespace: `agent.programs.sandbox` forks it as pid 1's first child."""
+"""The pid that a program has inside its sandbox, where it is the first child of pid 1."""
 _JOB: Final = "strongroom-job"
 """The process name that marks the supervisor of `exec --job`. Only root can rename it."""
 _SIGTIMEDWAIT: Final = {"x86_64": "128"}.get(os.uname().machine, "137")
@@ -45,11 +45,11 @@ class Program(NamedTuple):
     identity: str
     """The pid and start time, as `identify` returns them."""
     masked: int
-    """A bit mask of the signals in `handled` that the program might not really handle.
+    """A bit mask of the signals that the program may only seem to handle.
 
-    A blocked signal normally counts as handled. But shells and the C library briefly block all
-    signals around each fork. So if all signals are blocked, those without a handler are listed
-    here.
+    Blocking a signal normally counts as handling it. But shells and the C library briefly block all
+    signals around each fork. In that state, this mask has the signals that lack a handler.
+    Otherwise it is 0.
     """
 
     def handles(self, number: signal.Signals) -> bool:
@@ -59,8 +59,8 @@ class Program(NamedTuple):
     def surely_handles(self, number: signal.Signals) -> bool:
         """Return whether the program certainly handles the signal `number`.
 
-        This is stricter than `handles`. A program that blocks all signals may just be in the middle
-        of a fork, so that does not count here.
+        Unlike `handles`, this is not misled by a program that briefly blocks all signals while it
+        forks.
         """
         return bool((self.handled & ~self.masked) >> (number - 1) & 1)
 
@@ -95,11 +95,12 @@ def is_job(supervisor: Path) -> bool:
 
 
 def programs_of(device: int, uid: int) -> Iterator[Program]:
-    """Yield the running programs of the service that has the given `uid` and tmpfs.
+    """Yield the running programs of a service.
 
-    The tmpfs is identified by its device number, `device`, because another service could have taken
-    over its path. Each result has a pidfd, a file descriptor for the process. The pidfd is opened
-    before the process is examined, so it is safe even if the pid is reused.
+    The service is identified by its `uid`, and by `device`, the device number of its tmpfs. A path
+    would be unsafe, because another service could have taken it over.
+
+    Each result has a pidfd, which refers to the right process even if the pid is reused.
     """
     for entry in _list_processes(uid):
         with suppress(OSError, LookupError), linux.closing(open_pidfd(int(entry.name))) as pidfd:
