@@ -1,9 +1,10 @@
 """Shares a fixed number of slots for connections, requests or streams fairly between clients.
 
-A client may take another slot only while it has fewer slots than remain free. So a single client
-gets at most half of the slots, two clients get a third each, and a new client always finds a free
-slot (dynamic thresholds, Choudhury and Hahne, 1998). Some slots can be reserved for admins, so that
-they can still remove a client that overloads the manager.
+A client may take another slot only while it has fewer slots than remain free. So a few busy clients
+cannot take all slots (dynamic thresholds, Choudhury and Hahne, 1998).
+
+Some slots can be reserved for admins, so that they can still remove a client that overloads the
+manager.
 """
 
 import sys

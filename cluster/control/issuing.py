@@ -194,10 +194,10 @@ def bundle_response(bundle: TrustBundle) -> Bundle:
 
 
 def newest_two(known: tuple[str, ...], new: str) -> tuple[str, ...]:
-    """Return the serial numbers of a renewed certificate and of the certificate before it.
+    """Return the serial numbers to accept after a renewal: `new`, and the one before it.
 
-    `new` is the renewed certificate's number. `known` holds the numbers accepted so far, newest
-    first. The previous certificate stays valid because its owner may still be using it.
+    `known` holds the numbers accepted so far, newest first. The previous certificate stays valid
+    because its owner may still be using it.
     """
     return (new, *known[:1])
 

@@ -137,8 +137,7 @@ class RotationMoves:
     async def _revert(self, stored: Stored[secrets.RotationRecord]) -> None:
         """Undo a rotation by making the secret's previous version primary again.
 
-        Normally a replaced version stays valid for an overlap period. The abandoned version gets
-        none.
+        The abandoned version retires without an overlap period.
         """
         secret = self._secret(stored.record)
         after = made_primary(
@@ -310,10 +309,10 @@ SPREAD_S: Final = 30.0
 Rotations that are at least `OVERDUE_S` late get this delay, so that they do not all start at once.
 """
 CLOCK_MARGIN_S: Final = 10.0
-"""The allowance for clock skew when checking the time of a secret's next rotation.
+"""The tolerance for clock skew when checking the time of a secret's next rotation.
 
-If that time is further away than one rotation period plus this margin, it is assumed to come from a
-wrong clock, and is corrected.
+A daily rotation, for example, should never be more than a day away. A later time comes from a wrong
+clock, and is corrected.
 """
 STALE_READY_S: Final = 25.0
 """How long a newly elected manager doubts the stored "ready" states of nodes.
@@ -446,11 +445,9 @@ class RotationDuty:
     ) -> secrets.OwedRevocation | None:
         """Return the outstanding revocation of `secret` that should be attempted now, or None.
 
-        Two rules apply while the secret is being rotated:
-
-        - The rotation's own revocation is skipped, because the rotation carries it out.
-        - A failed revocation is retried only while the rotation is waiting anyway, so that the
-          retries do not delay the rotation.
+        A running rotation carries out its own revocation, so that revocation is never returned.
+        Retries of other revocations must not delay the rotation, so they happen only while it is
+        idle.
         """
         view = self._store.view
         running = rotation_rules.get_open(view, SecretId(secret.id))
@@ -576,12 +573,11 @@ class RotationDuty:
     def _must_wait(self, secret: secrets.SecretRecord, now_s: float) -> bool:
         """Return whether a secret's scheduled rotation must be postponed.
 
-        It is postponed while rotations are paused after a restore. It is also postponed if a hook
-        would change the password while no node that uses the secret is ready to receive the new
-        value.
+        There are two reasons:
 
-        The stored "ready" states may be outdated when this duty starts. So for the first
-        `STALE_READY_S`, only newly connected nodes count as ready.
+        - Rotations are paused after a restore.
+        - A hook would change the password, but none of the secret's nodes is ready to receive it.
+          See also `STALE_READY_S`.
         """
         view, ready_since_s = self._store.view, 0.0
         if self._taken_at is not None:
@@ -597,11 +593,9 @@ class RotationDuty:
     ) -> Stored[secrets.SecretRecord] | None:
         """Return a secret's record if the secret is free for a new rotation, or else None.
 
-        `is_scheduled` is true if the new rotation comes from the secret's schedule.
-
-        If an earlier rotation is unfinished, the result is None. This method then also ends the
-        earlier rotation if `end_for_next` allows that, so that the next pass can start the new
-        rotation.
+        If an earlier rotation is in the way, this method may end it early (see `end_for_next`). The
+        secret is then free in the next pass. `is_scheduled` means that the new rotation comes from
+        the secret's schedule.
         """
         view = self._store.view
         stored, running = (
@@ -660,9 +654,8 @@ class RotationDuty:
     ) -> None:
         """Run `work`, which performs one action of a secret's rotation or revocation.
 
-        `operation` is the id of that rotation or revocation. Expected errors are logged, not
-        raised. After a write conflict or an outage, the duty's next pass tries again. An
-        IntegrityError halts the rotation.
+        Expected errors are logged with the id in `operation`, and are not raised. An IntegrityError
+        halts the rotation. After a temporary failure, the duty's next pass tries again.
         """
         try:
             await work()

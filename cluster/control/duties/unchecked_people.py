@@ -1,8 +1,8 @@
-"""Revokes the access of operators who log in through LDAP, if this manager lacks LDAP support.
+"""Revokes the access of all LDAP users if this manager lacks LDAP support.
 
-Normally the sign-on feature regularly revokes the access of people who were removed from the LDAP
-directory. If that feature's code was removed from the installation, this duty runs instead, so that
-no removed person retains access unnoticed.
+Normally the sign-on feature checks regularly who has left the LDAP directory. An installation
+without that feature cannot tell who has left. So this duty revokes the access of every operator who
+logs in through LDAP.
 """
 
 from typing import Final

@@ -107,10 +107,10 @@ def _list_movable_tasks(
 
 
 def _health_results_deadline(view: View, service_id: ServiceId, timeout_s: float) -> float:
-    """Return until when to wait for the first health check results of a service's new tasks.
+    """Return the deadline for the first health check results of a service's new tasks.
 
-    Each task has `timeout_s` from its creation, and the latest of these deadlines is returned.
-    Returns 0 if every task already has a result.
+    Each task gets `timeout_s` from its creation, so the newest task decides. Returns 0 if every
+    task already has a result.
     """
     tasks = [stored.record for stored in view.tasks_of_service(service_id)]
     statuses = [(task, view.task_statuses.get(task.id)) for task in tasks]

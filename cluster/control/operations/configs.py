@@ -118,10 +118,10 @@ class Configs(contents.Contents[ConfigRecord, api.Config]):
     async def remove(
         self, context: RequestContext, name: str, *, drop_rollback: bool = False
     ) -> Result[api.ConfigWritten]:
-        """Remove a config and its content.
+        """Remove a config and its content. Raises ConfigInUse if a service still needs it.
 
-        Raises ConfigInUse if a service still needs the config, even if only for a rollback. With
-        `drop_rollback`, a service that needs it only for a rollback loses that rollback instead.
+        A service may need the config only for a rollback. `drop_rollback` then allows the removal,
+        and that service can no longer be rolled back.
         """
 
         def decide(view: View) -> Decision[api.ConfigWritten]:

@@ -62,12 +62,15 @@ class ContentKind(Generic[R, Metadata]):
     to_inspect: Action
 
     def find(self, view: View, name: str) -> Stored[R] | None:
-        """Return the secret or config called `name`, matching case, or None."""
+        """Return the secret or config called `name`. The lookup is case-sensitive.
+
+        Returns None if there is no such object.
+        """
         stored = self.by_name(view, name)
         return stored if stored is not None and stored.record.name == name else None
 
     def get(self, view: View, name: str) -> Stored[R]:
-        """Return the secret or config called `name`, matching case, or raise NotFound."""
+        """Like `find`, but raise NotFound if there is no such object."""
         stored = self.find(view, name)
         if stored is None:
             raise self.missing(name)
@@ -107,12 +110,12 @@ class Contents(Generic[R, Metadata]):
     ) -> Result[LabelsChanged]:
         """Change the labels of a secret or config.
 
-        Labels decide who has access, so there are two checks:
+        Labels decide who has access. An operator normally cannot remove the labels that give them
+        access; `is_handed_back` defines the exception.
 
-        - The operator normally cannot remove the labels that give them access.
-        - If a service uses the object, that service's deployers must not lose access. Otherwise
-          Conflict is raised. `body.keep_services` skips this check, unless the operator is giving
-          up their own access.
+        Raises Conflict if a service uses the object and that service's deployers would lose access.
+        `body.keep_services` overrides this. It has no effect when a team gives the object up,
+        because the team must not go on using it.
 
         `only_if` is called with the current labels, and may raise to prevent the change.
         """
@@ -185,7 +188,7 @@ class Contents(Generic[R, Metadata]):
         )
 
     def inspect(self, principal: Principal, name: str) -> Metadata:
-        """Return the metadata of a secret or config. Raises SecretNotFound or ConfigNotFound."""
+        """Return the metadata of a secret or config. Raises NotFound if it does not exist."""
         view = self._requests.store.view
         self._requests.check(principal, self._kind.to_inspect, self._kind.resource(view, name))
         return self._kind.metadata(view, principal, self._kind.get(view, name))
@@ -201,12 +204,11 @@ class Contents(Generic[R, Metadata]):
     ) -> Sequence[Step]:
         """Return the store operations that remove a secret or config, with its name and values.
 
-        Raises SecretInUse or ConfigInUse if a service or a running task still needs the object, or
-        if `more` is not empty. `more` describes other uses for the error message, such as a running
-        rotation.
+        Raises SecretInUse (or ConfigInUse) if the object is still needed. In `more`, the calling
+        code can describe further uses that block the removal, such as a running rotation.
 
-        The same error is raised if a service needs the object only for a rollback. If
-        `drop_rollback` is true, that service loses the ability to roll back instead.
+        A service may need the object only for a rollback. `drop_rollback` then allows the removal,
+        and that service can no longer be rolled back.
         """
         kind, name = self._kind.record_kind, stored.record.name
         content_id = SecretId(stored.record.id)
@@ -279,7 +281,7 @@ def check_name_free(view: View, kind: Kind, name: str) -> None:
 
 
 def check_size(value: SecretBytes) -> None:
-    """Raise InvalidRequest or PayloadTooLarge for a value that is not 1 to 511,999 bytes."""
+    """Raise InvalidRequest if `value` is empty, and PayloadTooLarge above 511,999 bytes."""
     if len(value) == 0:
         raise errors.InvalidRequest("the value is empty; a value takes 1 to 511,999 bytes")
     if len(value) > MAX_VALUE_BYTES:
