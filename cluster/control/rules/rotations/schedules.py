@@ -1,12 +1,13 @@
 """Decides when a scheduled rotation with a hook is postponed, or retried early. Pure.
 
 A hook's `prepare` step changes the password at the third party before any node has the new value.
-If an account has only one password, this can lock clients out. On a manager restored from a
-snapshot, it can also bring back a password that was revoked after the snapshot. So a scheduled
-rotation is postponed while no task could receive the new value.
+So a scheduled rotation is postponed while no task could receive that value. This avoids two risks:
 
-A short outage of the third party must not delay a rotation by a whole period. So if `prepare`
-fails, the rotation is retried early. Source: docs/design/rotation.md#schedules.
+- If the account has only one password, the programs would be locked out.
+- A manager that was reverted to a snapshot could bring back a password that has since been revoked.
+
+If `prepare` fails, the rotation is retried early. Otherwise a short outage of the third party would
+delay it until its next scheduled time. Source: docs/design/rotation.md#schedules.
 """
 
 from typing import Final
@@ -27,10 +28,10 @@ BY_SCHEDULE: Final = "schedule"
 """The value of `started_by` in a rotation that the schedule started."""
 RETRY_S: Final = 3_600.0
 MAX_FAILING_FOR_RETRY: Final = 5
-"""A failed rotation is not retried early once its secret has this many failing revocations.
+"""The number of failing revocations at which early retries of a secret's rotation stop.
 
-While the third party is unreachable, each retry fails, and so does the attempt to revoke its new
-value. These failures would soon add up to `revocations.MAX_FAILING`, which blocks routine
+While the third party is unreachable, each retry leaves behind a new value that cannot be revoked.
+Without this limit, the secret would soon reach `revocations.MAX_FAILING`, which blocks routine
 rotations.
 """
 
@@ -38,9 +39,10 @@ rotations.
 def waits_for_node(view: View, secret: SecretRecord, ready_since_s: float = 0.0) -> bool:
     """Return whether a scheduled rotation must wait because no node could get the new value.
 
-    This applies if the secret has a hook and tasks use it, but none of their nodes is ready. A node
-    that connected before `ready_since_s` does not count as ready. The rotation never waits if the
-    current version is exposed.
+    It waits if tasks use the secret, but none of their nodes is ready. A node counts only if it
+    connected at or after `ready_since_s`.
+
+    A secret without a hook never waits. Nor does an exposed secret, since replacing it is urgent.
     """
     # Before format 3, a queued request makes the schedule due, also one that has no period.
     has_period = secret.schedule is not None and secret.schedule.every_s > 0
@@ -53,7 +55,7 @@ def waits_for_node(view: View, secret: SecretRecord, ready_since_s: float = 0.0)
 def with_retry(
     secret: SecretRecord, failed: RotationRecord, now_s: float, entropy: Entropy
 ) -> SecretRecord | None:
-    """Return `secret` with its next rotation brought forward, in order to retry `failed`.
+    """Return `secret` with its schedule changed, so that a failed rotation is retried soon.
 
     `failed` is a rotation that never got past the hook's `prepare` step. The retry is due within
     `RETRY_S` seconds.
@@ -79,7 +81,7 @@ def is_due_soon_after(secret: SecretRecord, at_s: float) -> bool:
 def _find_nodes(view: View, secret_id: SecretId) -> set[NodeId]:
     """Return the nodes that would receive a new version of the secret.
 
-    If there are none, the nodes that use a pinned version are returned instead.
+    If every task that uses the secret pins a version, the nodes of those tasks are returned.
     """
     return {task.node_id for task, _ in affected_tasks(view, secret_id)} or {
         task.record.node_id

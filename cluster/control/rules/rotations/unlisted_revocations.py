@@ -1,12 +1,12 @@
 """Finds old versions that a hook still has to revoke after an upgrade of the store. Pure.
 
-From store format 3 on, each secret has a list of its pending revocations. Earlier formats had no
-such list. So an upgraded store is searched once to fill the lists, even if an earlier release did
-the upgrade.
+From store format 3 on, each secret has a list of its pending revocations. In a store that was
+upgraded from an earlier format, these lists are incomplete. So the store is searched once to fill
+them, no matter which release did the upgrade.
 
-From then on, a replaced version stays on the list until it is revoked. There are two exceptions: an
-operator abandons the revocation, or a version in use has the same value. Source:
-docs/how-to/hooks.md#owed-revocations.
+One search is enough, because a replaced version then stays listed until it is revoked. It leaves
+the list early only if an operator abandons the revocation, or if a version in use has the same
+value. Source: docs/how-to/hooks.md#owed-revocations.
 """
 
 import hashlib
@@ -50,10 +50,10 @@ def listing_steps(view: View) -> Iterator[Step]:
 
 
 def first_hook_steps(view: View) -> list[Step]:
-    """Return a write step that creates the marker `LISTED` when the first hook is set.
+    """Return a write step that marks the search as done when the cluster gets its first hook.
 
-    Until a secret has a hook, no revocation can be pending, so the search for old revocations can
-    be marked as done. The list is empty if the marker exists, or if any secret already has a hook.
+    Without hooks, there are no pending revocations to search for. The list is empty if the marker
+    `LISTED` exists, or if any secret already has a hook.
     """
     return [Create(LISTED)] if _lacks_mark(view) and not _has_hooks(view) else []
 
@@ -90,9 +90,13 @@ def _with_unlisted(view: View, secret: secrets.SecretRecord) -> secrets.SecretRe
 def _may_be_accepted(version: secrets.SecretVersion, last: secrets.RotationRecord | None) -> bool:
     """Return whether an old version needs revoking, because its password may still work.
 
-    That is assumed if the version is active or exposed, or if the latest rotation (`last`) replaced
-    it without revoking it. Versions that are already revoked are excluded. So are versions whose
-    value is destroyed, because they can no longer be revoked.
+    That is assumed in three cases:
+
+    - The version is active.
+    - The version is exposed.
+    - The latest rotation, `last`, replaced the version without revoking it.
+
+    A revoked version never counts. Nor does a destroyed version, because revoking needs the value.
     """
     if (
         version.state is secrets.VersionState.PRIMARY

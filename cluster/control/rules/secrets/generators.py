@@ -28,10 +28,10 @@ _ALPHABETS: Final = {
     "h": b"0123456789abcdef",
 }
 LEAST_BITS: Final = 96
-"""How many random bits at least one placeholder in a format must have.
+"""The minimum number of random bits in the strongest placeholder of a format.
 
-For example, `{b:32}` is the placeholder in `pw-{b:32}`. The shortest allowed generated password has
-this many bits too.
+For example, the placeholder `{b:16}` has just enough. The same minimum applies to generated
+passwords.
 """
 MOST_CHARACTERS: Final = 4_096
 """The maximum total number of random characters in a format such as `{a:8}-{b:32}`."""

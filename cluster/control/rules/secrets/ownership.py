@@ -1,10 +1,15 @@
 """Decides which services can delay or stop the rotation of a shared secret. Pure.
 
-A service is *foreign* to a secret if the service's operators have only the right to `use` the
-secret, not to `control` it. Normally, a rotation respects the update policy and health check of
-every service. If the secret has the setting `owner_decides`, or an exposed version is being
-replaced, the rotation ignores the policies and health checks of foreign services. These services
-still get the new version. Source: docs/how-to/grow.md#shared-secrets.
+A secret's *owner* is whoever has `control` of it. A service is *foreign* to the secret if the
+service's operators may only `use` the secret.
+
+Normally, a rotation respects the update policy and health check of every service. It ignores those
+of foreign services in two cases:
+
+- The secret has the setting `owner_decides`.
+- The rotation replaces an exposed version.
+
+Foreign services still get the new version. Source: docs/how-to/grow.md#shared-secrets.
 """
 
 from collections.abc import Iterable, Iterator
@@ -25,9 +30,9 @@ STOPPED_BY_OTHERS: Final = "a service of another team stopped it"
 
 
 def describe_overruling(name: str) -> str:
-    """Return a message saying that another team's service stopped a rotation of secret `name`.
+    """Return the message for a rotation that was stopped by a foreign service.
 
-    The message includes the command with which the secret's owner can overrule that team.
+    The message tells the secret's owner how to overrule that service. `name` is the secret's name.
     """
     return (
         f"{STOPPED_BY_OTHERS}; to overrule that, first run `strongroom secret update {name} "
@@ -42,11 +47,10 @@ def is_exposed(secret: SecretRecord, number: int | None) -> bool:
 
 
 def owner_decides(secret: SecretRecord, before: int | None = None) -> bool:
-    """Return whether only the services of the secret's owner can hold up its rotation.
+    """Return whether a rotation of `secret` can be held up only by its owner's services.
 
-    If so, the health checks and update policies of other teams' services are ignored. This applies
-    if `secret.owner_decides` is set, or if an exposed version is being replaced. `before` is the
-    number of the version that the rollout replaces.
+    That is so if `secret.owner_decides` is set, or if an exposed version is being replaced.
+    `before` is the number of the version that tasks keep until the rollout reaches them.
     """
     left = versions.previous_primary(secret)
     is_left_exposed = left is not None and left.exposed_at is not None
@@ -92,9 +96,10 @@ class Ownership:
     def followers(
         self, rollout: RolloutRecord, services: Iterable[ServiceId]
     ) -> frozenset[ServiceId]:
-        """Return those of `services` that only follow `rollout`, and cannot hold it up.
+        """Return the members of `services` that get the change, but cannot hold up `rollout`.
 
-        If `owner_decides` applies, these are the services of other teams. Otherwise there are none.
+        If `owner_decides` is true for the secret, these are the services that do not belong to the
+        secret's owner. Otherwise the result is empty.
         """
         stored = self._view.secrets.get(rollout.secret_id) if rollout.secret_id else None
         if stored is None or not owner_decides(stored.record, rollout.before_version):

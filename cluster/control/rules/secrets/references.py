@@ -1,10 +1,10 @@
 """Finds the services that use a secret or config. Pure.
 
-A secret's labels decide who may manage it, but the specs of services decide where it is delivered.
-Removing a label can end a deployer's access while the deployer's services still get the secret. The
-operator who removes the label must therefore decide whether these services keep the secret.
+Labels decide who may manage a secret, but not where it is delivered. So a deployer can lose access
+to a secret while their services still receive it. An operator who removes such a label must decide
+whether those services keep the secret.
 
-Results and messages name only the services that the requesting operator may view. Other services
+Results and messages name only the services that the requesting operator may view. Hidden services
 are only counted.
 """
 
@@ -26,10 +26,10 @@ from strongroom.cluster.store.steps import Replace, Step
 from strongroom.cluster.store.view import Stored, View
 
 MAX_DROPPED_ROLLBACKS: Final = 64
-"""The maximum number of services whose rollback the removal of one secret may disable.
+"""The maximum number of services that can lose their rollback when a secret is removed.
 
-A service cannot roll back to settings that use a removed secret, so those settings are deleted
-together with the secret. The limit keeps that within one transaction.
+A service cannot roll back to settings that use a removed secret. So those previous settings are
+deleted together with the secret. All of that must fit in one transaction.
 """
 _NAMED: Final = 5
 
@@ -49,7 +49,7 @@ def services_in_reach(
 def referring_services(view: View, principal: Principal, secret_id: SecretId) -> Usage:
     """Return the names of the services that refer to a secret or config.
 
-    Services that `principal` may not view are only counted.
+    Services that are hidden from `principal` are counted, but not named.
     """
     referring = view.services_referring_to(secret_id)
     if not referring:  # the usual case in a long list
@@ -75,13 +75,14 @@ def rollback_only_services(view: View, secret_id: SecretId) -> list[Stored[Servi
 def removal_obstacle(
     view: View, principal: Principal, secret_id: SecretId, more: Sequence[str] = ()
 ) -> str:
-    """Return a text that lists what still needs a secret or config, or "" if nothing does.
+    """Return a text that lists what prevents removing a secret or config; "" if nothing does.
 
-    Anything listed prevents the removal:
+    The text lists:
 
-    - services that use it, or would use it if an unfinished update were rolled back;
+    - services that use it;
+    - services that would use it again if an unfinished update were rolled back;
     - tasks of removed services, if their nodes may still have the file;
-    - any further items that the caller passes in `more`.
+    - the items in `more`.
     """
     visible, others = services_in_reach(principal, holding_services(view, secret_id))
     uses = [_describe_use(service, secret_id) for service in visible]
@@ -99,7 +100,7 @@ def advise_release(view: View, principal: Principal, source: VersionedRecord) ->
 def name_services(principal: Principal, services: Iterable[Stored[ServiceRecord]]) -> str:
     """Format the names of `services` for a message.
 
-    Services that `principal` may not view are only counted.
+    Services that are hidden from `principal` are counted, but not named.
     """
     visible, others = services_in_reach(principal, (stored.record for stored in services))
     return _join_names([f"service {service.name!r}" for service in visible], others)
@@ -134,10 +135,10 @@ def drop_rollbacks(principal: Principal, services: Sequence[Stored[ServiceRecord
 def check_label_change(
     view: View, principal: Principal, source: VersionedRecord, labels: Mapping[str, str]
 ) -> None:
-    """Check that a secret or config (`source`) may get `labels` as its new labels.
+    """Check that the labels of `source`, a secret or config, may be changed to `labels`.
 
-    Raises Conflict if a team or deployer would lose access to `source` while one of their services
-    uses it.
+    Raises Conflict if a service uses `source`, and an owner of that service would lose access to
+    `source`.
     """
     holding = list(holding_services(view, SecretId(source.id)))
     lost = [
@@ -173,12 +174,14 @@ def is_handed_back(
 ) -> bool:
     """Return whether a change of labels merely leaves a shared object to its other owners.
 
-    `before` and `after` are the old and new labels. The change must only remove labels of the
-    operator's projects, and another team or deployer must still control the object.
+    Operators normally cannot give up control of an object. But they also cannot delete it while
+    someone else's service uses it, so it could fill their quota forever. Giving it up is therefore
+    allowed on two conditions:
 
-    Operators normally cannot give up control of an object. This exception is needed because they
-    cannot delete an object that another team's service uses, so it would count against their quota
-    for ever.
+    - The change only removes labels of the operator's own projects.
+    - Some other team or deployer still controls the object.
+
+    `before` and `after` are the object's old and new labels.
     """
     return (
         after.items() < before.items()
@@ -195,8 +198,8 @@ def is_handed_back(
 def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None:
     """Check that a team may be changed from `before` to `after`.
 
-    Raises Conflict if a service would keep a secret or config that the service's owners may no
-    longer use.
+    Raises Conflict if a service has a secret that none of the service's owners could use after the
+    change. The same applies to configs.
     """
     were, will_be = find_parties(view), find_parties(view, after)
     lost: dict[str, tuple[ServiceRecord, VersionedRecord]] = {}
@@ -221,7 +224,8 @@ def check_team_change(view: View, before: TeamRecord, after: TeamRecord) -> None
 def _advise_removal(view: View, service: ServiceRecord, source: VersionedRecord, verb: str) -> str:
     """Return advice on how to detach `source`, a secret or config, from a service.
 
-    The advice normally has the form "<verb> first with <command>".
+    `verb` holds the opening words, such as "remove it". If only an unfinished update still needs
+    `source`, the advice is to finish that update instead.
     """
     if not _refers(service, SecretId(source.id)):
         return (
@@ -251,10 +255,10 @@ def _templates_inserting(view: View, service: ServiceRecord, source: VersionedRe
 def _sources_used_by(
     view: View, team: TeamRecord
 ) -> Iterable[tuple[ServiceRecord, VersionedRecord]]:
-    """Yield the uses of secrets and configs that a change to `team` could affect.
+    """Yield the (service, source) pairs that a change to `team` could affect.
 
-    Each use is a pair: a service, and a secret or config that it uses. A pair is included if the
-    team has a grant for either of the two.
+    A source is a secret or config that the service uses. A pair is included if the team has a grant
+    for at least one of the two.
     """
     scopes = [{key: value} for key, value in map(label_of, team.grants)]
     for table in (view.secrets, view.configs):
@@ -273,10 +277,10 @@ def _is_entitled(
     service: frozenset[tuple[str, str]],
     source: frozenset[tuple[str, str]],
 ) -> bool:
-    """Return whether any of a service's owners is allowed to use a secret or config.
+    """Return whether any owner of a service is allowed to use a certain secret or config.
 
-    `service` and `source` are the labels of the service and of the secret or config. The owners are
-    those of `parties` who control the service.
+    `service` holds the service's labels, and `source` holds the labels of the object to be used. An
+    owner is any principal in `parties` who controls the service.
     """
     return any(
         in_reach(party, dict(service), Level.CONTROL) and in_reach(party, dict(source), Level.USE)
@@ -312,7 +316,10 @@ def _rights(party: Principal) -> tuple[object, ...]:
 
 
 def holding_services(view: View, secret_id: SecretId) -> Iterable[ServiceRecord]:
-    """Yield the services that use a secret, now or if an unfinished update is rolled back."""
+    """Yield the services that use a secret.
+
+    A service also counts if rolling back its unfinished update would bring the secret back.
+    """
     with_earlier_spec = view.holds.services_holding(secret_id)
     for stored in view.services_referring_to(secret_id):
         service = stored.record

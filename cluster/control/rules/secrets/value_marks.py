@@ -1,9 +1,8 @@
 """Limits who may test whether an imported secret value is unchanged, and how often. Pure.
 
-An imported value is stored with a *mark*: a digest of the value, computed with a key that the
-importing client has. A mark is cheap to compute, so anyone with that key and the mark could test
-guesses of the value. Therefore the mark never leaves the store, and only a few failed comparisons
-are allowed. Source: ADR 0028.
+An imported value is stored with a *mark*, which is a keyed digest of the value. The importing
+client has the key. Anyone with both the key and the mark could test guesses of the value quickly.
+So the mark never leaves the store, and only a few failed comparisons are allowed. Source: ADR 0028.
 """
 
 import hmac

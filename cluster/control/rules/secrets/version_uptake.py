@@ -1,9 +1,10 @@
 """Decides whether a task's programs have *taken up* a version, that is, switched to it. Pure.
 
-A version is taken up when its files are in place and the required restart or notification has
-succeeded. The agent reports this in the `notice` field of the task's status. The rollout of a
-rotation records the result for each task. Both the secret's hook and the operator's command wait
-for that rollout. Source: docs/design/internals.md#taking-up-a-version.
+First the version's files must be in place. Then the programs must be restarted or notified, if the
+service requires that. The agent reports the outcome in a text called the *notice*.
+
+A rotation's rollout records the result for each task. The secret's hook waits for that rollout, and
+so does the command that started the rotation. Source: docs/design/internals.md#taking-up-a-version.
 """
 
 from enum import Enum, auto
@@ -27,13 +28,13 @@ class Uptake(Enum):
 
 
 def uptake_of(notice: str, *, has_hook: bool = False) -> Uptake:
-    """Return how far a task's programs are in switching to their new files.
+    """Return the progress of a task's programs in switching to their new files.
 
     `notice` is the agent's report on restarting and notifying the programs.
 
-    A failed notification is normally ignored, because the agent's retries may never succeed. With
-    `has_hook`, it counts as still in progress. Otherwise the secret's hook would revoke a value
-    that the program still uses.
+    A failed notification is normally not waited for, because its retries may never succeed. But if
+    the secret has a hook (`has_hook`), the notification counts as still in progress. This stops the
+    hook from revoking a value that the program still uses.
     """
     parts = notices.parts_of(notice)
     if notices.RESTART_FAILED in parts:
@@ -48,8 +49,9 @@ def uptake_of(notice: str, *, has_hook: bool = False) -> Uptake:
 def is_routine(secret: SecretRecord, changed_at: float) -> bool:
     """Return whether the secret's last change of version was a routine rotation.
 
-    In a routine rotation, the old version stays valid while programs switch. In an urgent rotation
-    or a rollback, it does not. `changed_at` is the time of the change.
+    In a routine rotation, the old version stays valid while programs switch. An urgent rotation is
+    not routine, and neither is a rollback or the replacement of an exposed version. `changed_at` is
+    the time of the change.
     """
     left = previous_primary(secret)
     if left is None or left.exposed_at is not None:

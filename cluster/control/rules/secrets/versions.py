@@ -19,10 +19,11 @@ For example, with an *overlap* of an hour and `keep` = 1:
     roll back           retired, destroyed   primary     active
 
 An active version is *due* when its overlap ends (`retire_at`), or at once if it has no overlap. It
-retires when it is due and nothing needs it any more. The setting `keep` says how many retired
-versions keep their values in the store; the versions that were primary most recently are chosen. A
-version also keeps its value while the secret's hook has yet to revoke it. A rollback can make any
-version with a value primary again. Version numbers are never reused.
+retires when it is due and nothing needs it any more. Version numbers are never reused.
+
+A rollback can make a version primary again as long as its value is stored. The setting `keep` says
+how many retired values stay in the store. The most recently used values are chosen. A value also
+stays while the secret's hook has yet to revoke it.
 
 Begin with `rotated` and `retire_due`. Records are immutable, so a function with a name like
 `rotated` returns a changed copy, which the caller commits. No function here sees a value. Source:
@@ -88,10 +89,11 @@ def overlap_of(
 ) -> float | None:
     """Validate and return the overlap that a rotation request asks for, in seconds.
 
-    `terms` holds the request's options. None means that the secret's default applies.
+    `terms` holds the request's options. Returns None if they set no overlap, so that the secret's
+    default applies.
 
-    Raises InvalidRequest if the old or the new version would expire during the overlap. `replaced`
-    is the old version, and `expires_at` is the new version's expiry time.
+    `replaced` is the old version, and `expires_at` is the new version's expiry time. Raises
+    InvalidRequest if either version would expire during the overlap.
     """
     if not terms.overlap_s:
         return terms.overlap_s
@@ -208,8 +210,8 @@ def rotated(
 
     This records only the value's `size`. Store the value itself in the same transaction.
 
-    `overlap_s` is how long the old version stays valid. It defaults to the secret's setting, but an
-    exposed version gets no overlap by default.
+    `overlap_s` is how long the old version stays valid. It defaults to the secret's setting. For an
+    exposed version, the default is no overlap, because a thief may know the value.
 
     The new version's number is at least `first_version`, which comes from the cluster's record. A
     restore raises that minimum, so that the numbers of lost versions are not reused.
@@ -241,12 +243,11 @@ def made_primary(
 ) -> secrets.SecretRecord:
     """Return a copy of `secret` in which the existing version `number` is primary.
 
-    The old primary version stays active for `overlap_s`; None selects the default. Pass
-    `taken_back` if the old version is being replaced because it does not work. Later rollbacks then
-    skip it by default.
-
-    `request_id` identifies the request for this change. Nodes log it when they get the version (ADR
-    0017).
+    - `overlap_s` is how long the replaced version stays active. None selects the default.
+    - `taken_back` means that the replaced version does not work. Later rollbacks then skip that
+      version, unless an operator asks for it.
+    - `request_id` identifies the request for this change. Nodes log the id when they get the
+      version (ADR 0017).
     """
     replaced = secret.primary
     # After a rollback, the numbers no longer show in which order the versions were primary. So each
@@ -301,10 +302,10 @@ def in_overlap(version: secrets.SecretVersion, now_s: float) -> bool:
 def find_overlap_start(
     secret: secrets.SecretRecord, version: secrets.SecretVersion
 ) -> float | None:
-    """Return when an active version was replaced, which began its overlap; None if unknown.
+    """Return when the overlap of an active version began, or None if that is unknown.
 
-    The manager that recorded this time also set `version.retire_at`, so the two can be compared
-    even if managers' clocks differ.
+    The time comes from the same manager's clock as the overlap's end, `version.retire_at`. So the
+    two can be compared even if the managers' clocks differ.
     """
     if version.retire_at == secret.updated_at:  # a rollback, which creates no version
         return version.retire_at
@@ -345,11 +346,13 @@ def passed_over(secret: secrets.SecretRecord, number: int) -> secrets.SecretReco
 def rollback_target(
     secret: secrets.SecretRecord, number: int | None = None
 ) -> secrets.SecretVersion:
-    """Return the version to which a rollback should go.
+    """Return the version that a rollback should make primary.
 
-    This is version `number`, if given. By default it is the previous primary version, skipping any
-    version that an earlier rollback has rejected. Raises VersionNotFound if version `number` never
-    existed, and Conflict if the version cannot become primary.
+    This is version `number`, if given. The default is the most recent former primary version that
+    was not itself rolled back.
+
+    Raises VersionNotFound if version `number` never existed, and Conflict if the version cannot
+    become primary.
     """
     if number is None:
         return _find_rollback_default(secret)
@@ -406,9 +409,9 @@ def previous_primary(secret: secrets.SecretRecord) -> secrets.SecretVersion | No
 
 
 def may_retire(secret: secrets.SecretRecord) -> bool:
-    """Return whether `secret` has versions that `retire_due` may retire or destroy, now or later.
+    """Return whether `retire_due` might have work to do for `secret`, now or later.
 
-    This test is cheaper than a call of `retire_due`.
+    This is a quick test, used to skip most secrets.
     """
     # Called for every secret, and looking up members of an enumeration is slow.
     active, retired = secrets.VersionState.ACTIVE, secrets.VersionState.RETIRED
@@ -430,8 +433,8 @@ def retire_due(
 ) -> RetireResult:
     """Retire the versions whose overlap has ended, and choose old values to destroy.
 
-    `keep` says how many retired versions keep their values; the default is `secret.keep`. The
-    others are marked as destroyed. Two sets of version numbers are protected:
+    `keep` is the number of retired values to leave in the store; the default is `secret.keep`. Any
+    further retired versions are marked as destroyed. Two sets of version numbers are protected:
 
     - Versions in `needed` are still in use, and are neither retired nor destroyed.
     - Versions in `retained` can be retired, but are not destroyed.
@@ -485,7 +488,10 @@ def specs_of(service: ServiceRecord) -> Iterable[ServiceSpec]:
 
 
 def list_pinned(secret_id: SecretId, services: Iterable[ServiceRecord]) -> frozenset[int]:
-    """Return the versions of a secret that current or previous specs of `services` pin."""
+    """Return the versions of a secret that are pinned by any of `services`.
+
+    Pins in a service's previous settings count too.
+    """
     return pinned_by(secret_id, (spec for service in services for spec in specs_of(service)))
 
 
@@ -504,9 +510,9 @@ def needed_by_specs(
 ) -> frozenset[int]:
     """Return the versions that must not be retired, because `services` ask for them.
 
-    A service asks for a version by pinning it. It can also ask for the version before the primary,
-    with the option `previous`. That option protects a version only if no retirement time is set for
-    it.
+    These are mainly the pinned versions. With the option `previous`, a service also asks for the
+    version before the primary. That version is included only if it has no overlap. Otherwise the
+    overlap decides when it retires.
     """
     secret_id = SecretId(secret.id)
     all_services = tuple(services)
@@ -570,11 +576,10 @@ def _explain_destroyed(secret: secrets.SecretRecord, number: int) -> str:
 
 
 def _select_beyond_keep(versions: Iterable[secrets.SecretVersion], keep: int) -> set[VersionNumber]:
-    """Return the numbers of all retired versions except the `keep` most useful ones.
+    """Return the numbers of the retired versions whose values should be destroyed.
 
-    The returned versions are due to have their values destroyed. The more recently a version was
-    primary, the more useful it is. Versions that a rollback rejected rank last, so that they do not
-    displace working versions.
+    `keep` is the number of values to spare. The versions that were primary most recently are spared
+    first. Versions that were rolled back come last, so that they do not displace working versions.
     """
     retired = [v for v in versions if v.state is secrets.VersionState.RETIRED and not v.destroyed]
     retired.sort(key=lambda v: (not v.taken_back, v.left_turn, v.number), reverse=True)

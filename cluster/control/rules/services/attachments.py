@@ -1,8 +1,8 @@
 """Describes for the audit log which secrets and configs a service gains or loses. Pure.
 
-Whoever attaches a secret to a service can read the secret. The description is derived from the
-steps of the write to the store, so it covers every operation and client. It is stored in the audit
-entry's `detail`, where a search by name finds it:
+Whoever attaches a secret to a service can read the secret. The description is built from the
+records being written, so no operation or client can avoid it. It goes into the audit entry's
+`detail`, where an auditor can search for a secret's name:
 
     attached: secret/db config/app; detached: secret/old
 """
