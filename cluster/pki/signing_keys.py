@@ -33,10 +33,10 @@ _ORDER_8_Y: Final = 0x05FC536D880238B13933C6D305ACDFD5F098EFF289F4C345B027B2C28F
 _SMALL_ORDER_Y: Final = frozenset(
     {0, 1, _ED25519_PRIME - 1, _ORDER_8_Y, _ED25519_PRIME - _ORDER_8_Y}
 )
-"""The y coordinates of the eight Ed25519 points of small order, which are weak public keys.
+"""The y coordinates of the eight weak Ed25519 public keys (the points of small order).
 
-Anyone can forge signatures for such a key, and standard verification (RFC 8032 §5.1.7) does not
-reject the key.
+Anyone can forge signatures for these keys. Standard verification (RFC 8032 §5.1.7) accepts them, so
+this module must reject them itself.
 """
 
 

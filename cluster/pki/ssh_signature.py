@@ -41,10 +41,10 @@ def is_reference(text: str) -> bool:
 def verify_ssh_signature(
     document: bytes, keys: Iterable[SigningKey]
 ) -> tuple[SigningKey, list[str]]:
-    """Verify `document`; return which of `keys` signed it, and the images that it lists.
+    """Verify a signed list of images, and return `(key that signed it, images)`.
 
-    Each image has the form `[NAME@]DIGEST`. Raises MalformedSignature if the document is invalid or
-    was modified, and ForeignSignature if the signer's key is not in `keys`.
+    Each image has the form `[NAME@]DIGEST`. Raises MalformedSignature if the document is invalid.
+    Raises ForeignSignature if the signer's key is not in `keys`.
     """
     statement, _, armoured = document.partition(BEGIN)
     encoded_key, namespace, _, hash_name, signature = _split_strings(_decode_armour(armoured), 5)

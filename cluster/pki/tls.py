@@ -3,16 +3,15 @@
 In mutual TLS, each side proves its identity with a certificate. The usual TLS settings would be too
 permissive, so the contexts differ in three ways:
 
-- They trust the control authorities, never the root, because with the root a service's certificate
-  would pass too. VERIFY_X509_PARTIAL_CHAIN lets a chain end at such an intermediate.
+- They trust the control CA directly (VERIFY_X509_PARTIAL_CHAIN). Trusting the root CA would also
+  let in the certificates of services.
 - Clients check the server's SPIFFE id in place of its host name (`peer_identity_of_server`).
 - Session tickets are off, because a resumed session skips the check of the client's certificate.
 
 Only TLS 1.3 is allowed. The certificates of removed nodes and operators still pass the handshake,
 so `control.callers` rejects their requests and `api.peer` closes their connections.
 
-This module must not import `cryptography` at the top: it is slow to import, and every command needs
-`client_context`.
+Every command loads this module, so the slow import of `cryptography` must stay inside functions.
 """
 
 import functools
@@ -128,9 +127,9 @@ def peer_identity_of_server(
 def caller_from_der(der: bytes) -> Caller:
     """Return the `Caller` identified by `der`, a client certificate that TLS has verified.
 
-    Results are cached, because parsing takes a tenth of the time needed to start an agent session.
-    Raises Unauthenticated if the certificate is a CA certificate, is not valid for client
-    authentication, or does not contain exactly one SPIFFE id.
+    It must be a leaf certificate for client authentication, with exactly one SPIFFE id. Otherwise
+    Unauthenticated is raised. Results are cached, because parsing would slow each session's start
+    by about 10 %.
     """
     # Imported here, because `client_context` must load fast.
     from cryptography import x509  # noqa: PLC0415
@@ -185,10 +184,11 @@ def _read_leaf_identity(leaf: "x509.Certificate") -> SpiffeId:
 class LiveContext:
     """Lets a running server change its TLS context without closing open connections.
 
-    A manager renews its certificate while running, but a listener's `SSLContext` cannot be
-    replaced. So the listener keeps the first context, which is the attribute `front`. At each
-    handshake, the SNI callback of `front` switches the connection to the newest context. OpenSSL
-    still uses the verification flags of `front`, so every new context must have the same flags.
+    A listener's `SSLContext` cannot be replaced, yet a manager must renew its certificate. The
+    listener therefore keeps its first context (`front`). An SNI callback switches each new
+    connection to the latest context.
+
+    All contexts must have the same verification flags, because OpenSSL does not switch the flags.
     """
 
     def __init__(self, context: ssl.SSLContext) -> None:
@@ -201,10 +201,11 @@ class LiveContext:
     ) -> SpiffeId:
         """Use `context` for new TLS connections, and return the identity in its certificate.
 
-        `context` is first tested in an in-memory handshake with `rehearsal_client`, a client
-        context with the manager's own certificate. If the test fails, InvalidRequest or
-        PermissionDenied is raised and the old context stays in use. Call this method on the event
-        loop's thread.
+        The manager first tests `context` with an in-memory handshake to itself. `rehearsal_client`
+        is the client side of that test. A failure raises InvalidRequest or PermissionDenied, and
+        leaves the old context in use.
+
+        Call this method on the event loop's thread.
         """
         if (context.verify_mode, context.verify_flags, context.num_tickets) != (
             self.front.verify_mode,

@@ -8,10 +8,11 @@ digest of the cluster's root certificate, from its join token. `ProvenCluster` t
 2. It finds the root certificate with that digest, and checks that it signed the intermediate CAs.
 3. It sends the join token on a new connection, only to a manager with a certificate from those CAs.
 
-An impostor can serve the genuine bundle, but cannot pass the third step. A bundle has a list of
-certificates for each type of authority, so that old and new certificates can coexist during a CA
-rotation. Operators, nodes and joining managers all enrol in this way. The network calls in this
-module are blocking. Source: ADR 0007.
+An impostor can serve the genuine bundle, but cannot pass the third step. Operators, nodes and
+joining managers all enrol in this way.
+
+During a CA rotation, the bundle has both the old and the new CA certificate. All network calls in
+this module block. Source: ADR 0007.
 """
 
 import hashlib
@@ -141,12 +142,11 @@ class ProvenCluster:
     def prove(cls, addresses: Sequence[str], root_digest: str) -> Self:
         """Download the cluster's CA certificates, and verify them against `root_digest`.
 
-        `addresses` are the managers' join addresses. Raises PermissionDenied if the cluster's root
-        certificate has a different digest. Raises InvalidRequest in two cases:
+        Raises PermissionDenied if they do not match. `addresses` must use the managers' join port;
+        the API port causes InvalidRequest.
 
-        - The server demands a client certificate, so the address has the wrong port.
-        - This process cannot create a memfd (a file in memory). It would use up the join token, and
-          then be unable to load its new certificate.
+        Loading a TLS key later requires in-memory files (memfd). If they are unavailable,
+        InvalidRequest is raised now, before the join token is wasted.
         """
         # Every join, enrolment and sign-on begins here, so no token is spent in vain.
         require_memory_files()
@@ -177,13 +177,12 @@ class ProvenCluster:
         headers: Mapping[str, str] | None = None,
         failover: Failover | None = None,
     ) -> R:
-        """Send `request` to a manager, and return the response or raise the manager's error.
+        """Send an enrolment request to a manager, and return the response or raise its error.
 
-        If a manager has no quorum, the next manager is tried. Retrying is safe: the request
-        contains the sender's public key, by which managers recognize a repetition.
+        If the manager has no quorum, the next manager is tried. That is safe, because managers
+        recognize a repeated request by its public key.
 
-        `failover` tracks which managers have failed. Pass the same object to several calls, so that
-        later calls skip those managers.
+        Pass the same `failover` to several calls to skip managers that have already failed.
         """
         failover, failures = failover or Failover(self.addresses), list[errors.Unavailable]()
         while True:

@@ -1,15 +1,15 @@
 """Computes *marks*: keyed digests with which an operator can recognize a stored secret value.
 
 A repeated `secret import` must know which values are already stored, but managers never return
-values. A mark is computed from the value, the secret's name and the operator's private key. There
-are two types of mark:
+values. It compares marks instead. A mark depends on the value, the secret's name and the operator's
+private key.
 
-- `private_mark` returns an HMAC. Managers store the HMAC encrypted, never reveal it, and limit the
-  number of comparisons against it.
-- `marked` is for clusters older than store format 3. It puts the mark into the last 16 of the
-  request id's 26 characters. Request ids appear in logs, but cannot be used to test password
-  guesses without the private key. With a stolen key, each guess costs one scrypt computation (RFC
-  7914, N=2^14: about 50 ms and 16 MiB).
+Normally the mark is an HMAC (`private_mark`). Managers store it encrypted and never reveal it. They
+limit how often it can be compared, to prevent guessing.
+
+Before store format 3, the mark is embedded in the request id instead (`marked`). Request ids appear
+in logs, so a thief with the operator's key could test guesses against them. These marks therefore
+use scrypt (RFC 7914), which costs about 50 ms and 16 MiB per guess.
 
 Source: ADR 0028.
 """
@@ -38,9 +38,10 @@ def private_mark(key_pem: SecretBytes, name: str, value: SecretBytes) -> bytes:
 
 
 def marked(request_id: str, key_pem: SecretBytes, name: str, value: SecretBytes) -> str:
-    """Return `request_id` with its last 16 characters replaced by a mark of `value`.
+    """Return `request_id` with its last 16 characters replaced by a keyed digest of `value`.
 
-    `name` is the secret's name. Marking the result again with the same value changes nothing.
+    `key_pem` is the operator's private key, and `name` is the secret's name. An id that already
+    contains this value's digest is returned unchanged.
     """
     random = request_id[:_RANDOM]
     salt = salt_of(key_pem, f"{random} {name}")

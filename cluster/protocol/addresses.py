@@ -1,13 +1,11 @@
 """Handles manager addresses, health check URLs and Unix socket paths for all programs.
 
-A manager's address is written as `HOST` or `HOST:PORT`, without a scheme. A listening address may
-be a wildcard (0.0.0.0). An address to connect to must not be a wildcard, because a client would
-connect to its own machine.
+A manager's address is `HOST` or `HOST:PORT`, without a scheme. The wildcard 0.0.0.0 is valid only
+for listening. A client that used it would reach its own machine.
 
-A service's health check may be a URL that the agent fetches. Only loopback URLs are valid, so that
-a health check cannot make the agent contact other machines. Managers and agents use the same
-parser, so they interpret a URL identically. No DNS lookup is made: `localhost` always means
-127.0.0.1 and ::1. Source: RFC 3986, RFC 6761 section 6.3.
+A health check URL must point to loopback, so that it cannot make an agent contact other machines.
+`localhost` always means 127.0.0.1 and ::1, without a DNS lookup. Managers and agents share this
+parser, so they interpret a URL identically. Source: RFC 3986, RFC 6761 section 6.3.
 
 `short_address` works around the kernel's length limit for the path of a Unix socket.
 """
@@ -138,8 +136,8 @@ class LoopbackUrl(NamedTuple):
 def parse_loopback_url(url: str) -> LoopbackUrl:
     """Parse an `http` URL whose host is 127.0.0.1, [::1] or localhost.
 
-    Raises InvalidRequest for any other scheme or host, and for a URL that contains a user name, a
-    fragment, a space, or a character that is not printable ASCII.
+    The URL must be printable ASCII without spaces, and at most `MAX_URL_BYTES` long. User names and
+    fragments are not allowed. Raises InvalidRequest for an invalid URL.
     """
     parts = re.fullmatch(_URL, url) if len(url) <= MAX_URL_BYTES else None
     port = int(parts["port"] or _HTTP_PORT) if parts is not None else 0

@@ -14,35 +14,35 @@ class Access(TypedDict):
     kind: Literal["operator", "group"]
     name: str
     can: Literal["get", "change"]
-    """What the operator or group can do; `change` includes `get`.
+    """The level of access to the secret. `change` includes `get`.
 
-    Anyone who can give the secret to a service can get its value.
+    `get` means that the operator can obtain the value, by giving the secret to a service.
     """
     by: Literal["role", "scope", "team", "service"]
     """Why the operator or group has the access.
 
-    `role`: the operator is an admin. `scope`: the operator is a deployer who may manage objects
-    with the secret's labels. `team`: the access was granted to a team. `service`: the operator
-    controls a service that has the secret.
+    `role` means that the operator is an admin. `scope` means that a deployer's labels cover the
+    secret. `team` means that a team has a grant. `service` means that the operator controls a
+    service that uses the secret.
     """
     team: str
     group: str
     """The sign-on group that puts the operator into the team."""
     labels: dict[str, str]
-    """The labels that give the access, because they were granted to a team or deployer."""
+    """The labels on which the team or deployer was granted this access."""
     service: str
     """The service through which the secret is accessible; empty if hidden from the caller."""
     waits_for: str
     """What must still happen before the access works; empty if it works now.
 
-    `admission`: a restore disabled the access, and an admin must approve it. `enrolment`: the
-    operator must obtain a certificate. `login`: the operator must log in. `provider`: a sign-on
-    provider must be configured.
+    For `admission`, an admin must approve the access again after a restore. For `enrolment`, the
+    operator must obtain a certificate. For `login`, the operator must log in. For `provider`, a
+    sign-on provider must be configured.
     """
 
 
 class HoldingService(TypedDict):
-    """A service that receives the secret, or would receive it again after a rollback."""
+    """A service that uses the secret, or would use it if its last update were rolled back."""
 
     name: str
     labels: dict[str, str]

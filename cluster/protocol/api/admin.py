@@ -47,8 +47,8 @@ class UnlockRequest(Body):
 class RenewRequest(Body):
     """A request by root to renew the certificate of the operator called `name`.
 
-    To avoid renewing in the wrong cluster, set `authority` to a CA certificate of the intended
-    cluster. A manager of any other cluster then rejects the request.
+    `authority` is an optional safeguard against using the wrong cluster. It is a CA certificate,
+    and the manager refuses if it belongs to a different cluster.
     """
 
     name: str
@@ -59,9 +59,10 @@ class RenewRequest(Body):
 class RestoreRequest(Body):
     """A request to restore the previously uploaded backup.
 
-    `unlock_key` becomes the restored cluster's unlock key. The backup is decrypted with
-    `recovery_key` or `old_unlock_key` if given, and otherwise with `unlock_key`. If
-    `new_authorities` is true, all of the cluster's keys are replaced, and `unlock_key` must be new.
+    `unlock_key` will unlock the restored cluster. By default it also decrypts the backup. To
+    decrypt with a different key, set `recovery_key` or `old_unlock_key`.
+
+    `new_authorities` replaces all of the cluster's keys. It requires a new `unlock_key`.
     """
 
     unlock_key: str
@@ -160,10 +161,11 @@ class RestoredOperator(RestoredNode):
 class Restored(TypedDict):
     """The result of a restore, sent just before the final progress report.
 
-    `as_of` is the backup's creation time in Unix seconds. `reply` has the certificate of the
-    restored cluster's first operator. A restore disables existing access until an admin approves it
-    again. `nodes` and `operators` list who is affected. `rights` lists the other disabled
-    permissions, such as teams' grants.
+    `as_of` is the backup's creation time in Unix seconds. `reply` has the first operator's new
+    certificate.
+
+    The three lists show the access that the restore disabled until an admin approves it again.
+    `rights` covers permissions such as teams' grants.
     """
 
     reply: FirstOperator
@@ -174,10 +176,10 @@ class Restored(TypedDict):
 
 
 class Review(TypedDict):
-    """Who has access to the cluster after a quorum recovery, for an admin to review.
+    """The state of access after a quorum recovery, for an admin to review.
 
-    The permissions in `rights`, such as teams' grants, and the nodes in `waiting_nodes` are
-    disabled until an admin approves them. The entries in `operators` and `unlock_keys` still work.
+    `operators` and `unlock_keys` list what still works. `rights` and `waiting_nodes` list what is
+    disabled until an admin approves it. A team's grant is an example of a right.
     """
 
     rights: list[Right]
@@ -198,9 +200,9 @@ class Step(TypedDict, total=False):
 class LostQuorum(TypedDict):
     """The state of a cluster that has lost its quorum, as this manager sees it.
 
-    `voters` lists the voting etcd members, `unreachable` lists the members that do not respond, and
-    `own` is this manager's member. All are given as host:port. `revision` is the newest revision in
-    this manager's data, or 0 if unknown.
+    `voters` lists the addresses of all voting etcd members, as host:port. `unreachable` lists the
+    voters that do not respond. `own` is this manager's address. `revision` is the newest revision
+    in its data, or 0 if unknown.
     """
 
     own: str
@@ -263,10 +265,12 @@ def receive_backup(
 ) -> ReceivedSize:
     """Upload one chunk of a backup file for a restore.
 
-    The body has at most 1 MiB and is written at byte offset `at`. `number` is 0 for the full
-    backup, and 1, 2, ... for incremental backups. `file_bytes` is the total size of all files, of
-    which `export_bytes` are audit log exports. If these sizes are given, the first chunk is
-    rejected when there is too little disk space for a restore onto `engine`.
+    The chunk has at most 1 MiB, and starts at byte offset `at`. `number` is 0 for the full backup,
+    and 1, 2, ... for its increments.
+
+    The other parameters let the manager check its disk space at the first chunk. `engine` is the
+    storage engine to use. `file_bytes` is the total upload size, and `export_bytes` is the size of
+    the audit exports within it.
     """
 
 

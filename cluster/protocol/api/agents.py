@@ -9,11 +9,10 @@ from strongroom.cluster.protocol.api.declaration import Body, operation
 
 
 class IssueRequest(Body):
-    """A node's request that the manager issue (send) the value of a secret.
+    """A node's request for the value of one of a service's secrets.
 
-    `service` must use the secret. `secret` is the secret's name, or the name of its file in that
-    service. The node generates key pairs for this request, and lists them in `envelope_keys` as
-    (cipher suite, public key). The manager encrypts the value with one of these keys.
+    `secret` can be the secret's name or its file name. `envelope_keys` lists single-use public
+    keys, as (cipher suite, key) pairs. The manager encrypts the value with one of them.
     """
 
     service: str

@@ -52,10 +52,9 @@ class AuditLogEntry(TypedDict):
 
 
 class AuditCheckpoint(TypedDict):
-    """Where the audit log was last trimmed. This is not a signed checkpoint.
+    """The point up to which old audit entries were moved from the store to export files.
 
-    Trimming moves old entries from the store to an export file. `export` names the newest such
-    file.
+    `export` names the newest of these files. Despite the name, this is not a signed checkpoint.
     """
 
     number: int
@@ -101,7 +100,8 @@ class Contradiction(TypedDict):
 class ComparedCheckpoint(TypedDict):
     """The signed checkpoint against which the audit log was verified.
 
-    `forgotten` lists the audit chains that are in the checkpoint, but no longer in the store.
+    The log consists of several sequences of records, called chains. `forgotten` lists the chains
+    that have been deleted from the store since the checkpoint.
     """
 
     at: str

@@ -20,11 +20,10 @@ class AwaitedMember(TypedDict):
 class AuthorityProgress(TypedDict):
     """The progress of a certificate authority's rotation.
 
-    The control CA and the workload CA are rotated in numbered steps. `step` is the current step. If
-    no step is running, `step` is null and the fields that describe a step are absent.
+    `step` is the number of the current step. If it is null, the step's details are omitted too.
 
-    A rotation of the root CA has no steps, but requires replacing the other two CAs as well. Until
-    then, `waits_for_intermediates` is true.
+    The root CA is rotated without steps. Its `waits_for_intermediates` is true until the control
+    and workload CAs have also been replaced.
     """
 
     step: int | None
@@ -87,9 +86,8 @@ class AuthorityUpdate(Body):
 class UpdatedAuthorities(Written):
     """The result of changing the lifetime of service certificates.
 
-    Existing certificates keep their lifetime, which may be longer than the new setting.
-    `longer_certificates_end_at` is the time by which all such certificates will have expired, or
-    null if none can still be valid.
+    Reducing the lifetime does not shorten existing certificates. `longer_certificates_end_at` says
+    when they will all have expired. It is null if there are no such certificates.
     """
 
     service_ttl_s: float
