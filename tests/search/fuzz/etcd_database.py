@@ -33,9 +33,10 @@ def _branch(*children: int) -> bytes:
 def database(members_root: int = 8) -> bytes:
     """Build a minimal etcd database file, and return its bytes.
 
-    The file holds two transactions: the older says cluster version 3.4, and the newer says 3.5.
-    `members_root` is the number of the page where the list of members starts. Page 8 is valid; page
-    7 refers to itself.
+    The file has two transactions. The older has cluster version 3.4, and the newer has 3.5.
+
+    `members_root` is the page on which the list of members starts. The default gives a valid file.
+    Pass 7 to get a corrupt file, in which that page points to itself.
     """
     pages = (
         _meta(8, root=2),

@@ -159,8 +159,8 @@ def _local_http(data: bytes) -> None:
 def _local_connection(data: bytes) -> None:
     """Parse `data` as a series of requests on the agent's local socket.
 
-    The agent has two HTTP parsers: httptools for simple GET requests, and h11 for any request.
-    Whenever the first accepts a request, both must give the same result.
+    The agent parses simple GET requests with httptools, and other requests with h11. If httptools
+    accepts a request, this function asserts that h11 reads it the same way.
     """
     reader = requests.RequestReader(allows_http=True)
     while data:

@@ -15,9 +15,9 @@ from typing import Final
 from strongroom.cluster.protocol.errors import ClusterError
 
 CANARY: Final = b"c4n4ry77"
-"""The marker that stands for a secret in inputs, and must never appear in an error.
+"""A fake secret that is placed in the inputs, and must never appear in an error.
 
-It is as short as a weak password, and valid as a name or value in every text format.
+It is deliberately short, like a weak password. Every text format accepts it as a name or a value.
 """
 
 

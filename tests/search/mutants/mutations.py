@@ -1,8 +1,8 @@
 """Lists the mutants of a source file: copies with one small change in one line.
 
-Only the program's logic is changed: conditions, operators, numbers, the entries of sets and tuples,
-and whole statements. Annotations and decorators are not changed. Neither are strings, so that tests
-need not check the exact wording of messages.
+Only the program's logic is changed, such as conditions, operators, numbers and whole statements.
+Annotations and decorators stay as they are. Strings stay too, so that tests need not check the
+exact wording of messages.
 """
 
 import ast

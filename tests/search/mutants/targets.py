@@ -80,10 +80,10 @@ TESTS: Final = {
         "unit/agent/workload/test_server_attestation.py",
     ),
 }
-"""Maps each source file to groups of test files, with the most specific group first.
+"""Maps each source file to the groups of tests that should detect its mutants.
 
-A group is a string of glob patterns relative to `tests/`. A group runs only for a mutant that has
-survived the earlier groups.
+Each group is one string of glob patterns, relative to `tests/`. The groups run in order until a
+test fails, so the most specific group comes first.
 """
 FUNCTIONS: Final = {
     "cluster/control/operations/services.py": {"_usable", "check_reach"},

@@ -19,8 +19,8 @@ PROCESSOR_S: Final = 30.0
 WALL_S: Final = 300.0
 """The wall-clock timeout for one test; the slowest test takes about a second.
 
-This timeout only has to catch a mutant that blocks for ever. An endless loop is caught by the CPU
-time limit, `PROCESSOR_S`, which does not depend on the machine's load.
+It can be this long because it only catches mutants that block for ever. Endless loops are caught by
+`PROCESSOR_S`, a limit on CPU time that works on a busy machine too.
 """
 
 

@@ -2,9 +2,9 @@
 
     python -m tests.search.mutants.worker MODULE
 
-MODULE is the module being mutated. Imports take longer than most tests, so the worker preloads
-everything except MODULE and the modules that depend on MODULE. Each child process imports the rest
-from the disk, and so gets the current mutant.
+Imports take longer than most tests, so the worker does them once, before it forks. The exceptions
+are MODULE, which is being mutated, and the modules that depend on it. Each child imports those
+itself, and so gets the current mutant.
 
 The worker reads one `Job` per line from standard input, and prints each `Outcome`, both as JSON.
 """

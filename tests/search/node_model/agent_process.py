@@ -30,10 +30,10 @@ _WITHOUT_EFFECT: Final = (
     *("stat", "lstat", "fstat", "list", "scandir", "read", "access", "get", "sysconf"),
     *("urandom", "fspath", "_path", "open", "close", "fsync", "major", "minor"),
 )
-"""The name prefixes of system calls that change nothing that the test can observe.
+"""The name prefixes of system calls that have no effect visible to the test.
 
-To simulate crashes, the test kills the agent just before a chosen system call. These calls are
-never chosen, because a crash there would test nothing new.
+The test simulates a crash by killing the agent just before a system call. It skips these calls,
+because a crash before them looks the same as a crash after them.
 """
 _MOUNT_CALLS: Final = {
     function.__code__ for function in (linux.attach_mount, linux.clone_mount, linux.unmount)
@@ -120,8 +120,8 @@ class _PipeConnections(ManagerConnections):
 def serve(config: AgentConfig, clock: Clock, calls: int, pipe: Connection) -> None:
     """Run the agent, and feed it the events that the test sends through `pipe`.
 
-    A nonzero `calls` makes the agent crash just before the system call with that number, counting
-    from 1. Calls listed in `_WITHOUT_EFFECT` are not counted.
+    `calls` schedules a crash: with 3, the agent dies just before its third system call. With 0, it
+    does not crash. Calls listed in `_WITHOUT_EFFECT` are not counted.
     """
     os.umask(0o077)  # as under its unit
     countdown = _Countdown()

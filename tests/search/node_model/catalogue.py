@@ -30,7 +30,10 @@ LEASES_S: Final = {"none": inf, "30s": 30.0, "default": NODE_LEASE_S, "90s": 90.
 class Reference:
     secret: str = ""
     inserts: tuple[str, ...] = ()
-    """For a template, the file names of the secrets that fill its placeholders; else empty."""
+    """The names of the secret files whose values are inserted into this template.
+
+    Empty if the reference is not a template.
+    """
     uid: int | None = None
     gid: int | None = None
     mode: int = 0o440

@@ -58,10 +58,10 @@ def _judge_readable(
 
 
 def _explain(node: Node, place: Place, name: str, text: str, is_current: bool) -> str:
-    """Classify a file that is readable but should not be; return the kind of violation.
+    """Return why a readable file should not exist, as a code such as "lapsed-readable".
 
-    An example is "lapsed-readable". `name` and `text` are the file's name and content. `is_current`
-    is true if it was found among the current files of `place`, rather than in an old generation.
+    `name` and `text` are the file's name and content. `is_current` says whether the file was found
+    in the current generation of `place`.
     """
     model = place.model
     ended = [file for file in model.ended if (file.target, file.content) == (name, text)]
@@ -130,8 +130,8 @@ def _judge_descriptors(
 
     Yield a violation if a removed file was not emptied, or if a current file lost its content.
 
-    Each file's content is also stored in `contents`, by inode. Other checks need it there, because
-    a program's write lease (F_SETLEASE) can stop them from opening the file.
+    The contents are also saved in `contents`, by inode, for later checks. Those checks cannot open
+    a file themselves while a program has a write lease (F_SETLEASE) on it.
     """
     for held in place.descriptors:
         content, inode, names = node.run_as(held.account, witnesses.read_descriptor, held.fd)

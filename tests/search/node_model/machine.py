@@ -1,9 +1,8 @@
 """The Hypothesis state machine that generates stories: random sequences of steps on a node.
 
-Hypothesis chooses which of the machine's rules to run, and disables some rules in each story.
-Normally it would repeat a story many times with small variations, which is too slow with a real
-agent. So each story is generated from fresh pseudo-random bytes, through `fuzz_one_input`. These
-bytes and the steps' arguments are derived from the same seed.
+Hypothesis chooses which rules to run, and leaves some out of each story. Its usual runner repeats a
+story many times with small variations. That is too slow with a real agent, so this module calls
+`fuzz_one_input` once per story instead. One seed determines all random choices.
 """
 
 from collections.abc import Callable, Collection
@@ -127,8 +126,8 @@ class NodeMachine(stateful.RuleBasedStateMachine):
     def _change_and_disturb(self, service: str, *repair: str) -> None:
         """Make a random change to `service`, and then cause a random event such as an outage.
 
-        The caller may have set up a problem first, such as a full tmpfs. It then passes the steps
-        that fix the problem in `repair`. Three times out of four, they are run at the end.
+        If the caller has created a problem, such as a full tmpfs, `repair` has the steps that fix
+        it. They usually run at the end, but are sometimes skipped at random.
         """
         if self._pick(True, False, False, False):
             self._hold_file(service)

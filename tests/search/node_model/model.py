@@ -1,8 +1,11 @@
 """A model of which files may be readable in one mount or volume, and which files must be.
 
+The model cannot always predict the exact files, because an interrupted update might have taken
+effect. So `Model.allowed` has all files that may exist. `Model.owed` and `Model.replaced` have the
+files that must exist.
+
 The model follows docs/design/mounts.md and docs/how-to/nodes.md#leases, and imports no product
-code. An interrupted update may or may not have taken effect, so the model has two bounds. Only the
-files in `allowed` may exist, and all files in `owed` and `replaced` must exist.
+code.
 """
 
 from collections.abc import Collection
@@ -48,22 +51,22 @@ class Model:
     """
     assigned: Collection[File] = ()
     allowed: dict[File, float] = field(default_factory=dict)
-    """Maps each file that may be readable to the time by which it must be gone.
+    """The files that are allowed to be readable, each with the deadline for its removal.
 
-    The time is infinite if the file may be the current version.
+    A file that might still be current has an infinite deadline.
     """
     owed: set[str] = field(default_factory=set)
     """The file names that must exist with a current value."""
     replaced: dict[File, float] = field(default_factory=dict)
     """Maps each replaced file to the time until which it must remain readable."""
     leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """The lease durations, in seconds, that the agent might be applying to each file.
+    """The lease durations, in seconds, that might apply to each (secret name, file name).
 
-    The key is (secret name, file name). After an interrupted update, for example, both the old and
-    the new duration are possible.
+    There can be several. For example, after an interrupted update the agent might use either the
+    old or the new duration.
     """
     swapped_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """The lease durations that each old file had when an update swapped it for a new file.
+    """The entries of `leases` for replaced files, saved at the moment of replacement.
 
     The key is (secret name, file name).
     """
@@ -96,8 +99,8 @@ class Model:
     def assign(self, files: Collection[File]) -> None:
         """Record that the agent was told to give `files` to the service.
 
-        The new files are not expected until `update` is called. Two things apply at once, however:
-        removed secrets must disappear, and changed leases take effect.
+        The new files need not exist until `update` is called. But secrets that the service no
+        longer uses must disappear at once. Changed lease durations also apply at once.
         """
         staying = {file.source for file in self.current() if _is_continued(file, files)}
         detached = {file.source for file in self.current() if not file.inserts} - staying
@@ -119,8 +122,8 @@ class Model:
     def update(self, now_s: float, silence_s: float) -> None:
         """Record that the agent has written the assigned files.
 
-        The old files stay readable for one more minute. `silence_s` is the time since the last
-        lease renewal; files whose leases have expired by then are not expected.
+        The old files stay readable for one more minute. Files with an expired lease are left out.
+        `silence_s` is the time since a manager last renewed the leases.
         """
         files = [file for file in self.assigned if not self.must_lapse(file, silence_s)]
         old = [file for file in self.current() if file not in files]
@@ -131,16 +134,16 @@ class Model:
         self.owed = {file.target for file in files}
 
     def update_perhaps(self, files: Collection[File]) -> None:
-        """Record an update to `files` that may or may not have taken effect.
+        """Record an update that might have failed; `files` are the files that it would write.
 
-        Afterwards the model allows either the old or the new content under each file name.
+        Afterwards, each file is allowed to have its old content or its new content.
         """
         self._release_unassigned(files)
         self.allowed |= dict.fromkeys(files, inf)
         self._offer_leases(files)
 
     def release_swapped(self) -> None:
-        """Allow a file to be missing if the service is no longer assigned its secret there.
+        """Stop requiring the old files whose secret was swapped for a different secret.
 
         Suppose that the file `db` holds secret A, and is now assigned secret B. The agent may erase
         A even if it then fails to write B. This does not apply to a new version of the same secret.
@@ -156,10 +159,12 @@ class Model:
         self._offer_swapped_leases(unless=self.current())
 
     def pass_time(self, now_s: float, silence_s: float) -> None:
-        """Advance the model to `now_s`, and allow files that might have expired to be missing.
+        """Advance the model to `now_s`, and stop requiring files that might have expired.
 
-        `silence_s` is the time since the last lease renewal. If any lease might have expired, all
-        replaced files may be missing too, although they normally stay for a minute.
+        `silence_s` is the time since a manager last renewed the leases.
+
+        A replaced file must normally stay readable for a minute. That guarantee ends for all
+        replaced files as soon as any lease might have expired.
         """
         self.replaced = {file: end_s for file, end_s in self.replaced.items() if now_s < end_s}
         files = *self.current(), *self.assigned  # a new lease counts for the name at once
@@ -179,12 +184,10 @@ class Model:
                 self._end(file, "replaced")
 
     def _offer_leases(self, files: Collection[File]) -> None:
-        """Record that the agent might now apply the lease durations of the new `files`.
+        """Add the lease durations of the new `files` to the possibilities in `self.leases`.
 
-        Each new file's duration becomes possible for:
-
-        - every file of the same secret;
-        - an old file with the same name but another secret, if this would shorten its lease.
+        The agent might apply a new file's duration to every file of the same secret. It might also
+        apply it to an old file with the same name, but only to shorten that file's lease.
         """
         for file in files:
             self.leases.setdefault(file.reference, set())
@@ -193,11 +196,13 @@ class Model:
                     leases.add(file.lease_s)
 
     def _offer_swapped_leases(self, unless: Collection[File]) -> None:
-        """Record that replaced files might again be subject to their original lease durations.
+        """Allow replaced files to return to the lease durations that they had before.
 
-        A replaced file stays readable for a minute. As long as the service still uses the file's
-        secret, the secret's current lease applies instead. So pass the files in use as `unless`,
-        and their secrets are skipped.
+        A replaced file stays readable for a minute, so it still needs a lease. While the service
+        uses the same secret, that secret's current lease applies. Afterwards, the old duration
+        might apply again.
+
+        `unless` has the files that the service uses now. Their secrets are skipped.
         """
         sources = {file.source for file in unless}
         for reference in self.swapped_leases.keys() - {file.reference for file in self.current()}:

@@ -21,7 +21,7 @@ class Descriptor:
     target: str
     inode: Inode
     unchanged: File | None
-    """The file whose content the program must still be able to read through this descriptor.
+    """The file that this descriptor must still show, with its original content.
 
     It becomes None once the agent might have replaced or erased that file.
     """
@@ -30,9 +30,9 @@ class Descriptor:
     is_orphaned: bool = False
     """Whether the agent has lost track of this deleted file, and so can never empty it.
 
-    The agent empties the files that it deletes, so that open descriptors reveal nothing. A
-    program's kernel lease (F_SETLEASE) delays this. If the agent is killed during the delay, the
-    file keeps its content.
+    The agent empties each file that it deletes, so that open descriptors reveal nothing. It has to
+    wait if a program holds a kernel lease (F_SETLEASE) on the file. An agent that is killed while
+    waiting forgets the file.
     """
 
 
@@ -45,18 +45,18 @@ class Place:
     second_path: Path
     """A second directory through which the service's files can be reached.
 
-    For a mount, this is a bind mount that simulates a program still running after its service was
-    removed. For a volume, this is the volume's path on the host.
+    For a volume, this is its path on the host. For a mount, it is a bind mount. That shows what a
+    running program would still see after its service was removed.
     """
     volume_access: tuple[int, int, int] | None = None
     """The uid, gid and mode of all files, if this is a volume."""
     descriptors: list[Descriptor] = field(default_factory=list)
     is_full: bool = False
     saved_leases: dict[tuple[str, str], set[float]] = field(default_factory=dict)
-    """The lease durations that the agent might have saved for each (secret name, file name).
+    """The lease durations that a restarted agent might load, by (secret name, file name).
 
-    While the tmpfs is full, saving a changed lease can fail. After a restart, the agent may
-    therefore apply any duration that the file has had since the tmpfs filled up.
+    On a full tmpfs, the agent can fail to save a changed duration. So any duration that was in
+    force since the tmpfs filled up is possible.
     """
     retry_at_s: float = 0.0
     """The deadline for the agent to retry a failed update, after the cause has been removed."""
@@ -72,9 +72,9 @@ class Place:
         There are three excuses:
 
         - The tmpfs is full.
-        - A program's write lease (F_SETLEASE) stops the agent from reading a certificate file.
-          Ordinary secrets do not count, because a manager can send them again.
-        - Such a problem has ended, but the agent's next retry is not yet due at `now_s`.
+        - The agent cannot read a certificate file, because a program has a write lease (F_SETLEASE)
+          on it. A blocked secret file is no excuse, because a manager can resend its value.
+        - One of these problems has just ended, and the agent's retry is not yet due.
         """
         busy = {held.target for held in self.descriptors if held.grip == "write-lease"}
         return self.is_full or not busy.isdisjoint(CERTIFICATE_MODES) or now_s < self.retry_at_s
