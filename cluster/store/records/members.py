@@ -46,10 +46,10 @@ class NodeRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """
     created_at: float
     serials: tuple[str, ...] = ()
-    """The hex serial numbers of the certificates for the node's last two keys, newest first.
+    """The hex serial numbers of the node's accepted certificates, newest first.
 
-    Only these certificates are accepted. After a restore, the tuple is empty until the node is
-    admitted.
+    Only the certificates for its last two keys are accepted. After a restore, the tuple is empty
+    until the node is admitted.
     """
     public_keys: tuple[str, ...] = ()
     """A digest of the public key (SPKI) of each certificate in `serials`, in the same order."""
@@ -98,7 +98,7 @@ class LostVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     is_dropped: bool = False
     """Whether the node has since removed the version.
 
-    The version still matters, because a database, for example, may still accept that password.
+    The version stays listed, because a third party may still accept it as a password.
     """
 
 
@@ -110,8 +110,8 @@ class BlockedStart(msgspec.Struct, frozen=True):
     volume: str
     """The name of the volume that the agent refused to mount.
 
-    An empty name marks a different kind of report: a program is running without its secret files.
-    The field `container` then describes that program.
+    Empty if the report is instead about a running program that has no secret files. `container`
+    then identifies that program.
     """
     service: str
     """The service name from the volume's options. There might be no such service."""
@@ -200,10 +200,10 @@ class Person(msgspec.Struct, frozen=True):
 
 
 class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The field of an ID token, such as the email address, that gave an operator their name.
+    """The claim in an ID token, such as the email address, from which an operator's name comes.
 
-    The cluster normally recognises a person by the user id in the token (the `sub` claim). If the
-    identity provider changes that id, the cluster can use these details instead.
+    The cluster normally recognises a person by their subject (the `sub` claim). If the subject
+    changes, the name claim helps to recognise the person again.
     """
 
     value: str
@@ -216,9 +216,10 @@ class NameClaim(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Some identity providers give a person a different user id (`sub`) for each client.
     """
     account: str = ""
-    """An id for the person that does not change if the cluster uses another OAuth client.
+    """The identity provider's id for the person across all OAuth clients.
 
-    It is needed because some identity providers send a different user id (`sub`) to each client.
+    Some providers give each client a different subject (`sub`) for the same person. This id stays
+    the same when the cluster's client id changes.
     """
     entry: str = ""
     """For LDAP: the normalised DN at which the person was last found."""
@@ -236,10 +237,9 @@ class TakenIdToken(msgspec.Struct, frozen=True):
 
 
 NOT_ADMITTED = 0.0
-"""The value of `removed_at` that means: disabled by a restore, and not admitted yet.
+"""A special value of `removed_at`: the operator is waiting to be admitted after a restore.
 
-This state is stored in `removed_at` so that older managers also refuse the operator. They take any
-value there to mean that the operator was removed.
+Older managers read any `removed_at` as a removal, so they refuse the operator too.
 """
 
 
@@ -270,10 +270,10 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     taken: tuple[TakenIdToken, ...] = ()
     """The unexpired ID tokens that the operator has already exchanged for a certificate."""
     created_by: str = ""
-    """The operator who added this operator.
+    """The name of the operator who created this account.
 
-    If the record was created by a first sign-on, this is the operator who configured the identity
-    provider. Added in store format 3.
+    Sign-on creates accounts automatically. They are attributed to whoever configured sign-on. Added
+    in store format 3.
     """
     claim: NameClaim | None = None
     """The ID token claim that gave the operator's name at the last sign-on.
@@ -288,11 +288,10 @@ class OperatorRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """Remembers the removal of an operator who left something behind, such as a join token.
+    """Remembers a removed operator who left something that gives access, such as a join token.
 
-    Such leftovers still give access, so the cluster reports them. It cannot rely on the operator's
-    own record for this, because a new operator with the same name would overwrite that record. The
-    id is the operator's name.
+    The id is the operator's name. This is separate from the `OperatorRecord`, which is overwritten
+    if the name is reused.
     """
 
     kind = Kind.DEPARTURE
@@ -303,11 +302,13 @@ class DepartureRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     See `control.rules.rights.leftovers`.
     """
     name_reused_at: float | None = None
-    """When a new operator was added under the removed operator's name.
+    """When a new operator took the removed operator's name.
 
-    The field is usually None, because the new operator's record has this time in `created_at`. The
-    time is copied here just before that record is overwritten, as when the new operator is added
-    again after a restore. Added in store format 5.
+    Anything created under that name since then is not a leftover.
+
+    The field is usually None, and the new operator's `created_at` is used instead. The time is
+    saved here before `created_at` is overwritten, as can happen after a restore. Added in store
+    format 5.
     """
 
 
@@ -367,25 +368,22 @@ class NameRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     owner: str
     """The id of the object that has this name, or that last had it.
 
-    Do not log this field, because it can contain keys. Store format 2 has no proper place for the
-    keys and rights that a restore has disabled, so it stores them here as JSON (see
-    `control.rules.rights.waiting_rights_format2`).
+    Never log this field. In store format 2, names of the kind `cluster` use it for other data,
+    which can include secret keys (see `control.rules.rights.waiting_rights_format2`).
     """
     taken_by: str = ""
-    """The operator against whose quota of service names this name counts.
+    """The operator who took this service name. Each operator may take only a limited number.
 
-    Empty if it counts against nobody, as when an older release stored the name.
+    If empty, as for names from older releases, the name counts towards nobody's limit.
     """
     kept: ReservedName | None = None
     """The reservation of the name after its service was removed; None while the service exists."""
     former_labels: tuple[str, ...] = ()
-    """The labels (`KEY=VALUE`) that team members have removed from the named object.
+    """Labels (`KEY=VALUE`) that were removed from the object by someone with a grant for them.
 
-    For example, a member changes a secret's label from `env=prod` to `env=test`. The team then
-    keeps access to the secret even if it loses its grant for `env=prod`. This list lets the cluster
-    report such objects.
-
-    A label is listed only if the member had a grant for it. Added in store format 3.
+    Suppose a team has grants for `env=prod` and `env=test`. A member relabels a secret from `prod`
+    to `test`. Removing the `prod` grant then leaves the team with access to that secret. This list
+    lets the cluster warn of that. Added in store format 3.
     """
 
     @property
@@ -433,7 +431,7 @@ class TeamRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """Maps a label (`KEY=VALUE`) to the team's level of access to the objects with that label."""
     created_at: float
     waiting_members: dict[str, Level] = msgspec.field(default_factory=dict)
-    """The members who get no rights from the team until they are admitted after a restore.
+    """The members whose rights a restore has suspended, until an admin admits them.
 
     Added in store format 3.
     """
@@ -441,10 +439,10 @@ class TeamRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ProjectRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
-    """Quotas for all objects with one label; id is the project's name.
+    """Quotas for all objects with one label. The id is the project's name.
 
-    Each write that uses more quota also writes this record, so that concurrent writes on two
-    managers cannot exceed a limit.
+    Every write that uses up quota also rewrites this record. Concurrent writes therefore conflict,
+    and cannot together exceed a limit.
     """
 
     kind = Kind.PROJECT

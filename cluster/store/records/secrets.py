@@ -62,12 +62,12 @@ class OwedRevocation(msgspec.Struct, frozen=True):
     operation: str
     """An id for this revocation. The hook gets the same id on every retry."""
     successor: VersionNumber | None = None
-    """The version whose credential must stay valid when `version` is revoked.
+    """The version that the third party accepts in place of `version`.
 
-    None until the hook has confirmed that the third party accepts such a replacement.
+    None until the hook has confirmed that a replacement works.
     """
     is_rollback: bool = False
-    """True if a failed rotation created `version`.
+    """True if `version` is the new version of a rotation that failed.
 
     The hook is then called with the action `rollback` instead of `retire`.
     """
@@ -76,9 +76,9 @@ class OwedRevocation(msgspec.Struct, frozen=True):
     error: str = ""
     """Why the last attempt to revoke the version failed."""
     is_by_hand: bool = False
-    """True if an operator replaced the version, by supplying a new value or rolling back.
+    """True if no automatic rotation is responsible for this revocation yet.
 
-    It becomes false when an automatic rotation takes over the revocation.
+    That is the case after an operator supplies a new value by hand, or rolls back.
     """
 
 
@@ -134,11 +134,10 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     destroyed: bool = False
     """Whether this version's value was deleted, which rules out a rollback to this version."""
     left_turn: int = 0
-    """Says in which order the secret's versions ended their turn as the primary version.
+    """Numbers the secret's versions in the order in which they stopped being primary.
 
-    The first version to be replaced gets 1, the next gets 2, and so on. The value is 0 if the
-    version is primary now, or never was. Version numbers do not give this order, because a rollback
-    makes an old version primary again.
+    The count starts at 1. It is 0 if this version is primary now, or never was. Version numbers
+    cannot give this order, because a rollback makes an old version primary again.
     """
     taken_back: bool = False
     """Whether this version was undone by a rollback.
@@ -151,15 +150,15 @@ class SecretVersion(msgspec.Struct, frozen=True, omit_defaults=True):
     If the version is still in use, the secret must be rotated.
     """
     exposed_by: str = ""
-    """The name of the evicted node that had this version, or the constant `FORMER_MANAGER`.
+    """The name of the evicted node that had this version.
 
-    The constant means that `backup restore --new-authorities` marked the version as exposed. That
-    command assumes that a manager was compromised.
+    If `backup restore --new-authorities` marked the version as exposed, a manager is suspected
+    instead. The value is then `FORMER_MANAGER`.
     """
     request_id: str = ""
-    """The id of the request that created this version or made it primary again.
+    """The id of the request that last made this version primary.
 
-    Empty if a manager made the change automatically, or if the version is no longer sent to nodes.
+    Empty if a manager did so automatically. Cleared once the version is no longer sent to nodes.
     """
     revoked: Revoked | None = None
     public_key: str = ""
@@ -242,18 +241,17 @@ class SecretRecord(VersionedRecord, frozen=True, kw_only=True, omit_defaults=Tru
     Their values are retained regardless of `keep`.
     """
     other_passwords: tuple[str, ...] = ()
-    """Notes on other passwords that also open this secret's account at the third party.
+    """Descriptions of additional passwords that the third party accepts for the same account.
 
-    The hook reported these notes when it last revoked a version. They describe the passwords, but
-    never contain them.
+    The hook found these passwords at the last revocation. A description never contains a password.
     """
     confined_to: tuple[str, ...] = ()
     """The constraints that a node must satisfy to get this secret. Added in store format 3."""
     owner_decides: bool = False
-    """If true, a team that may only use this secret cannot delay or stop its rotation.
+    """Whether only the services of the secret's owners can delay or stop its rotation.
 
-    The rotation ignores the update policies and health checks of that team's services. See
-    `control.rules.secrets.ownership`.
+    A team can have the right to use a secret without owning it. If this field is true, rotations
+    ignore that team's update policies and health checks. See `control.rules.secrets.ownership`.
     """
 
 
@@ -301,9 +299,10 @@ class RotationStep(StrEnum):
 class RotationRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     """The progress of one automatic rotation of a secret.
 
-    Hooks get the record's id as their operation id, which stays the same across retries. The new
-    version is added to the `SecretRecord` only in the step `RotationStep.PUSH`. Before that, no
-    service can refer to the version or receive it.
+    Every call of the hook gets this record's id as the operation id, so the hook can recognise a
+    retry.
+
+    Services cannot see the new version until `RotationStep.PUSH` adds it to the `SecretRecord`.
     """
 
     kind = Kind.ROTATION

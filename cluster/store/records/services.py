@@ -76,11 +76,10 @@ class SecretReference(msgspec.Struct, frozen=True):
 def inserted_reference(
     references: Iterable[SecretReference], name: str, *, config: bool = False
 ) -> SecretReference | None:
-    """Find the secret that a template inserts for the placeholder `name`; None if unknown.
+    """Return the service's reference that a template's placeholder `name` refers to, or None.
 
-    `references` are the service's secrets and configs. `name` is compared first with their file
-    names, and then with their own names. If `config` is true, a config is looked up instead of a
-    secret.
+    A reference with that file name is preferred to a reference with that source name. The search
+    covers configs if `config` is true, and secrets otherwise.
     """
     candidates = [reference for reference in references if reference.config is config]
     by_target = [reference for reference in candidates if reference.target == name]
@@ -164,8 +163,8 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     own_ids: bool = False
     """Whether `uid` and `gid` are from the range that the cluster reserves for services.
 
-    No Unix account on a node should have such an id, because it could read the service's files. A
-    node that finds such an account refuses the service, unless the files are already mounted.
+    If so, a node refuses to mount the service when a local account has these ids, because that
+    account could read the files. An existing mount is not removed.
     """
 
 
@@ -204,10 +203,7 @@ class TaskRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     reason: str = ""
     """Why the task was placed on this node, for `service ps`."""
     renewed_in: str = ""
-    """The step that a CA rotation was in when the task last got a certificate.
-
-    Certificates issued outside a rotation do not change this field.
-    """
+    """The latest step of a CA rotation during which the task got a certificate."""
 
 
 def task_id(service_id: ServiceId, node_id: NodeId) -> TaskId:
@@ -291,10 +287,11 @@ class TaskStatusRecord(Record, frozen=True, kw_only=True, omit_defaults=True):
     warning: str = ""
     """Why future updates of the task's files will fail, although the current files are fine."""
     fixed_programs: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
-    """The running programs whose secret values were fixed when they started.
+    """The running programs that will not see a rotated value, keyed by program name.
 
-    They got the values as environment variables, and are not restarted after a change. For each
-    program, the dict lists the secret files that have changed since. Added in store format 5.
+    They have their secrets in environment variables, and nothing restarts them. Each value lists
+    the exceptions: the service's files that are not in the program's environment. Added in store
+    format 5.
     """
 
 
@@ -313,9 +310,9 @@ class EndedState(StrEnum):
 class FormerTaskState(StrEnum):
     """Whether a node still needs the files of a task that ended while the node was down.
 
-    The state is stored inside the text of `EndedTask.reason`, because older releases would drop a
-    new field. For example, the text "node n1 is down" means `ABSENT`. So the strings below are
-    stored data, and must never change (ADR 0030).
+    Each value is the end of a sentence in `EndedTask.reason`. For example, "node n1 is down" means
+    `ABSENT`. These sentences are stored, so the values must never change. There is no separate
+    field for the state, because older releases would drop it (ADR 0030).
     """
 
     ABSENT = "is down"
@@ -362,19 +359,19 @@ class EndedTask(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
 
 class TaskHistoryRecord(Record, frozen=True, kw_only=True):
-    """The last ended tasks of a service, newest first; id is the ServiceId.
+    """A service's recently ended tasks, newest first.
 
-    Exists only as long as the service.
+    The record has the same id as the service, and is removed with the service.
     """
 
     kind = Kind.TASK_HISTORY
     ended: tuple[EndedTask, ...] = ()
 
     def open_former_tasks(self) -> list[EndedTask]:
-        """Return the tasks that have ended, but whose files may still be in use on their node.
+        """Return the ended tasks whose files may still be in use.
 
-        A program can keep running on a node that the managers consider down. If several tasks ended
-        on one node, only the latest is considered.
+        Managers end a task when its node seems to be down, but the program may still be running
+        there. Only the latest ended task of each node is considered.
         """
         last = {task.node_id: task for task in reversed(self.ended)}
         return [task for task in last.values() if task.files_state is not None]
