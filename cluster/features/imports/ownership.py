@@ -1,7 +1,7 @@
 """Decides whether a command such as `secret import` may change an object that already exists.
 
-All teams share one namespace, so an object with the expected name may belong to another team. Each
-function returns the reason for refusing the change, or "" if the change is allowed.
+All teams share one namespace, so an object with the expected name is not necessarily the user's.
+Each function returns the reason for refusing the change, or "" if it has no objection.
 """
 
 from collections.abc import Iterable, Mapping
@@ -21,20 +21,20 @@ def explain_lacking_labels(present: Mapping[str, str], given: Mapping[str, str])
 
 
 def explain_conflicting_labels(present: Mapping[str, str], given: Mapping[str, str]) -> str:
-    """Return a message if an object's labels contradict the labels that the user gave, or "".
+    """Return a message if a label has different values in `present` and `given`, or else "".
 
-    For example, the object (`present`) has `team=a`, but the user (`given`) wrote `team=b`. A label
-    that the object merely lacks is no contradiction.
+    `present` has the object's labels, and `given` has the user's. For example, `team=a` conflicts
+    with `team=b`. A missing label is not a conflict.
     """
     return explain_lacking_labels(present, {key: given[key] for key in given if key in present})
 
 
 def explain_commands(name: str, spec: ServiceSpec, wanted: Iterable[ReferenceDraft]) -> str:
-    """Return an error message if a service's commands could read newly added files, or "".
+    """Return an error message if a service's commands could leak newly added files, or "".
 
-    `wanted` lists the files that the service should get. Somebody else may have given the service a
-    health or on-change command, which could leak those files. The message asks the user to check
-    that command first.
+    A service's health and on-change commands can read its files, and somebody else may have set
+    them. So the user must check these commands first. `wanted` lists the files that the service
+    should have.
     """
     commands = [
         words

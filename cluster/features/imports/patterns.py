@@ -41,10 +41,10 @@ _SUSPECT_TEXT: Final = re.compile(
 _LONG_WORD: Final = re.compile(r"[A-Za-z0-9+]{12,}")
 _CHANGE_OF_CLASS: Final = re.compile(r"[0-9](?=[A-Za-z])|[A-Za-z](?=[0-9])|[a-z](?=[A-Z].?[A-Z])")
 _RANDOM_CHANGES: Final = 3
-"""How often the type of character must change within a long word for it to look random.
+"""The number of switches between character types that makes a long word look random.
 
-An example of such a change is a digit next to a letter. Ordinary names such as `utf8mb4` are either
-too short to be tested, or have fewer changes.
+For example, `utf8mb4` switches between letters and digits. Such ordinary names are too short to be
+tested, or have fewer switches.
 """
 _CONTEXT: Final = 80
 """How many characters before a value are searched for a hint such as `password=`."""
@@ -76,7 +76,7 @@ def is_credential_value(value: str) -> bool:
 
 
 def looks_secret(name: str, text: str) -> bool:
-    """Return whether a text may be or contain a credential.
+    """Guess whether `text`, the value of the setting `name`, contains a credential.
 
     The guess is good enough for a warning, but not for turning the text into a secret.
     """

@@ -1,8 +1,7 @@
 """Decides which entries of `secret import --templates` are stored as templates.
 
-An entry that was imported as a template before remains a template, even without `--templates`. A
-template replaces a previously imported value only if the resulting content is the same, or if
-`--rotate` is given.
+An entry that is already a template remains one, even without `--templates`. Replacing an existing
+file with a template needs `--rotate`, unless the file's content stays the same.
 """
 
 from collections.abc import Mapping
@@ -33,9 +32,9 @@ class TemplatePlan:
     """
     templates: list[Template] = field(default_factory=list)
     left: dict[str, Entry] = field(default_factory=dict)
-    """The entries that are not imported, because the service's current file is left as it is.
+    """The entries that are skipped, because their template must not replace an existing file.
 
-    Each key names the secret or config from which that file gets its content.
+    Each key is the name of the secret or config that provides the existing file.
     """
 
 
@@ -52,8 +51,10 @@ class TemplatePlanner:
         """Decide for each imported entry whether to store it as a secret or as a template.
 
         `named` has the entries by secret name. They must be in the file's order, because an entry
-        can refer to earlier variables. `adds_templates` says whether `--templates` was given.
-        Without that flag, only entries that are already templates remain templates.
+        can refer to earlier variables.
+
+        New templates are made only if `adds_templates` is true (`--templates`). Existing templates
+        remain templates in any case.
         """
         plan, secret_keys = TemplatePlan(), self.service.get_secret_targets()
         for name, entry in named.items():
@@ -73,9 +74,10 @@ class TemplatePlanner:
         return plan
 
     def _add(self, plan: TemplatePlan, template: Template, file: ReferenceDraft | None) -> bool:
-        """Add `template` to `plan`, unless the service's existing `file` must not be replaced.
+        """Add `template` to `plan` if that is allowed, and return whether it was added.
 
-        Returns whether the template was added.
+        `file` is the service's existing file of the same name, if any. If it cannot safely be
+        replaced, a warning is printed instead.
         """
         replaced: list[Secret] = []
         if file is not None and file.source != template.name:

@@ -4,9 +4,9 @@ Operators can read a template, so the template contains only placeholders. The l
 the variables may contain further credentials, so each piece of that text becomes a secret, called a
 *part*.
 
-The names of the template and its parts are derived from the placeholders, never from a value. If
-the setting is imported again with different variables, it therefore gets new parts, and the service
-switches to the new parts in a single update. This module does no I/O.
+The names of the template and its parts are derived from the placeholders, never from a value. So a
+setting gets new parts when its variables change. The service can then switch to the new template
+and parts in a single update. This module does no I/O.
 """
 
 import hashlib
@@ -42,11 +42,11 @@ class Template(NamedTuple):
 
 
 def split_entry(name: str, entry: Entry, secret_keys: Container[str]) -> Template:
-    """Split an imported setting into a template and secrets for its literal text.
+    """Convert an imported setting into a template, with its literal text stored as secrets.
 
-    The names of the template and those secrets are derived from `name`. Each variable in
-    `secret_keys` is a secret of its own, and becomes a placeholder. The values of all other
-    variables are treated as literal text.
+    `secret_keys` lists the variables that the service has as secrets. A reference to one of them
+    becomes a placeholder. Any other variable's value counts as literal text. The names of the new
+    objects are derived from `name`.
     """
     value, at = entry.value.reveal(), 0
     placeholders: list[str] = []
@@ -81,11 +81,11 @@ def is_template_of(name: str, config: str) -> bool:
 
 
 def _format_of(value: bytes, expansion: Expansion) -> str:
-    """Return the filter to put in a variable's placeholder: " | url", or "" for none.
+    """Return " | url" if a variable's placeholder should percent-encode it, or else "".
 
-    `expansion` gives the position of the variable in `value`. A variable in the user name or
-    password of a URL gets the `url` filter, which percent-encodes it. Otherwise a future password
-    with a `/` would break the URL. The filter is omitted if it would change the current value.
+    `expansion` is the variable's position in `value`. Encoding is needed in the `user:password`
+    part of a URL, where a future password with a `/` would break the URL. But an import must not
+    alter a value. So encoding is used only if it leaves the current value unchanged.
     """
     _, start, end = expansion
     is_login = any(

@@ -1,8 +1,9 @@
 """A manager's counters and histograms, and their output in Prometheus' text format.
 
-Gauges are read from the manager's state at each scrape and passed to `render`. Metric labels take
-fixed values such as route templates and states. They never contain text from a client, nor the name
-of a secret or other object, because such names are confidential.
+Gauges are read from the manager's state at each scrape, and passed to `render`.
+
+Metric labels have only fixed values, such as route templates and states. They never contain text
+from a client. They never contain an object's name either, because names are confidential.
 Reference: docs/how-to/alerts/README.md#metrics.
 """
 
@@ -30,8 +31,8 @@ _OPERATIONS: Final = (2, 4, 8, 16, 32, 64, 128)
 class Gauge:
     """A Prometheus gauge, with its help text and current readings.
 
-    `label` is the name of a metric label, such as "state", and `values` maps each value of that
-    label to a reading. A gauge without a label has one reading, under the key "".
+    For example, with the `label` "state", `values` could be `{"ready": 3, "down": 1}`. A gauge
+    without a label has one reading, under the key "".
     """
 
     name: str

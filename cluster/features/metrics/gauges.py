@@ -123,17 +123,17 @@ class Gauges:
     certificate_end_s: Callable[[], float]
     """When this manager's own certificate expires, in Unix seconds."""
     count_audit_records: Callable[[], int]
-    """Returns the number of records added to the audit log since the log was last trimmed.
+    """Returns the number of audit records written since the last trim.
 
-    Only the manager that runs the background duties maintains this number.
+    The count is maintained only on the manager that runs the background duties.
     """
     _slow: tuple[float, tuple[Gauge, ...]] | None = None
 
     async def read(self) -> list[Gauge]:
         """Return all gauges that can be read.
 
-        A gauge is omitted if its data is in a damaged record, or must come from a storage engine
-        that does not respond.
+        Gauges that need a damaged record are omitted. So are the storage engine's gauges, if the
+        engine does not respond.
         """
         gauges = list(self._read_own_gauges())
         groups = (

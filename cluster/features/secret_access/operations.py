@@ -175,10 +175,10 @@ def _groups(view: View) -> Iterator[_Subject]:
 
 
 def _waiting_teams(view: View) -> list[TeamRecord]:
-    """Return the teams in which some memberships are waiting for an admin's confirmation.
+    """Return copies of the teams that contain only their suspended members and groups.
 
-    A restore suspends memberships until an admin confirms them. Each returned team is a copy, in
-    which the suspended members and groups take the place of the active ones.
+    A restore suspends memberships until an admin admits them. Teams without such memberships are
+    omitted.
     """
     return [
         replace(team, members=team.waiting_members, groups=team.waiting_groups)

@@ -132,10 +132,10 @@ class _Log:
 
 
 def _group_nodes_by_manager(response: api.Logs) -> dict[str, list[str]]:
-    """Group the nodes that `response` does not cover by the address of their manager.
+    """Map the address of each further manager to the nodes whose logs it can provide.
 
-    The client must ask those managers for the rest of the log. Nodes without a known manager are
-    under the key "".
+    `response` has only the logs of the nodes that are connected to one manager. Nodes whose manager
+    is unknown are under the key "".
     """
     found: dict[str, list[str]] = {}
     for entry in response["elsewhere"]:

@@ -67,10 +67,11 @@ class ServiceLogs:
             return await self._read(service, tail, after, nodes)
 
     async def _record(self, principal: Principal, name: str, *, following: bool) -> ServiceRecord:
-        """Record in the audit log that `principal` reads a service's log. Return the service.
+        """Check and audit a request for the log of the service `name`, and return the service.
 
-        If `following` is true, the client is polling, and gets only one audit entry every
-        `RECORDED_S` seconds. Raises PermissionDenied if `principal` is not allowed to read the log.
+        `following` is true if the client is polling. Polls are audited only once every `RECORDED_S`
+        seconds. Raises PermissionDenied if `principal` lacks the right, and Conflict if the service
+        has logging disabled.
         """
         self._requests.check(
             principal, Action.SERVICE_LOGS, service_resource(self._requests.store.view, name)
