@@ -125,8 +125,11 @@ def _run_supervisor(launch: Launch, cwd: str) -> int:
 def _fill_private_directory(launch: Launch) -> tuple[list[AccountEntries], "NotifyRelay | None"]:
     """Give the program an /etc/passwd entry and an sd_notify socket, if it needs them.
 
-    Both are stored in `PRIVATE_DIRECTORY`, a tmpfs that exists only in the sandbox. Returns the
-    objects that maintain them. Most programs work without them, so a failure only prints a warning.
+    Both are stored in `PRIVATE_DIRECTORY`, a tmpfs that exists only in the sandbox. Most programs
+    work without them, so a failure only prints a warning.
+
+    The caller must keep running the returned objects, which maintain the entry and serve the
+    socket.
     """
     # With `--env NOTIFY_SOCKET`, the program talks to systemd itself.
     is_relayed = "NOTIFY_SOCKET" in os.environ and "NOTIFY_SOCKET" not in (launch.environment or {})
@@ -203,8 +206,8 @@ def _has_other_processes() -> bool:
 def _is_orphan(alive: int) -> bool:
     """Return whether this process's parent has already died.
 
-    Call this after setting PR_SET_PDEATHSIG, which reports only a later death. `alive` is the read
-    end of a pipe. Only the parent has the write end, so end of file means that it has died.
+    PR_SET_PDEATHSIG misses a parent that died before it was set, so call this afterwards. `alive`
+    is the read end of a pipe from the parent.
     """
     os.set_blocking(alive, False)
     try:

@@ -1,8 +1,9 @@
 """The system-call filter for programs that `exec` runs as a service.
 
-It denies calls that affect other processes or configure the kernel. It is a deny list, because
-ordinary programs must run unchanged: the uid and the empty capability sets are the main boundary,
-and the filter reduces what an unprivileged program can attack. `exec` installs it.
+The filter denies calls that affect other processes or configure the kernel. All other calls are
+allowed, because ordinary programs must run unchanged. The main protection is that the program has
+no privileges. The filter only reduces the attack surface further.
+
 Standard library only. Source: seccomp(2), the default profile of Docker, the system call tables of
 x86_64 and aarch64.
 """
@@ -122,8 +123,8 @@ def _deny_argument(number: int, index: int, test: int, operands: tuple[int, ...]
     The call is denied if its argument at position `index` matches any value in `operands`. `test`
     is the BPF opcode that defines a match, such as "is equal".
 
-    Only the low 32 bits are compared. That is enough for the two kinds of argument that the filter
-    checks: namespace flags fit in 32 bits, and the kernel truncates ioctl commands to 32 bits.
+    Only the argument's low 32 bits are compared. That is enough for namespace flags, which fit in
+    32 bits. It is also enough for ioctl commands, which the kernel truncates to 32 bits.
     """
     tests = [
         part

@@ -1,9 +1,10 @@
 """Runs health checks and on-change commands, with a timeout and a concurrency limit.
 
-Each command is started by the code of `strongroom-agent exec`, in a child of the fork server. So
-the command has exactly the service's permissions and mounts, and can signal the service's running
-program. The service is identified by id, so a newer service with the same name is never used by
-mistake. The command's output is discarded, because it could contain a secret value. Source:
+Each command runs as it would under `strongroom-agent exec`, with the service's permissions and
+mounts. It can signal the service's running program. Its output is discarded, because that could
+contain a secret value.
+
+Services are identified by id, because a name can pass to another service. Source:
 docs/how-to/services.md#health-checks.
 """
 
@@ -32,12 +33,12 @@ SLOT_S: Final = 1.0
 class CommandScheduler:
     """Schedules health checks and on-change commands so that a slow command blocks no other.
 
-        waiting  -->  holds one of `MAX_CONCURRENT` slots, for `SLOT_S`  -->  continues without one
+    Commands queue for one of `MAX_CONCURRENT` slots, in order of arrival. After `SLOT_S` seconds, a
+    command counts as slow. It gives up its slot, but keeps running.
 
-    Each command gets a slot once, in order of arrival. If more than `MAX_SLOW_CHECKS` health checks
-    run without a slot, the oldest check is cancelled without a result, and is repeated later.
-    On-change commands are never cancelled in this way, because they would not be repeated, and each
-    service runs only one such command at a time.
+    If there are more than `MAX_SLOW_CHECKS` slow health checks, the oldest is cancelled and
+    repeated later. On-change commands are exempt, because nothing would repeat them. They are
+    limited anyway, to one per service.
     """
 
     def __init__(
@@ -159,9 +160,9 @@ async def _finish(work: Coroutine[None, None, None]) -> None:
 async def _end(supervisor: Supervisor) -> None:
     """Kill the command that `supervisor` runs, with all of the command's children.
 
-    The supervisor is killed last, so that it can reap its child (see `agent.programs.sandbox`).
-    Otherwise pid 1 would adopt the child. In a container, pid 1 may be the agent, which would leave
-    the child as a zombie.
+    The supervisor is killed last, so that it can first reap its child. Otherwise the child could
+    stay a zombie: orphans go to pid 1, which in a container may be the agent, and the agent does
+    not reap them.
     """
     if supervisor.is_running() and _kill_children(supervisor.pid):
         await _wait(supervisor)

@@ -1,15 +1,14 @@
 """Checks that no user account on this machine has a service's uid or gid.
 
-An operator who may change a service can run health checks and on-change commands under the
-service's uid and gid. If these ids belonged to an account, the commands could use that account's
-files and sockets, and could often become root. So a service needs either unused ids or an account
-that an admin has chosen. If an already mounted service fails this check, it keeps its files, but
-its commands do not run.
+Operators can make a service run commands, such as health checks, under the service's uid and gid.
+If an account had these ids, the commands would get its rights, and could often become root. So a
+service needs unused ids, unless an admin has chosen an account for it. A mounted service that fails
+this check keeps its files, but its commands do not run.
 
-Accounts may come from a directory service (nsswitch.conf(5)) that responds slowly or never. Lookups
-have a timeout, so that they do not delay the wiping of files or the expiry of leases. Until the
-response arrives, a service gets its files but runs no commands. Its health is then unknown, so a
-rollout waits. Source: docs/design/exec.md#uids-and-accounts.
+Accounts may come from a slow directory service (nsswitch.conf(5)). Lookups have a timeout, so that
+they do not delay the wiping of files. Until the response arrives, a service gets its files but runs
+no commands. Its health is then unknown, so a rollout waits. Source:
+docs/design/exec.md#uids-and-accounts.
 """
 
 import asyncio
@@ -31,10 +30,10 @@ from strongroom.cluster.protocol.wire import HealthCheck, ServiceAssignment
 log = structlog.get_logger(__name__)
 
 WITHHELD: Final = "withheld"
-"""The `kind` of a placeholder for a health check that the agent refuses to run.
+"""The value of `HealthCheck.kind` for a check that the agent refuses to run.
 
-The placeholder replaces the real check if the service's uid or gid is not allowed. Its `url` field
-is reused to carry the reason.
+The agent refuses if the service's uid or gid is not allowed. It puts the reason in the check's
+`url` field.
 """
 FRESH_S: Final = 60.0
 """How long the agent remembers that no account has a service's uid or gid.
@@ -96,9 +95,9 @@ class NodeIds:
     ) -> Collection[ServiceAssignment]:
         """Check each service's uid and gid, and return the services in a form that is safe to run.
 
-        If a service's uid or gid is not allowed, it loses its health check and on-change command. A
-        new service can also be refused entirely, with the reason in its `fault` field. `mounted`
-        has the ids of the services that are not new, and so keep their files.
+        A service that fails the check cannot run commands. If it is new, it can be refused entirely
+        (see `with_allowed_ids`). `mounted` has the ids of the existing services, which keep their
+        files.
         """
         self.have_checked = True
         if is_late := self.has_late_result:
@@ -140,9 +139,11 @@ def with_allowed_ids(
 ) -> ServiceAssignment:
     """Return `service`, adjusted to the results of the account lookups in `known`.
 
-    A service that names an account gets that account's uid and gid. If a service's ids are not
-    allowed, it is either refused (its `fault` field says why), or loses its health check and
-    on-change commands.
+    A service that names an account gets that account's uid and gid.
+
+    Other services need unused ids, or their health check and on-change commands are disabled. If an
+    operator chose the bad ids and the service is not mounted yet, it is refused instead. Its
+    `fault` field then says why.
     """
     if service.account:
         return _as_account(service, known)
@@ -188,9 +189,10 @@ def facts_of(services: Iterable[ServiceAssignment], allowed: IdRange | None) -> 
 
 
 def owner_of(uid: int, gid: int, allowed: IdRange | None) -> str:
-    """Return why a service cannot use `uid` or `gid`, or "" if both are free. May block.
+    """Return why a service cannot use this uid and gid, or "" if it can. May block.
 
-    An id is unusable if an account, a group or the system owns it, or if it is outside `allowed`.
+    Each id must be unused on this machine, and must not be reserved for the system. It must also be
+    within `allowed`, if that is given.
     """
     for name, number in (("uid", uid), ("gid", gid)):
         if allowed is not None and number not in allowed:

@@ -3,11 +3,12 @@
 Opening such a path needs permission on the underlying file. That file belongs to the user who ran
 `exec`, and its owner is never changed. Each type of file is handled differently:
 
-    pipe        gets the missing permission bits, which is safe because a pipe has no path
-    named FIFO  has the service's group while the program runs (for stdin, see also `input_fifo`)
-    terminal    has the service's group while the program runs, with write permission only
-    file        output goes to a pipe, which root copies to the file; input is left unchanged
-    socket      cannot be opened by name, with or without `exec` (systemd's journal)
+- A pipe gets the missing permission bits. This is safe because a pipe has no path.
+- A named FIFO is assigned to the service's group while the program runs, if that is safe. For
+  stdin, see also `input_fifo`.
+- A terminal is assigned to the service's group too, but only for writing.
+- An output file is replaced by a pipe, which root copies to the file. An input file is left as is.
+- A socket, such as systemd's journal, can never be opened by name.
 
 Standard library only. Source: docs/design/exec.md#standard-streams.
 """
@@ -30,10 +31,10 @@ _STREAMS: Final = (0, *_OUTPUT)
 _PIPEFS_MAGIC: Final = 0x50495045
 _OWNER, _GROUP, _OTHERS = stat.S_IRWXU, stat.S_IRWXG, stat.S_IRWXO
 _LENT: Final = stat.S_ISVTX
-"""The mode bit that marks a FIFO or terminal as temporarily lent to a service's group.
+"""The mode bit that marks a FIFO or terminal whose group `exec` has temporarily changed.
 
-It tells a second `exec` process that the file's current group is not the original one. The sticky
-bit is used because it has no other meaning for these files.
+It warns other `exec` processes that the current group is not the original. The sticky bit is used
+because it has no other meaning for these files.
 """
 
 
@@ -51,8 +52,9 @@ def open_closed() -> None:
 def capture_output(launch: Launch) -> "Captured | None":
     """Redirect standard output and error through a copying process, if that is necessary.
 
-    It is necessary if the output is retained for log requests, or goes to a file that the service
-    cannot open. Return None if nothing was redirected. See `output_copy.capture`.
+    It is necessary if the service has logging enabled. It is also necessary if the output goes to a
+    file that the service cannot open. Returns None if nothing was redirected. See
+    `output_copy.capture`.
     """
     if launch.log_socket is not None:
         from strongroom.agent.programs.log_keeper import keep_log  # noqa: PLC0415  # on use only: `exec` starts fast
@@ -71,9 +73,8 @@ def capture_output(launch: Launch) -> "Captured | None":
 def share_pipes(launch: Launch) -> None:
     """Permit the service to reopen the standard streams that are anonymous pipes.
 
-    The pipes' modes are never restored, because another service may use the same pipe. This is
-    safe: to reach a pipe by a path, a process must have the pipe open, or be allowed to trace a
-    process that has it open.
+    The added permissions are never removed, because another service may use the same pipe. They are
+    harmless: a pipe's only path is in /proc/PID/fd, which unrelated users cannot access.
     """
     for stream in _STREAMS:
         with suppress(OSError):
@@ -105,9 +106,9 @@ def _lend_to_group(stream: int, gid: int) -> Iterator[None]:
 
     The file's owner is not changed, so the service cannot change the mode.
 
-    In a pipeline, two `exec` processes can do this to the same terminal. Only the first of them has
-    seen the original group and mode, so it always restores them. The second must not overwrite that
-    result, so it undoes its own change only if the group is still `gid`.
+    In a pipeline, two `exec` processes can change the same terminal. The first knows the original
+    group and mode, and always restores them. The second undoes its own change only if the first has
+    not yet restored the original.
     """
     before = os.fstat(stream)
     mode = stat.S_IMODE(before.st_mode)
@@ -139,9 +140,8 @@ def _needs_copy(stream: int, launch: Launch) -> bool:
 def _is_lendable(stream: int) -> bool:
     """Return whether the group of a standard stream can safely be set to the service's group.
 
-    This is safe for a terminal used for output. For a named FIFO, it is safe only if the current
-    group has no more permissions than other users have. Otherwise a writer or another service in
-    that group would lose access.
+    A terminal qualifies if it is used for output. A named FIFO qualifies unless its current group
+    has special permissions. That group's members, such as the FIFO's writers, would lose them.
     """
     if not _is_named_fifo(stream):
         return stream in _OUTPUT and os.isatty(stream)

@@ -1,8 +1,11 @@
-"""Records of the secret files that programs started with, written by `exec` for the agent.
+"""Records which secret files each program started with.
 
-A program has a record only if it cannot load new files while it runs: either it has secrets in its
-environment, or `exec` restarts it on a change. A record contains neither secret values nor their
-hashes. A record is valid as long as its `exec` process runs, even if the agent restarts.
+`exec` writes the records, and the agent reads them. Only two kinds of program have a record: those
+with secrets in their environment, and those that `exec` restarts on a change. Both kinds cannot
+load new files while they run.
+
+A record contains neither secret values nor their hashes. It is valid as long as its `exec` process
+runs, even if the agent restarts.
 
 Standard library only, because `exec` imports this module. Source:
 docs/design/internals.md#notifications.
@@ -43,8 +46,8 @@ class Start(NamedTuple):
     versions: Mapping[str, str]
     """The secret version that each file held when the program started, by file name.
 
-    After a rotation and a rollback, a file has a new inode but its old content. The version shows
-    that the program is still up to date.
+    Comparing inodes is not enough to tell whether the program is up to date. After a rotation and a
+    rollback, a file has a new inode but the same version.
     """
 
 
@@ -109,7 +112,7 @@ class StartRecord:
 def load_starts(run_dir: Path) -> Iterator[Start]:
     """Yield the start records of running programs, and delete the records of ended programs.
 
-    The record of a program that crashed is still yielded by the call that deletes it.
+    A crashed program's record is yielded one last time, so that the agent learns of the crash.
     """
     for record in sorted((run_dir / _DIRECTORY).glob("*")):
         with suppress(OSError, ValueError, LookupError, TypeError):  # damage stays local

@@ -40,10 +40,10 @@ def supervise(
     Raises Interrupted if Ctrl-C ended the child. Block the signals in `WAITED` before forking the
     child.
 
-    - `watches` are checks to run periodically. A check can pause while the files do not change.
+    - `watches` are checks to run periodically. They can pause while nothing changes.
     - `readers` maps file descriptors to callbacks, which run when there is input.
-    - `mount_table` is an open /proc/PID/mountinfo. When it changes, paused checks resume. They
-      would otherwise not notice an unmount.
+    - `mount_table` is a descriptor of /proc/PID/mountinfo. It wakes paused checks when a mount
+      changes.
     """
     supervisor = _Supervisor(child, watches, job_control.suspend)
     code = supervisor.run(readers or {}, mount_table)
@@ -55,9 +55,11 @@ def supervise(
 def supervise_as_init(child: int, report_stop: Callable[[int], None]) -> int:
     """Supervise `child` from a namespace's pid 1, and return the child's exit code.
 
-    When its child is suspended, as by Ctrl-Z, a supervisor normally suspends itself too. Pid 1
-    cannot do that, so it calls `report_stop` with the signal's number, and with 0 when the child
-    resumes. When pid 1 exits, the kernel kills all other processes in the namespace.
+    When Ctrl-Z suspends the child, a supervisor normally suspends itself too. Pid 1 cannot do that,
+    so it calls `report_stop(signal_number)` instead. It calls `report_stop(0)` when the child
+    resumes.
+
+    When pid 1 exits, the kernel kills all other processes in the namespace.
     """
     supervisor = _Supervisor(child, (), report_stop)
     code = supervisor.run({})
@@ -134,8 +136,8 @@ class _Supervisor:
     def _wake_watches(self) -> None:
         """Resume the paused periodic checks on their original schedule.
 
-        The checks do not run immediately, because this process is woken while the agent is still
-        writing the new files. An immediate check would find nothing, and then wait a whole period.
+        Running them immediately would be too early, because the agent is still writing the new
+        files. The checks would find no change, and then wait a whole period.
         """
         now_s = _now_s()
         for watch in self._idle:
