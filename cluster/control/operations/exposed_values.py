@@ -1,12 +1,10 @@
-"""Detects when a value that an evicted node knew is reused in another secret version.
+"""Detects when a stolen value is stored again as another secret version.
 
-An eviction marks versions as exposed, but the stolen value can be stored again as a new version.
-Such a version is marked as exposed too. Values are compared by a keyed digest that ignores trailing
-newlines.
+Evicting a node marks its versions as exposed. A new version with the same value is marked too.
+Values are compared by a keyed digest that ignores trailing newlines.
 
-Since store format 3, the digest of each exposed version is stored in a separate record. So the
-value is recognised even after the version is pruned, or the secret is removed and created again.
-Without digest records, a value is compared only with the stored values of the same secret.
+Since store format 3, each exposed value has a *digest record*, which outlives the version and even
+the secret. In older formats, a value is compared only with the stored values of the same secret.
 
 An operator could abuse the comparison to test guesses of an exposed value. So it covers only
 secrets whose value that operator may set manually. Source: docs/how-to/nodes.md#compromised.
@@ -54,8 +52,8 @@ class ExposedValues:
     ) -> tuple[SecretRecord, list[Step]]:
         """Mark the secret's new version as exposed if an evicted node knew its `value`.
 
-        The new version copies the time and the node from the older exposed version with that value.
-        Returns the updated secret, and write steps for the digest records.
+        The mark names the original eviction. Returns the updated secret, and the store operations
+        that update the digest records.
 
         Before calling this, check that `principal` is allowed to set the secret's value.
         """
@@ -98,9 +96,10 @@ class ExposedValues:
                 yield keyring.value_digest(value)
 
     def missing_records(self, secret: SecretRecord) -> list[Step]:
-        """Return write steps that store the missing digests of the secret's exposed versions.
+        """Return store operations that add missing digest records for a secret's exposed versions.
 
-        A digest is missing if the version was exposed before store format 3.
+        A record is missing if the version was exposed before store format 3. At most
+        `RECORDS_PER_REQUEST` are added at a time.
         """
         marked = (
             version for version in reversed(secret.versions) if version.exposed_at is not None
@@ -108,7 +107,7 @@ class ExposedValues:
         return list(islice(self._creation_steps(secret, marked), RECORDS_PER_REQUEST))
 
     async def record(self, held: Versions, node: str, now_s: float) -> None:
-        """Store a digest of each secret value that the evicted `node` received.
+        """Store a digest of each value that an evicted node received, unless it is destroyed.
 
         `held` maps each secret's id to the version numbers that the node received. Call this before
         marking those versions as exposed or rotating the secrets. Either action may destroy a
@@ -175,10 +174,10 @@ class ExposedValues:
     def _equal_versions(
         self, secret_id: SecretId, numbers: Collection[VersionNumber]
     ) -> Iterator[tuple[SecretId, VersionNumber]]:
-        """Yield (secret id, version number) for versions whose value equals a given version's.
+        """Find the versions that have the same value as any of the given versions.
 
-        The given versions are those of the secret `secret_id` that are listed in `numbers`. A match
-        in another secret is found only if it is already marked as exposed.
+        `numbers` selects the given versions of one secret. Each match is yielded as (secret id,
+        version number). A match in another secret is found only if it is already marked as exposed.
         """
         view = self.store.view
         recorded = (_record_of(view, secret_id, number) for number in numbers)

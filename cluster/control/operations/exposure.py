@@ -92,13 +92,15 @@ class Exposure:
         node: str = "",
         max_bytes: int | None = None,
     ) -> api.SecretExposure:
-        """Report which nodes have or had a secret, with totals for each version.
+        """Report which nodes have received a secret, with totals for each version.
 
-        `name` is the secret's name or id; a removed secret is found too. `max_bytes` limits the
-        size of the response. Raises SecretNotFound.
+        - `name` is the secret's name or id. A removed secret is found too.
+        - `nodes` turns on pagination, and is the number of nodes per page.
+        - `nodes_after` is the last node name of the previous page.
+        - `node` limits the page to node names that contain this text.
+        - `max_bytes` limits the size of the response.
 
-        To paginate, set `nodes` to the number of nodes per page. The page then starts after the
-        name `nodes_after`, and includes only names that contain the text in `node`.
+        Raises SecretNotFound.
         """
         view = self._requests.store.view
         self._requests.check(principal, Action.SECRET_WHERE, SECRETS.resource(view, name))
@@ -176,8 +178,8 @@ def _shorten_response(
 ) -> api.SecretExposure:
     """Shorten a report on who received a secret, so that its JSON fits in `max_bytes`.
 
-    `listed` holds the receipts in the full report, and as many as fit remain. The totals of a
-    version remain only if the version is in use or has a receipt in `listed`.
+    `listed` holds the receipts of the full report. Receipts that do not fit are dropped. So are the
+    totals of unused versions that have no receipt in `listed`.
     """
     numbers = {receipt.version for receipt in listed}
     versions = [row for row in response["versions"] if row["live"] or row["version"] in numbers]
@@ -200,10 +202,10 @@ def _with_receipts(
     reused: Collection[tuple[SecretId, VersionNumber]],
     max_bytes: int | None,
 ) -> api.NodeExposure:
-    """Add `receipts` to a report on what a node received, up to a size of `max_bytes`.
+    """Add as many of a node's `receipts` to `response` as fit in `max_bytes`.
 
-    The result says how many receipts did not fit. The versions in `reused` are shown as in use,
-    because a version in use has the same value.
+    The result says how many were left out. `reused` holds old versions whose value lives on in
+    another version. They are shown as still in use.
     """
     if max_bytes is None:
         return {
@@ -244,7 +246,7 @@ def _summary(
 ) -> api.NodeExposure:
     """Build a report on what a node received, with totals but without a list of receipts.
 
-    The versions in `reused` are counted as in use, because a version in use has the same value.
+    `reused` holds old versions whose value lives on in another version. They count as still in use.
     """
     stored = view.nodes.get(node_id)
     if stored is not None:

@@ -1,9 +1,10 @@
 """Adds, lists and withdraws image signatures, and checks whether a service may run an image.
 
-Only the owner of a signing key may submit signatures made with that key. A signature is credited to
-the teams that the signer belongs to when submitting it, and stays valid until it is withdrawn. So
-no container stops when the signer leaves a team, or when the key or the team is removed. Source:
-docs/how-to/signed-images.md.
+Only the owner of a signing key may submit signatures made with that key. A signature counts for the
+teams that the signer belongs to at that moment.
+
+It stays valid until it is withdrawn. So removing a team member, a key or a team stops no container.
+Source: docs/how-to/signed-images.md.
 """
 
 from collections.abc import Sequence
@@ -281,11 +282,11 @@ def _decide_acceptance(
     after: ImageSignatureRecord,
     key: Require,
 ) -> Decision[api.Signature]:
-    """Prepare the transaction that stores a submitted image signature, `after`.
+    """Prepare the transaction that stores a submitted image signature.
 
-    If the same signature is already stored, `before` is that record. If it is still valid, it gains
-    the teams of the new submission. `key` makes the transaction fail if the signing key's record
-    changes meanwhile.
+    `after` is the new record. `before` is an earlier submission of the same signature, if any. If
+    that is still valid, the teams of both are merged. `key` makes the transaction fail if the
+    signing key changes meanwhile.
     """
     counted: tuple[str, ...] = ()
     if before is not None and before.record.counts:
@@ -315,9 +316,9 @@ def _check_room(view: View, team: str, more: int) -> None:
 
 
 def _oldest_withdrawn(view: View, new: ImageSignatureRecord) -> list[Remove]:
-    """Return write steps that delete the oldest withdrawn signatures of `new.signer`.
+    """Return store operations that delete the oldest withdrawn signatures of `new.signer`.
 
-    The newest `MAX_WITHDRAWN` remain, and at most `DELETIONS_PER_WRITE` are deleted at a time.
+    Each signer retains `MAX_WITHDRAWN` of them. One call deletes at most `DELETIONS_PER_WRITE`.
     """
     withdrawn = [
         stored

@@ -1,14 +1,17 @@
 """Adds managers to the cluster, renews their certificates, and removes them.
 
-A manager joins with a single-use token, and is pending until its etcd member has caught up. The
-response contains the cluster's keys, encrypted to the new manager's public key by a function that
-the caller supplies. A retry gets the same encrypted keys for up to an hour, but never after the
-manager has become active.
+A manager joins with a single-use token, and is pending until its etcd member has caught up. It
+receives the cluster's keys, encrypted to its public key. While it is pending, it can retry the join
+for up to an hour.
 
-To remove a manager, `begin` first records the decision. From then on the manager's certificate is
-refused, and agents no longer get its address. `cluster.manager.membership.admission` then removes
-the etcd member; any other manager may retry this step. Finally, `finish` marks the manager as
-removed and frees its name. Source: ADR 0007.
+Removing a manager takes three steps:
+
+- `begin` records the decision. From then on, the manager's certificate is refused, and agents no
+  longer get its address.
+- `cluster.manager.membership.admission` removes the etcd member. Any manager may retry this step.
+- `finish` marks the manager as removed, and frees its name.
+
+Source: ADR 0007.
 """
 
 import base64
@@ -195,7 +198,7 @@ class ManagerAddresses:
         return cls(record.api_address, record.join_address, record.peer_address)
 
     def check(self) -> None:
-        """Raise InvalidRequest if an address is not host:port, or `api` or `join` is empty."""
+        """Raise InvalidRequest unless each address is host:port. Only `peer` may be empty."""
         for address in filter(None, (self.api, self.join, self.peer)):
             _host(address)
         if not (self.api and self.join):
