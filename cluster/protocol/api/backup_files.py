@@ -49,11 +49,12 @@ def create_backup(
 ) -> bytes:
     """Download an encrypted backup of the store at one revision.
 
-    An incremental backup needs three values from the previous backup file. `since` is the revision,
-    `base` is the last 32 bytes in hex, and `exported` is copied from the header.
+    For an incremental backup, identify the previous backup file. Set `since` to that file's
+    revision, and `base` to its last 32 bytes in hex. Copy `exported` from its header.
 
-    The request is audited. While the audit log cannot be written, only root on the admin socket can
-    get a backup. A complete file ends with a digest, which a truncated download lacks.
+    The request is audited, and is refused if the audit log cannot be written. Root on the admin
+    socket is exempt from that refusal. The file ends with a digest, so a truncated download can be
+    detected.
     """
 
 
@@ -61,8 +62,8 @@ def create_backup(
 def record_stored_backup(*, body: StoredBackup) -> BackupsDue:
     """Record that the client has saved a backup.
 
-    The backup file's header has a field `keys`. Send that value as `keys` in the request body.
-    `strongroom status` then stops warning that a backup is due.
+    `strongroom status` then stops warning that a backup is due. Copy the request's `keys` field
+    from the backup file's header.
     """
 
 

@@ -1,8 +1,7 @@
 """Validates each field of an API response lazily, when the client reads the field.
 
-A client may talk to an older or newer manager. Validating a whole response on arrival would fail
-for a missing field even if the client never reads that field. The response therefore remains the
-JSON object that the manager sent, including any unknown fields.
+A manager of another release may omit some fields and add others. With lazy validation, a missing
+field matters only if the client needs it. Unknown fields are preserved.
 """
 
 from collections.abc import Mapping
@@ -72,9 +71,9 @@ def present(value: T | None, key: str) -> T:
 
 
 def is_undeclared(response: object, key: str) -> bool:
-    """Return whether the declared type of `response` lacks the field `key`.
+    """Return True if `key` is not a field of the TypedDict that describes `response`.
 
-    The result is False if `response` did not come from `checked_response`.
+    Only results of `checked_response` carry that type. Any other object gives False.
     """
     return isinstance(response, _CheckedObject) and key not in response.fields
 
@@ -112,9 +111,9 @@ class _Declared:
 
     @cached_property
     def _fields(self) -> Mapping[str, "_Declared"] | None:
-        """A checker for each field name, or None if the annotation allows no TypedDict.
+        """The type checkers for the fields of a TypedDict annotation, keyed by field name.
 
-        For a union of TypedDicts, the result has the fields of all of them.
+        The fields of a union's TypedDicts are merged. The result is None for other annotations.
         """
         objects = [kind for kind in self._types if is_typeddict(kind)]
         fields: dict[str, list[object]] = {}

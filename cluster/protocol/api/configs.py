@@ -84,7 +84,6 @@ def label_config(name: str, *, body: LabelChange) -> LabelsChanged:
 def remove_config(name: str, *, drop_rollback: bool = False) -> ConfigWritten:
     """Remove a config that is not in use.
 
-    Each service keeps its previous settings, so that it can be rolled back. The request is refused
-    if those settings use the config. Set `drop_rollback` to discard those settings and remove the
-    config anyway.
+    The request is also refused if a service would need the config after a rollback. Set
+    `drop_rollback` to remove the config anyway. That rollback is then no longer possible.
     """

@@ -1,8 +1,7 @@
 """How an operation of the API is declared, once for the manager and for its clients.
 
-If a client and a manager each spelled out paths and fields, they could disagree, and only a test
-would notice. So both use one declaration, from which the API's reference is generated too. An
-operation is declared as a function without code, whose signature is the contract::
+Clients and managers share one declaration, so they cannot disagree about paths and fields. The API
+reference is generated from it too. A declaration is a function with a signature but no code::
 
     @operation("PATCH", "/v1/teams/{name}")
     def update_team(name: str, *, body: TeamUpdate, keep_services: bool = False) -> Team:
@@ -59,7 +58,7 @@ _NOT_UTF8: Final = "an argument is not UTF-8; check the terminal's encoding"
 
 
 class Unset(Enum):
-    """Marks a request field as omitted, for fields in which null has a meaning of its own."""
+    """A sentinel that distinguishes an omitted request field from an explicit null."""
 
     UNSET = "unset"
 
@@ -114,11 +113,10 @@ class Body:  # noqa: PLW1641  # compared by its fields, some of which have no ha
         return cls(**{name: value for name, value in fields if value != getattr(cls, name, UNSET)})
 
     def over(self, base: "Body | Mapping[str, object] | None") -> Self:
-        """Lay this body's fields over those of `base`, and return the result as a new body.
+        """Return a new body that merges this body over `base`, like `{**base, **self}`.
 
-        This works like `{**base, **self}`. `base` may be a newer manager's response, with fields
-        that this client does not know. The result includes those fields, so sending it does not
-        reset them.
+        `base` may come from a newer manager, and have fields that this client does not know. Those
+        fields are preserved, so that an update does not reset them.
         """
         inherited = vars(base) if isinstance(base, Body) else base or {}
         own = {name.rstrip("_") for name in vars(self)}
@@ -225,9 +223,10 @@ class ApiRequest(Generic[R_co]):
         return cast("R_co", checked_response(content, self.operation.response))
 
     def parse_line(self: "ApiRequest[Iterator[Line]]", line: bytes, what: str) -> Line:
-        """Parse one JSON line of a streamed response. If the line reports an error, raise it.
+        """Parse one JSON line of a streamed response.
 
-        `what` describes the stream's content in error messages.
+        If the manager sent an error in that line, the error is raised. `what` names the stream in
+        error messages.
         """
         declared = get_args(self.operation.response)[0]
         return cast("Line", checked_response(parse_line(line, what), declared))
@@ -265,8 +264,8 @@ class Operation(Generic[P, R_co]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> ApiRequest[R_co]:
         """Build an `ApiRequest` for this operation from the arguments.
 
-        Query arguments that are None or equal to their default are omitted. Raises InvalidName if a
-        path argument is empty, contains a slash or is not valid UTF-8.
+        The query string leaves out None and default values. Each path argument must be non-empty,
+        valid text without a slash. Otherwise InvalidName is raised.
         """
         self.function(*args, **kwargs)  # has no code, but raises TypeError for wrong arguments
         arguments: dict[str, Any] = dict(zip(self.path_parameters, args, strict=False), **kwargs)

@@ -10,11 +10,11 @@ from strongroom.cluster.protocol.api.sign_on import LoginEnrolment, SignOnSettin
 class DirectoryDraft(Body):
     """The settings for sign-on through an LDAP directory.
 
-    Give search bases and groups as LDAP distinguished names. `group_base` defaults to `base`. The
-    default of `name_attribute` depends on `preset`.
+    Search bases and groups are LDAP distinguished names. `group_base` defaults to `base`. `preset`
+    is the type of server, and determines the default `name_attribute`.
 
-    `authorities` contains the CA certificates (PEM) that verify the LDAP servers. By default, each
-    manager uses the CAs of its operating system. With `dry_run`, the settings are not saved.
+    `authorities` holds the CA certificates (PEM) for verifying the servers. If it is empty, each
+    manager uses its system's CAs. With `dry_run`, nothing is saved.
     """
 
     urls: Sequence[str]
@@ -46,8 +46,8 @@ class PasswordLogin(Body):
 class DirectoryPerson(TypedDict):
     """The role and teams that an LDAP user would get by logging in.
 
-    `refusal` explains why the login would fail even with the correct password. `doubt` explains why
-    the manager cannot tell whether the LDAP server would accept the login.
+    If the login would fail even with the correct password, `refusal` gives the reason. If the
+    manager cannot predict the outcome, `doubt` gives the reason.
     """
 
     server: str
@@ -64,7 +64,7 @@ class DirectoryPerson(TypedDict):
 class DirectoryGroup(TypedDict):
     """The result of checking an LDAP group.
 
-    Each warning gives a reason why a login might not recognize a person as a member of the group.
+    The warnings explain why some members might not get the group's access when they log in.
     """
 
     warnings: list[str]

@@ -8,10 +8,9 @@ from typing import Annotated, Final, TypedDict
 from strongroom.cluster.protocol.api.declaration import Body, Bounds, Written, operation
 
 FORMAT_HEADER: Final = "x-strongroom-format"
-"""The HTTP header in which a joining manager says which stored data it can read.
+"""The HTTP header with the newest store format that a joining manager can read.
 
-The format of the store's data has a version number, and the header gives the highest version that
-the manager supports. A missing header means the first version.
+Store formats are numbered. A missing header means format 1.
 """
 ETCD_HEADER: Final = "x-strongroom-etcd"
 """The HTTP header with a joining manager's etcd version. Older managers do not send it."""
@@ -38,9 +37,10 @@ class ReturnRequest(Body):
 
 
 class TrustRequest(Body):
-    """A request in which an existing node uses a trust token to replace its key.
+    """An existing node's request to replace its key, authorised by a trust token.
 
-    `csr` is a certificate signing request for the new key. `node_id` is the node's id or name.
+    `csr` is the certificate signing request for the new key. `node_id` also accepts the node's
+    name.
     """
 
     token: str
@@ -99,8 +99,8 @@ class NodeEnrolment(Enrolment):
 class TrustEnrolment(NodeEnrolment):
     """The certificate that a node receives in exchange for a trust token.
 
-    `incarnation` is a pair [counter, id] that identifies the store's current history. A restore, a
-    migration or a quorum recovery changes it.
+    `incarnation` identifies the current instance of the store, as [counter, id]. It changes
+    whenever the store is restored, migrated or recovered.
     """
 
     incarnation: list[int | str]
@@ -127,7 +127,10 @@ class ManagerEnrolment(Enrolment):
 
 
 class AdmittedNode(Written):
-    """A node that was admitted after a restore, and the address its agent connected from."""
+    """A node that was admitted after a restore.
+
+    `address` shows where its agent connected from.
+    """
 
     id: str
     name: str
@@ -177,7 +180,7 @@ def join_manager(*, body: ManagerJoinRequest) -> ManagerEnrolment:
 def admit_node(name: str, *, wait: Annotated[float, Bounds(ge=0, le=20.0)] = 0.0) -> AdmittedNode:
     """Admit a node after a restore.
 
-    A restored cluster refuses each node until the node is admitted. This operation approves the
-    certificate with which the node's agent is trying to connect. `wait` is the maximum number of
-    seconds to wait for such an attempt.
+    A restored cluster refuses a node's certificate until this operation approves it. The node's
+    agent must be trying to connect, so that the manager sees the certificate. `wait` says how many
+    seconds to wait for the agent.
     """

@@ -45,13 +45,13 @@ def follow_events(
 ) -> Iterator[EventLine]:
     """Show who created, changed or removed which objects.
 
-    The response has one JSON object per line, oldest first. With `follow`, it stays open for new
-    events. `type`, `action` and `name` are filters.
+    The response has one JSON object per line, oldest first. `type`, `action` and `name` are
+    filters.
 
-    The events start after the revision given in `since`. By default, they start with the oldest
-    stored event or, with `follow`, with the next new event.
+    By default, it lists all stored events. With `follow`, it streams new events instead. In both
+    modes, `since` makes it start after a given revision.
 
-    A line with only a `revision` marks progress: all events up to that revision have been sent.
-    Pass that revision as `since` to resume. `"history_starts": true` means that earlier events are
-    no longer available.
+    A line with only a `revision` means that all events up to that revision have been sent. Pass
+    that revision as `since` to resume. `"history_starts": true` means that earlier events are no
+    longer available.
     """

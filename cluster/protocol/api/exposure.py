@@ -11,10 +11,10 @@ class Eviction(Body):
     """How to evict a node."""
 
     rotate: bool = False
-    """Whether to rotate the secrets that the node may have leaked.
+    """Whether to rotate the secrets that the node received, if those versions are still in use.
 
-    Only leaked versions that are still in use matter. The cluster can rotate a secret by itself
-    only if the secret has a rotation schedule. Other leaked secrets are marked as exposed instead.
+    Automatic rotation needs a rotation schedule. A secret without a schedule is only marked as
+    exposed.
     """
 
 
@@ -47,8 +47,8 @@ class Receipt(TypedDict):
 class VersionCount(TypedDict):
     """The delivery counts of one secret version.
 
-    `issued` counts all deliveries to nodes. `acknowledged` counts the deliveries that a node
-    confirmed. `held` counts the delivered copies that nodes have not reported as deleted.
+    `issued` counts the copies sent to nodes. `acknowledged` counts those whose arrival was
+    confirmed. `held` counts those that may still be on a node.
     """
 
     version: int
@@ -67,7 +67,7 @@ class NodePaging(TypedDict):
 
 
 class SecretExposure(NodePaging):
-    """The nodes that have, or may have had, each version of a secret."""
+    """A report of which nodes may have received each version of a secret."""
 
     id: str
     name: str
@@ -84,9 +84,9 @@ class SecretExposure(NodePaging):
 
 
 class SecretDeliveries(TypedDict):
-    """One row of the table of deliveries: a secret, and the nodes that may have received it.
+    """A secret and the nodes that may have received it.
 
-    `receipts` covers only the nodes on the current page of the table.
+    The nodes are paginated, so `receipts` covers only the current page of nodes.
     """
 
     id: str
@@ -107,7 +107,7 @@ class DeliveryMatrix(TypedDict):
     nodes_found: int
     nodes_next: str | None
     searched: NotRequired[bool]
-    """Whether the manager supports the filters `contains`, `label` and `delivered`.
+    """True if the manager applied the request's filters `contains`, `label` and `delivered`.
 
     Older managers ignore these filters and omit this field.
     """
@@ -153,9 +153,9 @@ class NodeExposure(TypedDict):
     left_out: NotRequired[int]
     """The number of old receipts omitted to keep the response within `max_bytes`."""
     removed_left_out: NotRequired[list[str]]
-    """The names of secrets that were left out of `receipts` to stay within `max_bytes`.
+    """The names of removed secrets that the node once had, if their receipts were omitted.
 
-    The node once had these secrets, but they have since been removed from the cluster.
+    Receipts are omitted to keep the response within `max_bytes`.
     """
     eviction: NotRequired[list[EvictionPreview]]
     secrets: NotRequired[list[SecretOutcome]]
@@ -201,9 +201,9 @@ def locate_secret(
     Each receipt includes the service and the time. Removed secrets can be queried too. The oldest
     versions are omitted if the response would exceed `max_bytes`.
 
-    To paginate, set `nodes` to the number of nodes per page. `node` then filters the nodes by a
-    substring of their name. For the next page, pass the response's `nodes_next` as `nodes_after`.
-    On the last page, `nodes_next` is null.
+    To paginate, set `nodes` to the page size. Pass each response's `nodes_next` as `nodes_after`,
+    until it is null. In a paginated request, `node` selects the nodes whose names contain that
+    text.
     """
 
 
@@ -222,11 +222,14 @@ def list_deliveries(
 ) -> DeliveryMatrix:
     """Show which nodes may have received which secrets.
 
-    Secrets and nodes are paginated separately. For the next page of nodes, pass the response's
-    `nodes_next` (null on the last page) as `nodes_after`. `node` filters nodes by a substring of
-    their name. `contains` and `label` filter secrets as in `GET /v1/search`, and `delivered`
-    selects only secrets that were sent to a node. If the response would exceed `max_bytes`, the
-    oldest receipts are omitted, but one receipt remains for each pair of secret and node.
+    `contains` and `label` filter the secrets, as in `GET /v1/search`. `delivered` leaves out
+    secrets that no node received. `node` selects the nodes whose names contain that text.
+
+    Secrets and nodes are paginated separately. For more nodes, pass the response's `nodes_next` as
+    `nodes_after`, until it is null.
+
+    Old receipts are omitted if the response would exceed `max_bytes`. Each node still shows at
+    least one receipt for each of its secrets.
     """
 
 
@@ -238,8 +241,8 @@ def show_node_exposure(
 
     The response says which versions are still in use. Evicted nodes can be queried too.
 
-    If the response would exceed `max_bytes`, the oldest receipts are omitted. Even then, the
-    response names every secret. It also lists every version that may still be valid.
+    Old receipts are omitted if the response would exceed `max_bytes`. That never hides a secret's
+    name, nor a version that may still be valid.
     """
 
 
@@ -247,6 +250,6 @@ def show_node_exposure(
 def evict_node(name: str, *, body: Eviction) -> EvictionReport:
     """Evict a node.
 
-    With `rotate`, the secrets that the node had are also rotated, or marked as exposed if they have
-    no rotation schedule. Repeating the request for an evicted node completes any unfinished steps.
+    With `rotate`, the node's secrets are also rotated. A secret without a rotation schedule is only
+    marked as exposed. Repeat the request to finish an interrupted eviction.
     """
