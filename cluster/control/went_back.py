@@ -1,7 +1,7 @@
-"""Suspends a node that knows of writes which the store has lost.
+"""Suspends a node that has newer data than the store, as after a revert to a snapshot.
 
-The check runs before the node is sent any files. `rules.exposure.lost_writes` detects the lost
-writes, and `rules.recovery.nodes_ahead` stores a report about the node. Source: ADR 0034.
+The check runs before the node is sent any files. `rules.exposure.lost_writes` finds the evidence,
+and `rules.recovery.nodes_ahead` records it. Source: ADR 0034.
 """
 
 from collections.abc import Callable
@@ -29,8 +29,9 @@ Find = Callable[[View, NodeRecord, float], Loss | None]
 async def suspend_if_ahead(store: SealedStore, node_id: str, find: Find, now_s: float) -> bool:
     """Suspend a node if it is ahead of the store; return whether it was suspended.
 
-    A node is ahead if it has seen writes that the store has since lost. `find` is the function that
-    looks for evidence of that. A suspended node waits until an operator admits it.
+    A node is ahead if it has seen writes that are now missing from the store. The function `find`
+    looks for evidence of that. A suspended node waits until an operator admits it. Store format 1
+    does not support this, so there the result is always False.
     """
     loss: Loss | None = None
 

@@ -4,7 +4,7 @@ An operator's command only changes records in the store. Each agent keeps a conn
 *session*, to one manager. That manager turns the records into messages for the agent. A change
 passes through these modules:
 
-    presence        sees the change, and wakes the sessions of the nodes in `affected_nodes`
+    presence        sees the change, and wakes the affected sessions (see `affected_nodes`)
     sessions        runs one session, and calls the next three modules in a safe order; begin here
     assignments     works out which versions the node must have, for each of its services
     receipts        records that the node may have these versions, before any of them is sent
@@ -13,7 +13,7 @@ passes through these modules:
 The agent writes the files and sends an acknowledgement (*ack*), which is noted in the receipts.
 `issue` takes the same steps for one value that a node requests outside its session.
 
-The other modules can wait for a second reading:
+The other modules can wait for a second reading. They are grouped here by subject:
 
     adapting to an agent   node_assignments, which applies capacity, confined_files, full_mounts,
                            signing and template_support

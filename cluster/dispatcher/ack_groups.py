@@ -1,8 +1,8 @@
 """Delays the acknowledgements (acks) of a group of nodes, so that one write stores them all.
 
-Receipts that were issued together share one record. Each write of an ack replaces that record, and
-every manager must then load the record again. The agents' acks arrive at different times, so early
-acks are delayed until the whole group has responded, for at most `WAIT_S` seconds.
+Receipts that were written together share one record. Storing an ack rewrites that record, and every
+manager must then load it again. That is too expensive to do for each node. So acks wait until the
+whole group has responded, but for at most `WAIT_S` seconds.
 """
 
 import asyncio

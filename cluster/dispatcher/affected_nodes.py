@@ -1,4 +1,4 @@
-"""Finds the nodes whose assignments a change of records may affect. Pure.
+"""Finds the nodes that a write to the store may affect. Pure.
 
 A manager may have thousands of sessions, and most writes concern few of them. So after each write,
 only the sessions of the affected nodes compute their assignments again.
@@ -8,8 +8,8 @@ it with an old value, or with a file that it must no longer have. So a node coun
 whenever one of its tasks depends on a changed record.
 
 There is one exception, for speed. If a secret that is on many nodes changes, each task's files
-before and after the change are compared. This saves work when a staged rollout starts or an overlap
-ends: the secret's record then changes, but the files on most nodes do not.
+before and after the change are compared. Often most files stay the same, for example when a staged
+rollout starts.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -26,14 +26,15 @@ from strongroom.cluster.store.records.secrets import SecretRecord
 from strongroom.cluster.store.view import View, ViewChange
 
 FEW_TASKS: Final = 64
-"""If at most this many tasks use a changed secret, all their nodes count as affected.
+"""The number of tasks up to which a changed secret simply affects all nodes that use it.
 
 With more tasks, it pays to compare each task's files before and after the change.
 """
 _RESTRICTING: Final = frozenset({Kind.SERVICE, Kind.SECRET, Kind.ROLLOUT})
-"""The record types that can restrict on which nodes a service's files are allowed.
+"""The record types that help decide where a service's files are allowed.
 
-When such a record changes, nodes that still hold the files of a moved task are checked again.
+A node may still have the files of a task that has moved away. When such a record changes, the
+manager checks again whether the node may keep them.
 """
 _ASSIGNING: Final = frozenset(
     {Kind.TASK, Kind.RECEIPT, Kind.SERVICE, Kind.SECRET, Kind.NODE, Kind.ROLLOUT}
@@ -44,10 +45,11 @@ _ASSIGNING: Final = frozenset(
 def affected_nodes(
     view: View, change: ViewChange, has_lost_files: Callable[[NodeId], bool]
 ) -> Iterator[tuple[Kind, set[NodeId]]]:
-    """Yield the nodes whose files `change` may affect, as (changed record type, node ids).
+    """Yield (type of a changed record, ids of the nodes that it may affect) for `change`.
 
-    `has_lost_files` tells whether a node has versions that the store lost in a restore. For such a
-    node, every change to one of its secrets counts, because the change may replace a lost version.
+    The function `has_lost_files` tells whether a node has versions that were lost in a restore. Any
+    change to a secret could replace such a version. So that node is affected whenever one of its
+    secrets changes.
     """
     compared: set[str | None] = set()
     rollouts: list[tuple[Record | None, Record | None]] = []
@@ -78,10 +80,11 @@ def affected_nodes(
 
 
 def _nodes_with_former_tasks(view: View, change: ViewChange) -> Iterator[NodeId]:
-    """Yield the nodes that `change` affects because a task was moved during an outage.
+    """Yield the nodes that must check a former task again after `change`.
 
-    This can be the task's old node, which may still have the files. It can also be any node that
-    runs the service now, because that node may have taken the task over.
+    A former task was moved while its node was down. The old node is included, because it may still
+    have the files. So are the nodes that run the service now, because any of them may have taken
+    over.
     """
     histories: list[Record | None] = []
     for kind, record_id, before, after in change.changed:
@@ -117,11 +120,14 @@ def _compare_files(
 ) -> set[NodeId] | None:
     """Return the nodes whose files really change when a secret's record changes.
 
-    `before` and `after` are the old and the new record. Returns None if no comparison was made; the
-    caller must then assume that every node that depends on the record is affected.
+    `before` and `after` are the old and the new record. Returns None if the files were not
+    compared. Every node that depends on the record then counts as affected. The comparison is
+    skipped if:
 
-    A comparison is made only if the record is a secret with more than `FEW_TASKS` tasks. It is
-    skipped if the secret is confined to certain nodes, or if its labels have changed.
+    - the change is not an update of a secret;
+    - at most `FEW_TASKS` tasks use the secret, so that little work would be saved;
+    - the secret is confined or has new labels, which can affect more than its files;
+    - the store has damaged records.
     """
     if not (isinstance(before, SecretRecord) and isinstance(after, SecretRecord)) or view.faults:
         return None
@@ -163,9 +169,10 @@ def _list_files(
 
 
 def _holds_before(view: View, change: ViewChange, secret_id: SecretId) -> RolloutHolds:
-    """Reconstruct `view.holds` for one secret, as it was before `change`.
+    """Return the old versions of a secret that tasks had to keep, just before `change`.
 
-    The result says which tasks a rollout was holding at an old version until their turn.
+    During a rollout, a task keeps an old version until its turn. `view.holds` gives the same
+    information for the time after `change`.
     """
     rollouts: dict[str, Record | None] = {s.record.id: s.record for s in view.rollouts.values()}
     # A rollout may change twice in one listing; its first change has the state before.

@@ -14,10 +14,10 @@ gets nothing. A service that `control.rules.delivery.delivery` refuses on a node
 Begin with `assignments_of`. During a staged rollout, some tasks keep the service's earlier settings
 (*spec*) or an earlier version. `view.holds` lists these tasks.
 
-An assignment also includes the service's health check. A health result is accepted only if it is
-for the spec and versions in the task's status, because an older result says nothing about the new
-files. When an agent acknowledges new versions, the task's results are reset. If the result of an
-`on-change` command still applies after a change of the spec, the agent reports it again.
+An assignment also includes the service's health check. An old health result says nothing about new
+files. So a task's results are cleared when its spec or versions change, and late results for the
+old files are ignored. The result of an `on-change` command is cleared too. The agent sends that
+result again if it still applies.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -62,10 +62,10 @@ def health_assigned(health: services.Health | None) -> wire.HealthCheck | None:
 def with_health(
     status: services.TaskStatusRecord, before: services.TaskStatusRecord | None
 ) -> services.TaskStatusRecord:
-    """Return a task's new `status`, with the health results copied from its old status.
+    """Return a task's new `status`, with the results from its old status, `before`.
 
-    The results in `before` are copied only if the task's secret versions and settings are
-    unchanged.
+    Reports about volumes are always copied. Results of the health check and the `on-change` command
+    are copied only if the task's versions and settings are unchanged.
     """
     if before is not None:
         status = msgspec.structs.replace(status, volumes=before.volumes)
@@ -184,12 +184,13 @@ def assignments_of(
 ) -> dict[str, wire.ServiceAssignment]:
     """Return the assignment (files and settings) of each task on a node, by service id.
 
-    `refused` holds the ids of the services that the node must not get. To deliver files, you must
-    pass the result of `find_refusals` here. The default applies fewer rules, and is only for
-    display. `assigned_before` is a cache of assignments, which all nodes can share.
+    `refused` holds the ids of the services that the node must not get. Code that delivers files
+    must pass the result of `find_refusals`. Omit `refused` only to display the assignments, because
+    fewer rules are then checked.
 
-    If a service refers to a secret or version that no longer exists, that file is left out. The API
-    normally prevents this.
+    `assigned_before` is a cache of assignments, which all nodes can share.
+
+    A file is left out if its secret version no longer exists. The API normally prevents this.
     """
     cache = Assigned() if assigned_before is None else assigned_before
     assigned: dict[str, wire.ServiceAssignment] = {}
@@ -220,7 +221,8 @@ def _find_source(
 ) -> tuple[VersionedRecord | None, VersionNumber | None]:
     """Return the secret or config that `reference` names, and the version for `task`.
 
-    The version is None if the task should get the primary version.
+    That is the pinned version, if any. Otherwise it is the old version that the task keeps during a
+    rollout. If neither applies, the version is None, which means the primary.
     """
     wanted = reference.version
     if wanted is None:
@@ -280,8 +282,12 @@ def files_of(
 ) -> Iterable[wire.FileSpec]:
     """Yield the files that a service gets for one `reference` to a secret or config.
 
-    The first file holds version `wanted`, or the primary version if that is None. With the option
-    `previous`, a second file holds the version before it.
+    `wanted` is the version to deliver, or None for the primary. It comes from a pin, or from a
+    rollout that has not reached the task yet. Nothing is yielded if that version cannot be
+    delivered.
+
+    With the option `previous`, a second file holds the preceding version, but only while that
+    version is still active.
     """
     if secret is None:
         return

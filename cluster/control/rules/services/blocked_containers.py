@@ -3,9 +3,9 @@
 The code calls a container that cannot start without its files *blocked*. Messages, JSON and the
 manual call it "held".
 
-Each volume of a container names a service. The container and the volume are shown only to operators
-who may view that service. If the service does not exist, the name may be a misspelling of another
-team's service. Access is then checked as if for a service that has no labels.
+Each volume of a container names a service. Only operators who may view that service see the
+container. The name of a nonexistent service is protected too, because it could be a misspelling of
+a hidden service's name. Only operators who may view unlabelled services see such a name.
 """
 
 from collections.abc import Iterator, Mapping
@@ -32,9 +32,9 @@ MAX_CONTAINERS: Final = 3
 """The maximum number of containers that one warning of `strongroom status` lists by name."""
 
 Unstored = Mapping[str, EngineState]
-"""Each node's latest report about containers that wait for their files, by node id.
+"""Each node's latest report about blocked containers, by node id.
 
-Older store formats cannot store these reports, so the manager holds them in memory instead.
+The manager holds these reports in memory if the store's format is too old to record them.
 """
 _NOTHING: Final[Unstored] = MappingProxyType({})
 
@@ -152,10 +152,10 @@ def manual_start_findings(
 
 
 def _list_engines(view: View, unstored: Unstored) -> list[tuple[NodeRecord, EngineState]]:
-    """Return each ready node with its report about its container engine, sorted by name.
+    """Return each ready node with its report about blocked containers, sorted by node name.
 
-    A report lists the containers that wait for their files. It comes from the store or, failing
-    that, from `unstored`. Nodes that are not ready are skipped, because their reports are outdated.
+    `unstored` supplies the reports that are not in the store. Nodes that are not ready are skipped,
+    because their reports are outdated.
     """
     found = []
     for status in view.node_statuses.intact():

@@ -5,9 +5,9 @@ nodes that do not satisfy it.
 
 The preference `spread=node.labels.KEY` spreads tasks evenly over the values of a node label. It
 decides which nodes get new tasks first, and which tasks are removed first. A preference never moves
-an existing task, and never excludes a node. Nodes without the label form a separate group. With two
-preferences, tasks are spread over the first label's values, and within each such group over the
-second label's values. Source: placement preferences of `docker service create`.
+an existing task, and never excludes a node. Nodes without the label form a separate group. Several
+preferences nest: for example, tasks are spread over zones, and within each zone over racks.
+Source: placement preferences of `docker service create`.
 """
 
 import heapq
@@ -205,9 +205,9 @@ def best_first(
 ) -> Iterator[NodeRecord]:
     """Yield `candidates` in the order in which they should get new tasks of a service.
 
-    The order spreads the tasks according to the placement preferences in `texts`, assuming that
-    each yielded node gets a task. `occupied` lists the nodes that already run the service. `rank`
-    breaks ties.
+    `texts` holds the service's placement preferences, which say how to spread the tasks. `occupied`
+    lists the nodes that already run the service. Each yielded node then counts as occupied too. The
+    sort key `rank` breaks ties.
     """
     return _order_by_preferences(sorted(candidates, key=rank), occupied, texts, sign=1)
 
@@ -220,9 +220,9 @@ def worst_first(
 ) -> Iterator[NodeRecord]:
     """Yield `candidates` in the order in which a service's tasks should be taken off them.
 
-    The order keeps the tasks spread according to the placement preferences in `texts`, assuming
-    that each yielded node loses its task. `occupied` lists all nodes that run the service,
-    including the candidates. `rank` breaks ties.
+    `texts` holds the service's placement preferences, which say how to spread the remaining tasks.
+    `occupied` lists all nodes that run the service, including the candidates. A yielded node no
+    longer counts as occupied. The sort key `rank` breaks ties.
     """
     return _order_by_preferences(
         sorted(candidates, key=rank, reverse=True), occupied, texts, sign=-1

@@ -56,9 +56,11 @@ MAX_LEASE_S: Final = 24 * 3600.0
 def checked_lease(source: str, on_loss: services.LeaseLoss, lease_s: float | None) -> float | None:
     """Validate and return `lease_s`: how long a node may keep a file without a manager.
 
-    `on_loss` says what happens to the file when the lease expires. Raises InvalidReference if a
-    lease is given but `on_loss` is not `WIPE`, or if `lease_s` is out of range. `source` names the
-    secret or config in the error message. `agent.session.lease` enforces the lease.
+    Raises InvalidReference if the lease is out of range. It is also refused unless `on_loss` is
+    `WIPE`, because its expiry would otherwise have no effect. `source` names the secret or config
+    in the error message.
+
+    `agent.session.lease` enforces the lease.
     """
     if lease_s is None:
         return None
@@ -259,10 +261,12 @@ def _check_inserted(
     *,
     certificate: bool,
 ) -> None:
-    """Check that a service has all the secrets and configs that `template` inserts.
+    """Check that a service can fill every placeholder in `template`. Raises InvalidReference.
 
-    Raises InvalidReference if one of them is missing from the service's `references`, or is a
-    template itself. `sources` holds the secret or config for each reference. `certificate` says
+    Each placeholder must name something in the service's `references`. It must not name another
+    template.
+
+    `sources` holds the secret or config for each reference, in the same order. `certificate` says
     whether the service gets a certificate, and affects only the error message.
     """
     inserted = [("secret", name) for name in template.template or ()]

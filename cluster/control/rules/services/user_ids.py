@@ -1,10 +1,11 @@
-"""Decides the uid, gid or account that a service has on nodes. Pure.
+"""Chooses the uid, gid and Unix account that a service has on nodes. Pure.
 
-An operator who may change a service also chooses its health check and `on_change` commands, which
-run under the service's uid. So operators must not be free to choose an existing account of a node.
-Instead, uids and gids come from a range that no account uses, and only an admin can select an
-account by name. On nodes with given volumes (mounted by Docker), a file's owner has no meaning on
-the host, so any id is allowed. Source: docs/design/exec.md#uids-and-accounts.
+A service's health check and `on_change` command run under the service's uid. If operators could
+pick any uid, they could run commands as any user of a node. So uids and gids come from a range that
+no account uses. Only an admin can select an existing account, by name.
+
+On nodes with given volumes (mounted by Docker), any id is allowed, because a file's owner has no
+meaning on the host. Source: docs/design/exec.md#uids-and-accounts.
 """
 
 import re
@@ -112,14 +113,14 @@ class Ids(NamedTuple):
 
 
 def action_for(usual: Action, body: ServiceDraft, before: ServiceSpec | None = None) -> Action:
-    """Return the action for which a request to create or update a service is authorised.
+    """Return the permission that is needed to create or update a service.
 
-    `body` is the request, and `before` holds the service's current settings, if any. The result is
-    `usual`, except in two cases that need the admin-only `SERVICE_ACCOUNT`:
+    `body` is the request, and `before` holds the service's current settings, if any. Normally the
+    result is `usual`. It is the admin-only `SERVICE_ACCOUNT` in two cases:
 
-    - The request assigns a Unix account to the service, or switches to another account.
-    - The service has an account, and the request removes a constraint. The service could then run
-      on more nodes, where an account of that name may belong to another team.
+    - The request gives the service a Unix account that it did not have.
+    - The service has an account, and the request removes a constraint. The service could then reach
+      more nodes, where that account may belong to someone else.
     """
     had = before.account if before is not None else ""
     account = had if body.account is None else body.account
@@ -154,8 +155,8 @@ def next_ids(view: View, before: ServiceSpec, body: ServiceDraft, action: Action
     `body` is the request. Anything it omits is taken from the current settings, `before`. Raises
     InvalidRequest for a new id outside the cluster's range for services.
 
-    `action` is the action for which the request was authorised (see `action_for`). Raises Conflict
-    if the update now needs more than that, because the service has changed meanwhile.
+    `action` is the permission that was checked for the request (see `action_for`). If the service
+    has changed since, that permission might no longer be enough. This raises Conflict.
     """
     if action_for(action, body, before) is not action:
         raise Conflict("the service was changed meanwhile; look again and retry")
@@ -172,12 +173,12 @@ def next_ids(view: View, before: ServiceSpec, body: ServiceDraft, action: Action
 def restored_spec(present: ServiceSpec, former: ServiceSpec) -> ServiceSpec:
     """Return the settings that a service gets when rolled back from `present` to `former`.
 
-    These are normally `former`. But only an admin may grant the use of a Unix account, so a
-    rollback must not bring such access back:
+    Normally the result is `former`. But a rollback must not restore access to a Unix account,
+    because only an admin may grant that:
 
-    - If the former account has since been removed or replaced, the result has no account.
-    - If the service still has that account but has gained constraints, the current constraints
-      stay. Otherwise the service could use the account on more nodes.
+    - If the service no longer has its former account, the result has no account.
+    - If it still has the account, and constraints were added since, the present constraints stay.
+      Dropping them would extend the account to more nodes.
     """
     if not former.account:
         return former
@@ -197,8 +198,8 @@ def range_of(view: View) -> IdRange:
 def free_id(view: View, service_id: ServiceId) -> int:
     """Return an unused number for the uid and gid of a service. Raises Conflict if none is left.
 
-    Numbers that a rollback could bring back count as used. So do the numbers of removed services
-    whose names are still reserved.
+    A number in a service's previous settings counts as used, because a rollback could restore it.
+    So does the number of a removed service, while that service's name is reserved.
 
     The search starts at a number derived from `service_id`, so that concurrent searches on two
     managers choose different numbers.
@@ -282,8 +283,8 @@ def _ids_of_name(view: View, name: str) -> tuple[int, int] | None:
 def findings(view: View, principal: Principal) -> Iterator[Finding]:
     """Yield a `status` warning about services whose uid or gid is outside the allowed range.
 
-    This concerns only services that run commands, such as a health check. Some nodes may refuse to
-    run them.
+    Only services with a command, such as a health check, are reported. A node refuses to run the
+    command if one of its own accounts has that id.
     """
     if all(stored.record.mounts == GIVEN for stored in view.node_statuses.values()):
         return

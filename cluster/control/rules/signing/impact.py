@@ -1,6 +1,7 @@
 """Previews which containers lose their files if a signature or a signing policy changes. Pure.
 
-The preview uses the images that nodes last reported. The nodes make the real decision themselves.
+The preview is an estimate, based on the images that the nodes last reported. After the change, each
+agent decides for itself which containers lose their files.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -19,9 +20,9 @@ from strongroom.cluster.store.view import View
 
 
 class _Affected(NamedTuple):
-    """A service that is affected by a planned change to signatures or to a signing policy.
+    """A service that a planned change to signatures or to a signing policy would affect.
 
-    The preview checks whether the service's images would still be signed by all of `teams`.
+    `teams` holds the teams whose signatures the service's images might lack after the change.
     """
 
     service: ServiceRecord
@@ -55,12 +56,12 @@ def preview_withdrawal(view: View, principal: Principal, ids: Collection[str]) -
 
 
 def find_other_digests(view: View, principal: Principal, digests: set[str]) -> set[str]:
-    """Return all digests of the running images that are identified by any of `digests`.
+    """Find the running images that have one of `digests`, and return all their digests.
 
     One image can have several digests. Only the nodes' reports show which belong to the same image.
 
-    Services that `principal` may not view are skipped. Otherwise the operator would learn the
-    digests of other teams' images, and could use them to look up those teams' signatures.
+    Services that are hidden from `principal` are skipped. Their images' digests must stay hidden
+    too, because a digest lets an operator look up signatures.
     """
     found: set[str] = set()
     for service in view.services.intact():
@@ -76,9 +77,10 @@ def find_other_digests(view: View, principal: Principal, digests: set[str]) -> s
 
 
 def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> api.Impact:
-    """Return the services affected if `policy` also requires signatures of the `added` teams.
+    """Preview the effect on services if the teams in `added` become signers in `policy`.
 
-    The result is not filtered by access rights, so only an admin may see it.
+    Images would then need a signature from each of these teams too. The result is not filtered by
+    access rights, so only an admin may see it.
     """
     signed = {t: set(signing.team_signatures(t, view.signatures_of_team(t)).signed) for t in added}
 
@@ -99,7 +101,11 @@ def preview_policy(view: View, policy: SigningPolicyRecord, added: set[str]) -> 
 
 
 def _list_services_under(view: View, policy: SigningPolicyRecord) -> Iterator[ServiceRecord]:
-    """Yield the service that `policy` is set on, or the services that use the policy's secret."""
+    """Yield the services to which `policy` applies.
+
+    A policy on a service applies to that service. A policy on a secret applies to each service that
+    uses the secret or still has its file.
+    """
     for service in signing.services_under(view, policy):
         names = set(signing.secrets_referred_to(service))
         for task in _tasks(view, service):

@@ -1,9 +1,9 @@
 """Decides who may see an image signature, and converts signatures for API responses. Pure.
 
-One team may sign images for several other teams, which must not learn the names of each other's
-image repositories. So operators can list only the signatures of their own teams. If another team
-must sign the images of an operator's services, the operator can look up that team's signatures, but
-only by image digest.
+Suppose that a security team signs the images of teams A and B. Signatures name image repositories,
+and A must not learn the names of B's. So team members can list only the signatures made by their
+own teams. A member of A can still look up a signature of the security team, but only by image
+digest.
 """
 
 from collections.abc import Collection, Iterable
@@ -68,9 +68,8 @@ def sees_policy(view: View, principal: Principal, policy: SigningPolicyRecord) -
 def visible_teams(view: View, principal: Principal, *, with_designated: bool) -> set[str] | None:
     """Return the teams whose image signatures `principal` may see, or None for all teams.
 
-    Operators see the signatures of their own teams. A signing policy can also designate other teams
-    as required signers. With `with_designated`, those teams are included if the policy covers a
-    service or secret that the operator may view.
+    Normally these are the operator's own teams. `with_designated` adds the *designated* teams:
+    those that must sign images for a service or secret that the operator may view.
     """
     if sees_all(principal):
         return None
@@ -129,8 +128,9 @@ def signature_response(
 ) -> api.Signature:
     """Convert an image signature for an API response to `principal`.
 
-    A signature counts for one or more teams. `teams` lists the teams that `principal` may see, and
-    the others are omitted. Nothing is omitted if `teams` is None, or if `principal` is the signer.
+    The response lists the teams on whose behalf the signature was made. That list is limited to
+    `teams`, the teams that `principal` may see. It is complete if `teams` is None, or if
+    `principal` is the signer.
     """
     if teams is None or signature.signer == operator_name(principal):
         teams = signature.teams
@@ -151,10 +151,13 @@ def signature_response(
 
 
 def signed_by_field(view: View, subject: ServiceRecord | SecretRecord) -> SignedBy:
-    """Return `{"signed_by": teams}`, to merge into the API response for a service or secret.
+    """Return the `signed_by` field for the API response about a service or secret.
 
-    The listed teams must have signed an image before it can run as that service or get that secret.
-    Returns {} if no signing policy applies. The list is replaced by None if a policy is damaged.
+    The result is one of:
+
+    - `{"signed_by": teams}`, with the teams that must sign an image before it gets the files;
+    - `{"signed_by": None}` if a signing policy's record is damaged;
+    - `{}` if no signing policy applies.
     """
     try:
         if isinstance(subject, ServiceRecord):
